@@ -18,6 +18,7 @@ from parts.apache_files import reasons
 FILES = Path(__file__).parent / "apache_files"
 # They need different releases: from 4.0 on, the tests of Streams are not published.
 CLASSES = {suite: (FILES / suite / "classes.txt").read_text().split() for suite in ("core", "streams")}
+LOGGER = "org.apache.logging.log4j:log4j-slf4j-impl:2.24.3"
 METHOD_SECONDS = 3600
 # The verifier would load the Kerberos server, which some harnesses mention and none of these tests starts.
 NO_VERIFIER = ["-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
@@ -47,7 +48,12 @@ def install(suite: str, installed: Path, broker: str) -> list[Path]:
             else:
                 os.renames(built / "both/org", built / "malachi/org")
             (built / "done").touch()
-    return [built / broker, built / "both", jars]
+    path = [built / broker, built / "both", jars]
+    if suite == "core" and broker == "kafka":
+        # The tests of log levels need real loggers, and the log4j2.yaml of their own jar.
+        path.insert(2, next(jars.glob("kafka_*-test.jar")))
+        path.append(jvm.install(installed / "logger", [LOGGER]))
+    return path
 
 
 def run(broker: str, methods: dict[str, list[str]], installed: Path, logs: Path) -> Iterator[list[Result]]:

@@ -17,6 +17,7 @@ public class Node {
     /** Of the adapter's own user, and of the users that tests give none. */
     static final String PASSWORD = "only for these tests";
     static final String ALL_PERMISSIONS = "admin,produce,consume";
+    static final String OPEN_TO_ALL = "ANONYMOUS:" + PASSWORD + ":" + ALL_PERMISSIONS;
     private static final String USER = "adapter";
     private static final String BINARY = System.getProperty("malachi");
     private static final List<Node> ALL = new CopyOnWriteArrayList<>();
@@ -40,6 +41,8 @@ public class Node {
     private final File directory = Files.createTempDirectory("malachi").toFile();
     private volatile Process process;
     private Socket connection;
+    /** A login hashes a password, which is a tenth of the cost of a short test. */
+    private boolean needsLogin;
 
     /** Without a seed, the node founds a cluster. */
     public Node(int id, Node seed) throws IOException {
@@ -65,6 +68,7 @@ public class Node {
         all.put("KAFKA_PORT", kafkaPorts[0]);
         all.putIfAbsent("KAFKA_ADVERTISED_ADDRESS", address());
         all.put("KAFKA_ANONYMOUS_USER", "ANONYMOUS");
+        needsLogin = !all.get("DEFAULT_USERS").equals(OPEN_TO_ALL) || Boolean.TRUE.equals(all.get("GROUP_ACL_STRICT"));
         all.put("DEFAULT_USERS", USER + ":" + PASSWORD + ":" + ALL_PERMISSIONS + ";" + all.get("DEFAULT_USERS"));
         process = launch(all, "server");
     }
@@ -116,6 +120,7 @@ public class Node {
 
     /** Whether the node has caught up and votes, so that another one may stop. */
     boolean isReady() throws IOException {
+        requireAlive();
         try (var socket = new Socket("127.0.0.1", httpPort)) {
             socket.getOutputStream().write("GET /ready HTTP/1.1\r\nHost: localhost\r\n\r\n".getBytes());
             return new String(socket.getInputStream().readNBytes(12)).endsWith("200");
@@ -129,9 +134,9 @@ public class Node {
 
     /** Sends a request as an administrator. */
     synchronized <T extends AbstractResponse> T ask(AbstractRequest.Builder<?> request) throws IOException {
-        if (process == null || !process.isAlive()) throw new IllegalStateException("node " + id + " is down");
+        requireAlive();
         try {
-            if (connection == null) connection = logIn(kafkaPorts[0], USER);
+            if (connection == null) connection = needsLogin ? logIn(kafkaPorts[0], USER) : connect(kafkaPorts[0]);
             return exchange(connection, request);
         } catch (IOException error) {
             disconnect();
@@ -139,15 +144,24 @@ public class Node {
         }
     }
 
+    private void requireAlive() {
+        if (process == null || !process.isAlive()) throw new IllegalStateException("node " + id + " is down");
+    }
+
     private void disconnect() throws IOException {
         if (connection != null) connection.close();
         connection = null;
     }
 
-    static Socket logIn(int port, String user) throws IOException {
+    private static Socket connect(int port) throws IOException {
         var socket = new Socket("127.0.0.1", port);
         socket.setTcpNoDelay(true);
         socket.setSoTimeout(60_000);
+        return socket;
+    }
+
+    static Socket logIn(int port, String user) throws IOException {
+        var socket = connect(port);
         exchange(socket, new SaslHandshakeRequest.Builder(new SaslHandshakeRequestData().setMechanism("PLAIN")));
         var login = new SaslAuthenticateRequestData().setAuthBytes(("\0" + user + "\0" + PASSWORD).getBytes());
         SaslAuthenticateResponse response = exchange(socket, new SaslAuthenticateRequest.Builder(login));

@@ -21,6 +21,7 @@ public class Run implements TestExecutionListener {
     /** Tests replace the standard streams. */
     private static final PrintStream OUT = System.out;
     private static final Pattern INTERNALS = Pattern.compile("needs Kafka's <(.+?)>");
+    private static final Pattern FRAMEWORK_FRAME = Pattern.compile("\t+at (java.base|org.junit).*\n");
     private static final Pattern LEFT_OUT = Pattern.compile(System.getProperty("leftOut"));
     private static int filesWritten;
 
@@ -128,7 +129,7 @@ public class Run implements TestExecutionListener {
         } else if (test.isTest()) {
             report(test, "passed", "");
         }
-        if (error != null) log(Utils.stackTrace(error));
+        if (error != null) log(FRAMEWORK_FRAME.matcher(Utils.stackTrace(error)).replaceAll(""));
         Node.crash = null;
         if (remaining.remove(test)) publish(linesByMethod.getOrDefault(method(test), List.of()));
     }

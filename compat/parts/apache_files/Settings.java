@@ -48,7 +48,7 @@ public class Settings {
         }
         var pairs = shared.entrySet().stream().map(Object::toString);
         settings.put("KAFKA_BROKER_CONFIG", String.join(" ", pairs.toList()));
-        settings.put("DEFAULT_USERS", "ANONYMOUS:" + Node.PASSWORD + ":" + Node.ALL_PERMISSIONS);
+        settings.put("DEFAULT_USERS", Node.OPEN_TO_ALL);
         return settings;
     }
 }
