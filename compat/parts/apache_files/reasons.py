@@ -16,4 +16,18 @@ LEFT_OUT = {
     "*ShareGroup*": SHARE_GROUPS,
 }
 
-EXCEPTIONS = {}
+MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has no separate controllers."
+OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
+LEADER_EPOCH = "Expects a leader epoch. Malachi reports none, because it never takes back a readable record."
+
+EXCEPTIONS = {
+    # Authorization.
+    # Configs and the admin client.
+    # Consumers.
+    "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
+    # Groups and metadata.
+    # Producers and transactions.
+    # Quotas and SCRAM.
+    # Streams.
+    # Topics and placement.
+}
