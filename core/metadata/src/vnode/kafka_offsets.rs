@@ -46,7 +46,10 @@ types::encode_as!(
 );
 
 impl CommittedOffset {
-    pub const METADATA_BYTES_MAX: usize = 4096;
+    /// Kafka counts the units of UTF-16.
+    pub const METADATA_CHARS_MAX: usize = 4096;
+    /// Such a unit has up to three bytes in UTF-8.
+    pub const METADATA_BYTES_MAX: usize = 3 * Self::METADATA_CHARS_MAX;
 
     /// An offset without metadata.
     #[must_use]

@@ -83,7 +83,10 @@ pub(super) async fn commit(
     names: &topic_ids::Names,
 ) -> OffsetCommitResponseTopic {
     let fits = |partition: &OffsetCommitRequestPartition| {
-        partition.committed_metadata.as_ref().is_none_or(|it| it.len() <= CommittedOffset::METADATA_BYTES_MAX)
+        partition
+            .committed_metadata
+            .as_ref()
+            .is_none_or(|text| text.encode_utf16().count() <= CommittedOffset::METADATA_CHARS_MAX)
     };
     let offsets = topic.partitions.iter().filter(|it| fits(it)).filter_map(|it| {
         let offset = CommittedOffset {

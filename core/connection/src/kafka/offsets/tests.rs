@@ -198,6 +198,16 @@ fn bad_partitions_fail_alone_and_metadata_is_within_the_budget() {
 }
 
 #[test]
+fn limit_of_metadata_counts_characters() {
+    let mut client = Client::with(|_| {});
+    let longest = "\u{20ac}".repeat(4096);
+    let too_long = format!("{longest}x");
+    let commit = commit_of("g", "t", &[(0, 1, too_long.as_str()), (1, 1, longest.as_str())]);
+    assert_eq!(client.codes(9, commit), [ErrorCode::OffsetMetadataTooLarge.code(), 0]);
+    assert_eq!(client.offsets("g", "t"), [-1, 1]);
+}
+
+#[test]
 fn only_its_current_members_change_an_active_groups_offsets() {
     let mut client = Client::start();
     assert_eq!([client.commit("g", "t", 0), client.commit("g", "u", 0)], [0, 0]);

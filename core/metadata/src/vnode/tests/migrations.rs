@@ -314,14 +314,14 @@ fn the_effective_version_only_rises_and_never_past_the_build() {
     assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()), Ok(before));
 }
 
-/// Commits a Kafka offset with the largest metadata in each of the first `partitions`. 256 of them take 1 MiB.
+/// Commits a Kafka offset with 4 KiB of metadata in each of the first `partitions`. 256 of them take 1 MiB.
 fn commit_large(
     vnode: &mut Vnode,
     group: usize,
     partitions: u32,
     step: Option<OffsetsStep>,
 ) -> Result<(), Refusal> {
-    let metadata = "m".repeat(CommittedOffset::METADATA_BYTES_MAX).into();
+    let metadata = "m".repeat(CommittedOffset::METADATA_CHARS_MAX).into();
     let offset = CommittedOffset { metadata, ..CommittedOffset::new(0) };
     let changes = OffsetChanges {
         order: CommitOrder { coordinator_epoch: 1, sequence: partitions.into() },
