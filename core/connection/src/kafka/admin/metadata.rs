@@ -8,6 +8,7 @@ use kafka::messages::metadata_response::{
 };
 use kafka::messages::{BrokerId, MetadataRequest, MetadataResponse};
 use kafka::{ErrorCode, Uuid};
+use types::acl::Resource;
 use types::{TopicId, TopicName};
 use wire::Reason;
 
@@ -58,10 +59,26 @@ pub(in crate::kafka) async fn metadata(
     let with_operations = request.include_topic_authorized_operations;
     let topics = move || found.into_iter().map(|it| describe(&cluster, it, with_operations)).collect();
     response.topics = cx.compute(size, topics).await;
+    if with_operations {
+        add_operations_of_missing(cx, &mut response).await;
+    }
     if cx.version == 0 {
         hide_offline_replicas(&mut response);
     }
     Ok(response)
+}
+
+/// A tool can so learn whether it may create a topic.
+async fn add_operations_of_missing(cx: &Call, response: &mut MetadataResponse) {
+    let missing = [ErrorCode::UnknownTopicOrPartition.code(), ErrorCode::InvalidTopicException.code()];
+    for topic in &mut response.topics {
+        if missing.contains(&topic.error_code)
+            && let Some(name) = topic.name.clone()
+            && let Some(operations) = cx.operations(Resource::Topic(name.as_bytes())).await
+        {
+            topic.topic_authorized_operations = operations.0;
+        }
+    }
 }
 
 /// Clients of version 0 expect an address for every replica.

@@ -361,6 +361,7 @@ fn changing_a_topic_needs_manage_and_seeing_it_any_grant() {
     client.grant("consume", "v");
     assert_eq!(client.login("nobody").list(), ["t/3", "tt/3", "u/3"]);
     assert_eq!(client.find("u", NO_ID, false).topic_authorized_operations, 0b101_0000_1000);
+    assert_eq!(client.find("v", NO_ID, false).topic_authorized_operations, 0b101_0000_1000, "it is missing");
     assert_eq!(changes(&mut client), [0; 5]);
     assert_eq!(client.delete(Some("u"), NO_ID), denied);
 }

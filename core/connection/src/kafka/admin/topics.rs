@@ -77,8 +77,7 @@ async fn create_topic(
     dry_run: bool,
 ) -> Result<CreatableTopicResult, Failure> {
     let name = topic.name.as_str();
-    let message = "Creation of internal topic __cluster_metadata is prohibited.";
-    ensure(name != "__cluster_metadata", ErrorCode::InvalidRequest, message)?;
+    check_name(name)?;
     // Streams looks for the words about deletion, and then retries.
     let taken = |why| Failure::new(ErrorCode::TopicAlreadyExists, &format!("Topic '{name}' {why}."));
     let layout = layout(cluster, topic);
@@ -119,14 +118,6 @@ async fn create_topic(
              retention.bytes if the cluster limits the size of topics. The same goes for settings that Kafka \
              lacks. See `malachi acl grant`.",
         ),
-        Reason::InvalidTopicName => Failure::new(
-            ErrorCode::InvalidTopicException,
-            &format!(
-                "Topic name is invalid: it needs 1 to {} ASCII letters, digits, '.', '_' or '-', and cannot \
-                 be '.' or '..'.",
-                types::limits::TOPIC_NAME_BYTES_MAX
-            ),
-        ),
         _ => reason.into(),
     })?;
     let created = if dry_run || !may_describe(cx, name).await {
@@ -146,6 +137,16 @@ async fn create_topic(
         .with_num_partitions(partitions.cast_signed())
         .with_replication_factor(factor.try_into().unwrap_or(i16::MAX))
         .with_configs(Some(configs.collect())))
+}
+
+fn check_name(name: &str) -> Result<(), Failure> {
+    let message = "Creation of internal topic __cluster_metadata is prohibited.";
+    ensure(name != "__cluster_metadata", ErrorCode::InvalidRequest, message)?;
+    let message = format!(
+        "Topic name is invalid: it needs 1 to {} ASCII letters, digits, '.', '_' or '-', and cannot be '.' or '..'.",
+        types::limits::TOPIC_NAME_BYTES_MAX
+    );
+    ensure(types::TopicName::new(name.as_bytes()).is_ok(), ErrorCode::InvalidTopicException, &message)
 }
 
 /// Of several values for one name, only the last counts.

@@ -25,7 +25,7 @@ pub(in crate::kafka) async fn describe_producers(
             Ok(topic) => {
                 cx.send(Request::DescribeProducers { topic, partitions }).await.map_err(code_of_reason)
             }
-            Err(_) => Err(ErrorCode::UnknownTopicOrPartition),
+            Err(_) => Err(ErrorCode::InvalidTopicException),
         };
         let partitions = indexes.iter().enumerate().map(|(at, index)| {
             let found = match &reply {

@@ -6,7 +6,6 @@ mod tests;
 use std::time::Duration;
 
 use interface::api::kafka::admin::Request;
-use kafka::ErrorCode;
 use kafka::messages::alter_client_quotas_request::EntryData as Alteration;
 use kafka::messages::describe_client_quotas_request::ComponentData;
 use kafka::messages::describe_client_quotas_response::{EntityData, EntryData, ValueData};
@@ -14,6 +13,7 @@ use kafka::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse, alter_client_quotas_response,
 };
+use kafka::{ErrorCode, StrBytes};
 use types::acl::{Operation, Resource};
 use types::collections::SortedMap;
 use types::quota::{Entity, Name};
@@ -121,16 +121,22 @@ pub(in crate::kafka) async fn alter_client_quotas(
             Err(refusal) => Err(refusal),
         };
         let (code, message) = status(&result);
-        let parts = alteration.entity.into_iter().map(|part| {
-            EntityData::default().with_entity_type(part.entity_type).with_entity_name(part.entity_name)
+        let parts = parts_of(&alteration).into_iter().map(|(entity_type, name)| {
+            EntityData::default().with_entity_type(entity_type).with_entity_name(name)
         });
         EntryData::default().with_entity(parts.collect()).with_error_code(code).with_error_message(message)
     };
-    let alterations = distinct(request.entries, |alteration| {
-        let parts = alteration.entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone()));
-        Vec::from_iter(SortedMap::from_iter(parts))
-    });
+    let alterations = distinct(request.entries, parts_of);
     AlterClientQuotasResponse::default().with_entries(each(alterations, answer).await)
+}
+
+/// The types and names of an entity, sorted. Of several names for one type, the last counts.
+fn parts_of(alteration: &Alteration) -> Vec<(StrBytes, Option<StrBytes>)> {
+    let mut parts = SortedMap::new();
+    for part in &alteration.entity {
+        parts.insert(part.entity_type.clone(), part.entity_name.clone());
+    }
+    parts.into_iter().collect()
 }
 
 async fn alter(cx: &Call, alteration: &Alteration, deadline: Instant, dry_run: bool) -> Result<(), Failure> {
