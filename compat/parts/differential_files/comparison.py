@@ -8,6 +8,9 @@ INCIDENTAL = {"Brokers", "ClusterId", "ControllerId", "ErrorMessage", "ThrottleT
 EPOCHS = {"LeaderEpoch", "CommittedLeaderEpoch"}
 # The sources of the configs that a request has set: on a topic, a broker, the cluster and a group.
 DYNAMIC_SOURCES = {1, 2, 3, 8}
+# Kafka's controller sets this one on the cluster by itself.
+PRESET = ("min.insync.replicas", 3)
+NO_OFFSET = {"CommittedOffset": -1, "Metadata": "", "ErrorCode": 0}
 
 
 def essence(subject: str, request: Request, answer: dict) -> dict:
@@ -19,19 +22,32 @@ def essence(subject: str, request: Request, answer: dict) -> dict:
             return {key: reduce(key, fields[key]) for key in fields if key not in INCIDENTAL | EPOCHS}
         if isinstance(value, list):
             items = [reduce(name, item) for item in value]
+            items = [item for item in items if not says_nothing(request, item)]
             return items if is_ordered(request, name) else sorted(items, key=repr)
         return value
 
     return reduce("", answer)
 
 
+def says_nothing(request: Request, item) -> bool:
+    """Whether it is a topic without partitions, or "no offset" for a partition that nobody asked about."""
+    if not request.api.startswith("Offset") or not isinstance(item, dict):
+        return False
+    is_unasked = request.body["Topics"] is None
+    return item.get("Partitions") == [] or (is_unasked and NO_OFFSET.items() <= item.items())
+
+
 def is_ordered(request: Request, name: str) -> bool:
     return name in ("ReplicaNodes", "FilterResults") or request.api == "CreateAcls"
 
 
+def is_default(name: str, source: int) -> bool:
+    return source not in DYNAMIC_SOURCES or (name, source) == PRESET
+
+
 def without_choices(subject: str, fields: dict) -> dict:
     """Drops what each cluster may choose: its defaults, and the replicas that nobody has assigned."""
-    if "ConfigSource" in fields and fields["ConfigSource"] not in DYNAMIC_SOURCES:
+    if "ConfigSource" in fields and is_default(fields["Name"], fields["ConfigSource"]):
         return {"Name": fields["Name"]}
     if "ReplicaNodes" in fields and subject == "topics":
         return fields | {

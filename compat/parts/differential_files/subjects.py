@@ -385,7 +385,12 @@ def offsets(dice: Dice) -> Round:
 
     def commit() -> Request:
         member = dice.usually([{}], [{"GenerationIdOrMemberEpoch": 1, "MemberId": "m"}, {"MemberId": "m"}])
-        return dice.request("OffsetCommit", 2, 9, group, GroupId=group, Topics=of_topics(offset), **member)
+        chosen = of_topics(offset)
+        for topic in chosen:
+            # If Kafka refuses all offsets for their size, it creates a group that only some requests see.
+            if any(len(row["CommittedMetadata"] or "") > 4096 for row in topic["Partitions"]):
+                topic["Partitions"].append({"PartitionIndex": 1, "CommittedOffset": 5})
+        return dice.request("OffsetCommit", 2, 9, group, GroupId=group, Topics=chosen, **member)
 
     def fetch(chosen: list[dict] | None) -> Request:
         body = {"GroupId": group, "Topics": chosen}
