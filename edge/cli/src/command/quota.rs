@@ -68,6 +68,17 @@ pub(crate) struct Target {
 }
 
 impl Target {
+    /// These spellings work in an ACL, but as a quota they would limit nobody.
+    fn check_names(&self) -> anyhow::Result<()> {
+        let problem = match (self.for_user.as_deref(), self.for_client.as_deref()) {
+            (Some("*"), _) => "a quota has no wildcards; use --default-user",
+            (_, Some("*")) => "a quota has no wildcards; use --default-client",
+            (Some(user), _) if user.starts_with("User:") => "give the user's name without `User:`",
+            _ => return Ok(()),
+        };
+        Err(failure::usage(problem))
+    }
+
     fn entity(&self) -> Entity {
         let part =
             |name: Option<&str>, is_default: bool| (name.is_some() || is_default).then(|| Name::new(name));
@@ -82,7 +93,10 @@ impl Target {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { json, connect } => list(&connect, json).await?,
-        Command::Set { rates, target } => change(&target, assignments(&rates)?).await?,
+        Command::Set { rates, target } => {
+            target.check_names()?;
+            change(&target, assignments(&rates)?).await?;
+        }
         Command::Unset { names, target } => {
             let removals: Changes = names.into_iter().map(|name| (name, None)).collect();
             change(&target, removals).await?;
@@ -128,6 +142,16 @@ async fn change(target: &Target, changes: Changes) -> anyhow::Result<()> {
         .check(&changes)
         .map_err(|error| failure::usage(format!("{error}; see `malachi quota set --help`")))?;
     let client = target.connect.open(connect::ADMIN).await?;
+    // A mistyped name must not look as if its quota had been lifted.
+    let kinds = Vec::from_iter(changes.keys().filter_map(|name| entity.kind(name)));
+    let had_none = changes.values().all(Option::is_none)
+        && client
+            .list_quotas()
+            .await
+            .is_ok_and(|quotas| kinds.iter().all(|kind| quotas.rate(&entity, *kind).is_none()));
     client.set_quota(entity.clone(), changes.into()).await?;
+    if had_none {
+        return Ok(print::line(&format_args!("nothing changed: {entity} has no such quota"))?);
+    }
     Ok(print::line(&format_args!("changed the quotas of {entity}"))?)
 }

@@ -34,6 +34,10 @@ fn live_quotas_reach_open_connections_of_both_protocols() {
     let before = metric(&fixture, "malachi_produce_throttled_total");
     native.request(1, &produce("t", &["shares the user's quota"]));
     wait_for("a throttled produce", || metric(&fixture, "malachi_produce_throttled_total") > before);
+    assert!(fixture.run("quota set --for-user * producer_byte_rate=1GB").is_err());
+    assert!(
+        fixture.run("quota unset --for-user typo producer_byte_rate").unwrap().contains("nothing changed")
+    );
     fixture.run("quota unset --default-user producer_byte_rate").unwrap();
     assert!(native.reply().ok);
 
