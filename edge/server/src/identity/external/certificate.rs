@@ -4,6 +4,8 @@ use broker::Login;
 use x509_parser::extensions::GeneralName;
 
 use super::subject::{Rules, distinguished_name};
+use crate::identity::is_valid_username;
+use crate::telemetry::to_bounded_string;
 
 /// How certificates name their users.
 #[derive(Clone, Debug)]
@@ -27,11 +29,23 @@ impl Naming {
         if field != NameField::Subject {
             return Ok(Login::Proven { username: name.into() });
         }
-        let principal = self.rules.apply(&name).ok_or("no_matching_rule")?;
+        let principal = match self.principal(&name) {
+            Ok(principal) => principal,
+            Err(reason) => {
+                // The client sees only a closed connection, and the audit event has no user to name.
+                tracing::info!(subject = to_bounded_string(name.as_bytes()), reason, "certificate refused");
+                return Err(reason);
+            }
+        };
         // Rules that were copied from a Kafka cluster must not turn `CN=admin` into our administrator.
         let may_be_local =
             principal == name || self.local_users.iter().any(|user| *user == principal || user == "*");
         Ok(Login::Principal { name: principal.into(), may_be_local })
+    }
+
+    fn principal(&self, subject: &str) -> Result<String, &'static str> {
+        let principal = self.rules.apply(subject).ok_or("no_matching_rule")?;
+        if is_valid_username(principal.as_bytes()) { Ok(principal) } else { Err("invalid_username") }
     }
 }
 
@@ -110,6 +124,14 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn subject_must_map_to_a_valid_name() {
+        let rules = Rules::parse("RULE:CN=(.*)/$1/").unwrap();
+        let naming = Naming { field: None, rules, local_users: Vec::new() };
+        assert_eq!(naming.principal("O=other"), Err("no_matching_rule"));
+        assert_eq!(naming.principal("CN=*"), Err("invalid_username"));
     }
 
     #[test]
