@@ -76,6 +76,10 @@ fn parse(word: &str) -> Result<Entry<'_>, String> {
     if matches!(name, settings::LEADER_THROTTLED_RATE | settings::FOLLOWER_THROTTLED_RATE) {
         return Err("it can only be set while the broker runs".to_owned());
     }
+    // Its variable cannot be off, and would fall back to a day.
+    if name == settings::LOCAL_RETENTION_MS && entry.value.starts_with('-') {
+        return Err("give an age, or turn it off with `malachi config set local.retention.ms=off`".to_owned());
+    }
     settings::check(Scope::Cluster, name, Some(&entry.value)).map_err(|error| error.to_string())?;
     Ok(entry)
 }
@@ -105,7 +109,13 @@ mod tests {
 
     #[test]
     fn entry_that_would_not_act_is_refused() {
-        for text in ["typo=1", "message.max.bytes", "num.partitions=3", "log.cleanup.policy=compact"] {
+        for text in [
+            "typo=1",
+            "message.max.bytes",
+            "num.partitions=3",
+            "log.cleanup.policy=compact",
+            "log.local.retention.ms=-1",
+        ] {
             assert_eq!(resolve(text).problems.len(), 1, "{text}");
         }
     }
