@@ -52,6 +52,12 @@ pub(super) async fn consumer_group_heartbeat(
                 format!("Cannot upgrade classic group {group:.255} to consumer group because {cause}");
             return response.with_error_code(code).with_error_message(Some(string(message)));
         }
+        Err((code, _)) if code == ErrorCode::UnsupportedAssignor.code() => {
+            let name = request.server_assignor.as_deref().unwrap_or_default();
+            let message =
+                format!("ServerAssignor {name:.255} is not supported. Supported assignors: uniform, range.");
+            return response.with_error_code(code).with_error_message(Some(string(message)));
+        }
         Err((code, message)) => {
             return response.with_error_code(code).with_error_message(message.map(string));
         }
