@@ -27,7 +27,6 @@ LEFT_OUT = {
 
 MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has no separate controllers."
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
-LEADER_EPOCH = "Expects a leader epoch. Malachi reports none, because it never takes back a readable record."
 
 EXCEPTIONS = {
     "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
@@ -44,6 +43,10 @@ EXCEPTIONS = {
     # Configs and the admin client.
     # Consumers.
     "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
+    "*.PlaintextConsumerTest.testListTopics[*": OFFSETS_TOPIC,
+    "*.testAsyncConsumerWithOldGroupCoordinator[2]": (
+        "Turns the consumer protocol off with `group.coordinator.rebalance.protocols`, which Malachi lacks."
+    ),
     # Groups and metadata.
     # Producers and transactions.
     # Quotas and SCRAM.
