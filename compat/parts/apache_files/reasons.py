@@ -29,16 +29,6 @@ MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has n
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
 
 EXCEPTIONS = {
-    "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
-    "*.ListOffsetsRequestTest.testListOffsetsErrorCodes*": ANY_NODE,
-    "*.OffsetsForLeaderEpochRequestTest.testOffsetsForLeaderEpochErrorCodes*": ANY_NODE,
-    "*.ProduceRequestTest.testProduceToNonReplica*": ANY_NODE,
-    "*RequestTest.testCurrentEpochValidation*": CONSTANT_EPOCH,
-    "*.FetchRequestTest.testLastFetchedEpochValidation*": CONSTANT_EPOCH,
-    "*.TransactionsTest.testOffsetMetadataInSendOffsetsToTransaction*": COMMITTED_EPOCH,
-    "*.FetchRequestTest.testBrokerRespectsPartitionsOrderAndSizeLimits*": (
-        "Expects a part of a batch to fill the fetch up to its limit. Malachi sends whole batches only."
-    ),
     # Authorization.
     # Configs and the admin client.
     # Consumers.
@@ -49,6 +39,17 @@ EXCEPTIONS = {
     ),
     # Groups and metadata.
     # Producers and transactions.
+    "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
+    "*.ListOffsetsRequestTest.testListOffsetsErrorCodes*": ANY_NODE,
+    "*.OffsetsForLeaderEpochRequestTest.testOffsetsForLeaderEpochErrorCodes*": ANY_NODE,
+    "*.ProduceRequestTest.testProduceToNonReplica*": ANY_NODE,
+    "*RequestTest.testCurrentEpochValidation*": CONSTANT_EPOCH,
+    "*.FetchRequestTest.testLastFetchedEpochValidation*": CONSTANT_EPOCH,
+    "*.TransactionsTest.testOffsetMetadataInSendOffsetsToTransaction*": COMMITTED_EPOCH,
+    "*.FetchRequestTest.testBrokerRespectsPartitionsOrderAndSizeLimits*": (
+        "Expects a part of a batch to fill the fetch up to its limit. Malachi sends whole batches only."
+    ),
+    "*.ProducerFailureHandlingTest.testCannotSendToInternalTopic*": OFFSETS_TOPIC,
     # Quotas and SCRAM.
     # Streams.
     # Topics and placement.
