@@ -74,14 +74,8 @@ async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
             GroupReply::Failed(GroupError::Denied) if key_type == 1 => {
                 (ErrorCode::TransactionalIdAuthorizationFailed, "no ACL allows Describe on this id")
             }
-            GroupReply::Failed(GroupError::InvalidGroup) if key_type == 1 => {
-                (ErrorCode::InvalidRequest, "a transactional id has at most 32,767 bytes")
-            }
             GroupReply::Failed(GroupError::Denied) => {
                 (ErrorCode::GroupAuthorizationFailed, "no ACL allows Describe on this group")
-            }
-            GroupReply::Failed(GroupError::InvalidGroup) => {
-                (ErrorCode::InvalidGroupId, "a group name has at most 32,767 bytes")
             }
             _ => (ErrorCode::CoordinatorNotAvailable, "its vnode has no leader with a Kafka port"),
         },

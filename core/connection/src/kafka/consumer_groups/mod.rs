@@ -17,7 +17,7 @@ use kafka::messages::{
     ConsumerGroupHeartbeatResponse, GroupId, consumer_group_describe_response as described,
     consumer_group_heartbeat_response as granted,
 };
-use kafka::{ErrorCode, Pattern, StrBytes, Uuid, string};
+use kafka::{ErrorCode, Pattern, Uuid, string};
 use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::{TopicId, TopicName};
@@ -25,8 +25,6 @@ use types::{TopicId, TopicName};
 use super::Call;
 use super::groups::{FAN_OUT, ask, authorize, authorized_operations, client, code, code_of, identity, text};
 
-/// Of a member, instance or rack id.
-const ID_BYTES_MAX: usize = types::limits::KAFKA_ID_BYTES_MAX;
 /// Matching counts as this much work, because even a short expression can be slow to compile.
 pub(super) const MATCHING_BYTES: usize = 1024 * 1024;
 const CLASSIC_MEMBER: i8 = 0;
@@ -127,15 +125,14 @@ async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result
 fn violation(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Option<&'static str> {
     let epoch = request.member_epoch;
     let is_joining = request.member_epoch == JOINING;
-    let is_invalid = |id: &StrBytes| id.is_empty() || id.len() > ID_BYTES_MAX;
     let wants_an_id = version == 0 && is_joining && request.member_id.is_empty();
     let subscribes = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
     let owns_nothing = request.topic_partitions.as_ref().is_some_and(Vec::is_empty);
     let rules = [
         (request.group_id.is_empty(), "GroupId can't be empty."),
-        (is_invalid(&request.member_id) && !wants_an_id, "a member id has 1 to 32,767 bytes"),
-        (request.instance_id.as_ref().is_some_and(is_invalid), "an instance id has 1 to 32,767 bytes"),
-        (request.rack_id.as_ref().is_some_and(is_invalid), "a rack id has 1 to 32,767 bytes"),
+        (request.member_id.is_empty() && !wants_an_id, "the member id is empty"),
+        (request.instance_id.as_deref() == Some(""), "the instance id is empty"),
+        (request.rack_id.as_deref() == Some(""), "the rack id is empty"),
         (epoch < RESTARTING, "the member epoch is invalid"),
         (epoch == RESTARTING && request.instance_id.is_none(), "member epoch -2 needs an instance id"),
         (is_joining && request.rebalance_timeout_ms < 0, "a join needs a rebalance timeout"),

@@ -97,10 +97,8 @@ fn groups_and_transactional_ids_have_a_coordinator() {
     let found = broker.call(client, 0, FindCoordinatorRequest::default().with_key(string("g")));
     assert_eq!((found.error_code, &*found.host, found.port), (0, "localhost", 9092));
     let request = FindCoordinatorRequest::default()
-        .with_coordinator_keys(vec![string("a\nb"), string("g".repeat(32_768))]);
-    for (key_type, expected) in
-        [(0, [0, ErrorCode::InvalidGroupId.code()]), (1, [0, ErrorCode::InvalidRequest.code()])]
-    {
+        .with_coordinator_keys(vec![string("a\nb"), string("g".repeat(32_767))]);
+    for (key_type, expected) in [(0, [0, 0]), (1, [0, 0]), (9, [ErrorCode::InvalidRequest.code(); 2])] {
         let found = broker.call(client, 4, request.clone().with_key_type(key_type)).coordinators;
         assert_eq!(Vec::from_iter(found.iter().map(|it| it.error_code)), expected);
     }
