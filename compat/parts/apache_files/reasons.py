@@ -14,8 +14,21 @@ CONSTANT_EPOCH = "Expects a new leader epoch after a failover. Malachi's stays t
 COMMITTED_EPOCH = (
     "Commits a leader epoch that the partition never had, and expects it back. Malachi returns its own."
 )
+TELEMETRY = "Needs client telemetry (KIP-714), which Malachi does not offer."
+LOG_MANAGER = "Checks its result in the log manager of Kafka's process."
 
 LEFT_OUT = {
+    "*.ConfigCommandIntegrationTest.*ClientMetrics*": TELEMETRY,
+    "*.testListClientMetricsResources[*": TELEMETRY,
+    "*.PlaintextAdminIntegrationTest.testListGroups[*": SHARE_GROUPS,
+    "*.PlaintextAdminIntegrationTest.testAbortTransaction[*": (
+        "Sends WriteTxnMarkers, a request between Kafka's own nodes."
+    ),
+    "*.PlaintextAdminIntegrationTest.testAlterReplicaLogDirs[*": LOG_MANAGER,
+    "*.testDynamicTopicConfigChange[*": LOG_MANAGER,
+    "*.testDeleteRecordsAfterCorruptRecords[*": "Edits one of Kafka's log files.",
+    "*.testCreateTopicsReturnsConfigs[*": "Calls the controller in Kafka's process.",
+    "*.testUpdateBrokerConfigNotAffectedByInvalidConfig[*": "Reads a config from the broker's memory.",
     "*.ProduceRequestTest.testCorruptLz4*": "Reads a metric from the registry in Kafka's process.",
     "*.FetchRequestTest.testEpochValidationWithinFetchSession*": FETCH_SESSIONS,
     "*.FetchRequestTest.testCreateIncrementalFetch*": FETCH_SESSIONS,
@@ -27,10 +40,41 @@ LEFT_OUT = {
 
 MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has no separate controllers."
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
+KEYSTORES = "Sets a listener's Java keystore. Malachi refuses that, and has its own TLS settings."
+LOGGERS = "Names the loggers of Kafka's Java classes. Malachi's only logger is `root`."
+NO_UNCLEAN_ELECTION = (
+    "Expects a partition to need an unclean election. In Malachi, the replica that returns lacks no "
+    "acknowledged record, and already leads."
+)
 
 EXCEPTIONS = {
     # Authorization.
     # Configs and the admin client.
+    "*.testDynamicBrokerConfigUpdateUsingKraft[*": KEYSTORES,
+    "*.testUpdatePerBrokerConfigWithListenerName*": KEYSTORES,
+    "*.testUpdateClusterWideConfigInKRaft*": (
+        "Sets the retention of one broker. All replicas of a segment expire together, so that is refused."
+    ),
+    "*.testUpdateInvalidBrokerConfigs[*": "Expects a broker to store an unknown config. Malachi refuses it.",
+    "*.testDescribeAndAlterConfigs[*": "Expects a broker to list all of Kafka's nearly 300 configs.",
+    "*ForLog4jLogLevels[*": LOGGERS,
+    "*ForLog4jLogLevelsCanResetLoggerToCurrentRoot[*": LOGGERS,
+    "*.PlaintextAdminIntegrationTest.testAclOperations[*": (
+        "Expects `SECURITY_DISABLED`. Malachi's authorizer cannot be turned off."
+    ),
+    "*.PlaintextAdminIntegrationTest.testDescribeTransactions[*": (
+        "Needs the topic `__transaction_state`, which Malachi does not have."
+    ),
+    "*.PlaintextAdminIntegrationTest.testListTransactions[*": "Expects the first producer id to be 0.",
+    "*.testListTopicsWithOptionListInternal[*": OFFSETS_TOPIC,
+    "*.testLongTopicNames[*": (
+        "Expects a name of 249 characters to be too long for a move between log directories. A node has one."
+    ),
+    "*.testElectUncleanLeadersAndNoop[*": NO_UNCLEAN_ELECTION,
+    "*.testElectUncleanLeadersForAllPartitions[*": NO_UNCLEAN_ELECTION,
+    "*.testElectUncleanLeadersForManyPartitions[*": NO_UNCLEAN_ELECTION,
+    "*.testElectUncleanLeadersForOnePartition[*": NO_UNCLEAN_ELECTION,
+    "*.testElectUncleanLeadersWhenNoLiveBrokers[*": MAJORITY,
     # Consumers.
     "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerTest.testListTopics[*": OFFSETS_TOPIC,
