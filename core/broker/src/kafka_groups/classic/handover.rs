@@ -59,6 +59,13 @@ impl Classic {
         })
     }
 
+    /// Whether members need more from their leader than partitions. What librdkafka's sticky assignor adds is only a
+    /// copy of their earlier assignments.
+    pub(in crate::kafka_groups) fn has_custom_assignor(&self) -> bool {
+        &*self.header.protocol != "cooperative-sticky"
+            && self.established_members().any(|(_, row)| kafka::consumer::has_user_data(&row.assignment))
+    }
+
     /// Leaves out those that are in no generation yet. They have no partitions, and may not know their ids.
     pub(in crate::kafka_groups) fn established_members(&self) -> impl Iterator<Item = (&Arc<str>, &Row)> {
         self.members.iter().filter(|(_, member)| !member.is_new).map(|(id, member)| (id, &member.row))

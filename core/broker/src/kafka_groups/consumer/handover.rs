@@ -1,6 +1,6 @@
 //! Takes over the members of a classic group, and hands them back.
 
-use kafka::consumer::{assigned_partitions, has_user_data, owned_partitions};
+use kafka::consumer::{assigned_partitions, owned_partitions};
 
 use super::{Consumer, Member};
 use crate::api::kafka::consumer_groups::{ClassicTerms, Profile};
@@ -36,7 +36,7 @@ impl Consumer {
     fn member_from(&self, row: &Row) -> Result<Member, GroupError> {
         let assigned =
             self.with_topic_ids(&assigned_partitions(&row.assignment).ok_or(GroupError::NotConsumers)?);
-        if has_user_data(&row.assignment) || !assigned.is_disjoint(&self.held) {
+        if !assigned.is_disjoint(&self.held) {
             return Err(GroupError::CustomAssignor);
         }
         let terms =

@@ -67,6 +67,9 @@ impl Machine {
             if *classic.protocol_type() != *kafka::consumer::PROTOCOL_TYPE {
                 return Err(GroupError::NotConsumers);
             }
+            if classic.has_custom_assignor() {
+                return Err(GroupError::CustomAssignor);
+            }
         }
         let mut group = Consumer::take_over(step, classic)?;
         step.ensure_room(group.roster.bytes().saturating_sub(classic.roster.bytes()))?;

@@ -125,10 +125,11 @@ fn named_topics_are_assigned_before_those_of_a_pattern() {
 
 #[test]
 fn group_changes_its_protocol_unless_its_assignor_sends_more_than_partitions() {
-    for user_data in [&b"\0\0\0\0"[..], b"\0\0\0\x01x"] {
+    let some = &b"\0\0\0\x01x"[..];
+    for (assignor, user_data) in [("range", &[0_u8; 4][..]), ("cooperative-sticky", some), ("stream", some)] {
         let broker = &mut Broker::start();
         create(broker, "t");
-        let protocol = JoinGroupRequestProtocol::default().with_name(string("range"));
+        let protocol = JoinGroupRequestProtocol::default().with_name(string(assignor));
         let classic = JoinGroupRequest::default()
             .with_group_id(string("g").into())
             .with_session_timeout_ms(10_000)
@@ -143,7 +144,7 @@ fn group_changes_its_protocol_unless_its_assignor_sends_more_than_partitions() {
         call(broker, "admin", 3, sync.clone().with_generation_id(1).with_assignments(vec![own]));
 
         let joined = call(broker, "admin", 1, join());
-        if user_data.ends_with(b"x") {
+        if assignor == "stream" {
             assert_eq!(joined.error_code, ErrorCode::GroupIdNotFound.code());
             assert!(joined.error_message.unwrap().contains("custom assignor"));
             continue;
