@@ -108,9 +108,7 @@ impl Definition {
             "retention.ms" => "Time from a segment's seal to its deletion. Record timestamps play no part.",
             "segment.bytes" => "The largest size of a segment. `MALACHI_SEGMENT_MAX_BYTES` also applies.",
             "segment.ms" => "Age at which a segment is sealed, but no sooner than after a second.",
-            "transaction.max.timeout.ms" => {
-                "The longest timeout that a transactional producer may ask for, at most a day."
-            }
+            "transaction.max.timeout.ms" => "The longest timeout that a transactional producer may ask for.",
             "unclean.leader.election.enable" => "Has no effect: no election is unclean.",
             _ if !self.has_effect => "Has no effect: it tunes Kafka's internals.",
             _ => return None,

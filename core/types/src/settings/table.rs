@@ -321,7 +321,7 @@ pub static ALL: &[Definition] = &[
         .for_cluster("TIER_KEPT_PERIOD_MS")
         .higher_is_safer(),
     native("tier.kept.spacing.ms", Kind::Millis(1, YEAR_MS), "3600000").for_cluster("TIER_KEPT_SPACING_MS"),
-    broker(TRANSACTION_TIMEOUT_MS, Kind::Int(1, 86_400_000), "3600000"),
+    broker(TRANSACTION_TIMEOUT_MS, POSITIVE, "3600000"),
     native("trash.retention.ms", Kind::Millis(0, YEAR_MS), DAY)
         .for_cluster("TRASH_RETENTION_MS")
         .higher_is_safer(),
