@@ -53,6 +53,9 @@ def install(suite: str, installed: Path, broker: str) -> list[Path]:
         # The tests of log levels need real loggers, and the log4j2.yaml of their own jar.
         path.insert(2, next(jars.glob("kafka_*-test.jar")))
         path.append(jvm.install(installed / "logger", [LOGGER]))
+    if suite == "streams":
+        # Some tests read what Streams logs, which only the log4j.properties of their own jar enables.
+        path.insert(2, next(jars.glob("kafka-streams-*-test.jar")))
     return path
 
 
