@@ -73,6 +73,29 @@ fn large_record_survives_a_crash_a_restore_and_an_import() {
 }
 
 #[test]
+fn reader_with_small_frames_is_told_which_setting_to_raise() {
+    let (fixture, port) = with_kafka(small_node().with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
+    let _broker = fixture.start();
+    ok(&fixture, "topic create t --partitions 1 --set max.message.bytes=50000000");
+    assert_eq!(produce(&mut connect(port), 2_000_000), None);
+    let error = runtime().block_on(async {
+        let mut options = client::Options::new(fixture.address(), "admin", "admin123");
+        options.frame_bytes_max = 1 << 20;
+        let client = client::Client::connect_with(options).await.unwrap();
+        let fetch = client::Fetch {
+            topic: Some("t".into()),
+            cursor: None,
+            group: None,
+            member: None,
+            max: 1,
+            wait_ms: 0,
+        };
+        client.fetch(fetch).await.map(drop).unwrap_err()
+    });
+    assert!(error.to_string().contains("Options::frame_bytes_max"), "{error}");
+}
+
+#[test]
 fn topic_compresses_native_writes() {
     let fixture = Fixture::new();
     let _broker = fixture.start();
