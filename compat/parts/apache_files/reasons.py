@@ -83,6 +83,7 @@ EXCEPTIONS = {
     ),
     # Groups and metadata.
     # Producers and transactions.
+    "*.testSendToPartitionWithFollowerShutdown*": MAJORITY,
     "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
     "*.ListOffsetsRequestTest.testListOffsetsErrorCodes*": ANY_NODE,
     "*.OffsetsForLeaderEpochRequestTest.testOffsetsForLeaderEpochErrorCodes*": ANY_NODE,
