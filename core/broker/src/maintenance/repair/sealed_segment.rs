@@ -488,8 +488,12 @@ impl RepairJob {
         alive.retain(|node| rules.allows(*node) || keep.contains(node));
         let item = Item::Segment(segment);
         let assignment = assignments::in_force(&ctx.meta, segment.range);
-        let start = assignment.map_or_else(|| keep.clone(), |goal| self.step_toward(goal, &keep, &alive, rf));
-        let repaired = placement_repair::repaired_set(item, &start, &alive, rf, rules.domains.as_ref());
+        let step = match assignment {
+            Some(goal) => self.step_toward(&ctx.meta, goal, &keep, &alive, rf),
+            None => assigned::Step { set: keep.clone(), width: rf },
+        };
+        let repaired =
+            placement_repair::repaired_set(item, &step.set, &alive, step.width, rules.domains.as_ref());
         // Complete replicas move only when nothing else is wrong with the set.
         let all_healthy =
             self.replicas.iter().all(|node| keep.contains(node) && self.is(*node, Condition::Complete));

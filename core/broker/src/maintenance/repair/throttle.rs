@@ -12,7 +12,7 @@ use types::settings::{
 use types::{Instant, NodeId, RangeId};
 
 use crate::context::Context;
-use crate::metadata::Catalog;
+use crate::metadata::{Catalog, assignments};
 use crate::replica::Source;
 
 /// A waiting copy notices a changed rate or a cancellation within this time.
@@ -62,11 +62,20 @@ impl Transfer {
         if let Source::Node(source) = self.from {
             // Tools list the replicas that Metadata reports, but an older segment may be on other nodes.
             let listed = self.listed(meta, LEADER_THROTTLED_REPLICAS);
-            let sender = listed.iter().find(|node| **node == source).or(listed.first());
+            let stand_in = listed.first().filter(|_| !self.was_reported(meta, source));
+            let sender = listed.iter().find(|node| **node == source).or(stand_in);
             throttles.extend(sender.map(|node| Throttle { node: *node, setting: LEADER_THROTTLED_RATE }));
         }
         throttles.retain(|throttle| throttle.rate(meta).is_some());
         throttles
+    }
+
+    /// Whether Metadata named this node before the reassignment, so that the operator could have listed it.
+    fn was_reported(self, meta: &Catalog, node: NodeId) -> bool {
+        assignments::of(meta, self.range).is_some_and(|assignment| match &assignment.reassignment {
+            Some(reassignment) => reassignment.original.contains(&node),
+            None => assignment.replicas.contains(&node),
+        })
     }
 
     /// The nodes that the topic's `setting` lists for the range's first partition.

@@ -1,7 +1,10 @@
 //! Explicit assignments, reassignments and elections.
 
 use metadata::cluster::Policy;
-use types::settings::{FOLLOWER_THROTTLED_RATE, FOLLOWER_THROTTLED_REPLICAS, REPLICAS, REQUIRE};
+use types::settings::{
+    FOLLOWER_THROTTLED_RATE, FOLLOWER_THROTTLED_REPLICAS, LEADER_THROTTLED_RATE, LEADER_THROTTLED_REPLICAS,
+    REPLICAS, REQUIRE,
+};
 use wire::request::{ConfigScope, NodeChange};
 
 use super::explain::{as_explanation, explain_range, text};
@@ -171,6 +174,23 @@ fn throttle_does_not_delay_the_repair_of_a_last_replica() {
     assert_eq!(reassign(&mut cluster, &[1, 2]), None);
     cluster.wait_until("the reassignment ends", |cluster| !is_listed(cluster));
     assert!(cluster.is_fully_replicated(0, "t", 2), "{:?}", cluster.segments(0, "t"));
+}
+
+#[test]
+fn throttled_node_delays_no_other() {
+    let mut cluster = assigned(3, &[0], 4);
+    let broker = cluster.nodes[0].node.ctx.meta.cluster().broker_id(id(1)).unwrap();
+    let list: &'static str = format!("0:{broker}").leak();
+    for (replicas, rate) in [
+        (LEADER_THROTTLED_REPLICAS, LEADER_THROTTLED_RATE),
+        (FOLLOWER_THROTTLED_REPLICAS, FOLLOWER_THROTTLED_RATE),
+    ] {
+        assert_eq!(cluster.call(0, alter("t", replicas, list)), Reply::DONE);
+        assert_eq!(cluster.call(0, set(ConfigScope::Cluster, rate, "1")), Reply::DONE);
+    }
+    assert_eq!(reassign(&mut cluster, &[0, 1, 2]), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(described(&mut cluster).in_sync, [0, 2]);
 }
 
 #[test]
