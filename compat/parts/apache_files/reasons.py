@@ -78,6 +78,7 @@ EXCEPTIONS = {
     # Consumers.
     "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerTest.testListTopics[*": OFFSETS_TOPIC,
+    "*.PlaintextConsumerCommitTest.testCommitMetadata[*": COMMITTED_EPOCH,
     "*.testAsyncConsumerWithOldGroupCoordinator[2]": (
         "Turns the consumer protocol off with `group.coordinator.rebalance.protocols`, which Malachi lacks."
     ),
