@@ -6,6 +6,7 @@ QUICK = ("ClientQuotasRequestTest", "LeaderElectionCommandTest")
 
 FETCH_SESSIONS = "Needs fetch sessions (KIP-227), which Malachi does not offer."
 BETWEEN_BROKERS = "Sends a version of AddPartitionsToTxn that only Kafka's own nodes use."
+ALL_KEYS = "Expects all requests to be listed, with those for delegation tokens and between Kafka's nodes."
 ANY_NODE = (
     "Expects `NOT_LEADER_OR_FOLLOWER` at once. Any node of Malachi serves any partition, and sends a client "
     "to the leader only after 10 s."
@@ -26,6 +27,12 @@ LEFT_OUT = {
     ),
     "*.PlaintextAdminIntegrationTest.testAlterReplicaLogDirs[*": LOG_MANAGER,
     "*.testDynamicTopicConfigChange[*": LOG_MANAGER,
+    "*.testApiVersionsRequest[*": ALL_KEYS,
+    "*.testApiVersionsRequestIncludesUnreleasedApis[*": ALL_KEYS,
+    "*.testApiVersionsRequestValidationV0[*": ALL_KEYS,
+    "*.testBrokerApiVersionsCommandOutput[*": ALL_KEYS,
+    "*.GroupsCommandTest.testGroupCommand[*": SHARE_GROUPS,
+    "*.testDescribeQuorumStatusSuccessful[*": "Connects to one of Kafka's controllers.",
     "*.testDeleteRecordsAfterCorruptRecords[*": "Edits one of Kafka's log files.",
     "*.testCreateTopicsReturnsConfigs[*": "Calls the controller in Kafka's process.",
     "*.testUpdateBrokerConfigNotAffectedByInvalidConfig[*": "Reads a config from the broker's memory.",
@@ -41,6 +48,9 @@ LEFT_OUT = {
 MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has no separate controllers."
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
 KEYSTORES = "Sets a listener's Java keystore. Malachi refuses that, and has its own TLS settings."
+CONTROLLERS = "Expects separate controllers as the quorum's voters. In Malachi, the brokers vote."
+HASH_ORDER = "Expects a list in the order of Kafka's hash table. Malachi sorts it."
+PROTOCOL_OFF = "Turns the consumer group protocol off. In Malachi, it is always on."
 LOGGERS = "Names the loggers of Kafka's Java classes. Malachi's only logger is `root`."
 NO_UNCLEAN_ELECTION = (
     "Expects a partition to need an unclean election. In Malachi, the replica that returns lacks no "
@@ -79,10 +89,28 @@ EXCEPTIONS = {
     "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerTest.testListTopics[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerCommitTest.testCommitMetadata[*": COMMITTED_EPOCH,
-    "*.testAsyncConsumerWithOldGroupCoordinator[2]": (
-        "Turns the consumer protocol off with `group.coordinator.rebalance.protocols`, which Malachi lacks."
-    ),
+    "*.testAsyncConsumerWithOldGroupCoordinator[2]": PROTOCOL_OFF,
     # Groups and metadata.
+    "*WhenFeatureFlagNotEnabled[*": PROTOCOL_OFF,
+    "*.testConsumerGroupHeartbeatIsInaccessibleWhenDisabledByStaticConfig[*": PROTOCOL_OFF,
+    "*.testConsumerGroupDescribeWithNewGroupCoordinator[*": HASH_ORDER,
+    "*.testListGroupsWithNewConsumerGroupProtocolAndNewGroupCoordinator[*": HASH_ORDER,
+    "*.testApiVersionsRequestWithUnsupportedVersion[*": (
+        "Expects 4 as the newest version of ApiVersions. Malachi also has version 5, of Kafka 4.4."
+    ),
+    "*.testDescribeQuorum[*": CONTROLLERS,
+    "*.testDescribeQuorumReplicationSuccessful[*": CONTROLLERS,
+    "*.ClusterToolTest.testUnregister[*": (
+        "Unregisters a broker. Removing a node is final in Malachi, so only its own tools do that."
+    ),
+    "*.testAutoCreateTopicWithInvalidReplicationFactor[*": MAJORITY,
+    "*.MetadataRequestTest.testAutoTopicCreation[*": (
+        "Expects an error from the Metadata request that creates a topic. Malachi answers with the new topic."
+    ),
+    "*.MetadataRequestTest.testIsInternal[*": OFFSETS_TOPIC,
+    "*.OffsetFetchRequestTest.testGroupErrors[*": (
+        "Expects no coordinator until `__consumer_offsets` is created. Malachi always has one."
+    ),
     # Producers and transactions.
     "*.testSendToPartitionWithFollowerShutdown*": MAJORITY,
     "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
