@@ -56,6 +56,10 @@ NO_UNCLEAN_ELECTION = (
     "Expects a partition to need an unclean election. In Malachi, the replica that returns lacks no "
     "acknowledged record, and already leads."
 )
+EVEN_FOLLOWERS = (
+    "Expects exactly as many replicas on each broker. Malachi deals out the leaders evenly, and chooses the "
+    "followers of each segment by rack and hash."
+)
 
 EXCEPTIONS = {
     # Authorization.
@@ -127,4 +131,15 @@ EXCEPTIONS = {
     # Quotas and SCRAM.
     # Streams.
     # Topics and placement.
+    "*.DeleteTopicsRequestTest.test*DeleteTopic*": (
+        "Checks a deletion with a Metadata request that creates the topic again. Kafka answers that request "
+        "with an error, and Malachi with the new topic."
+    ),
+    "*.RackAwareAutoTopicCreationTest.*": EVEN_FOLLOWERS,
+    "*.TopicCommandTest.testCreateAlterTopicWithRackAware[*": EVEN_FOLLOWERS,
+    "*.TopicCommandTest.testDescribeUnavailablePartitions[*": (
+        "Expects a partition without records or an assignment to go offline with its broker. Malachi gives "
+        "it to another."
+    ),
+    "*.ReassignPartitionsCommandTest.test*LogDirReassignment*": "Needs two log directories. A node has one.",
 }
