@@ -5,6 +5,7 @@ from part import SHARE_GROUPS
 QUICK = ("ClientQuotasRequestTest", "LeaderElectionCommandTest")
 
 FETCH_SESSIONS = "Needs fetch sessions (KIP-227), which Malachi does not offer."
+STORAGE_PLUGIN = "Loads a plugin for remote storage into Kafka's process."
 BETWEEN_BROKERS = "Sends a version of AddPartitionsToTxn that only Kafka's own nodes use."
 ALL_KEYS = "Expects all requests to be listed, with those for delegation tokens and between Kafka's nodes."
 ANY_NODE = (
@@ -19,6 +20,8 @@ TELEMETRY = "Needs client telemetry (KIP-714), which Malachi does not offer."
 LOG_MANAGER = "Checks its result in the log manager of Kafka's process."
 
 LEFT_OUT = {
+    "*.GetOffsetShellTest.testGetOffsetsByEarliestLocalSpec*": STORAGE_PLUGIN,
+    "*.GetOffsetShellTest.testGetOffsetsByLatestTieredSpec*": STORAGE_PLUGIN,
     "*.ConfigCommandIntegrationTest.*ClientMetrics*": TELEMETRY,
     "*.testListClientMetricsResources[*": TELEMETRY,
     "*.PlaintextAdminIntegrationTest.testListGroups[*": SHARE_GROUPS,
@@ -116,6 +119,8 @@ EXCEPTIONS = {
         "Expects no coordinator until `__consumer_offsets` is created. Malachi always has one."
     ),
     # Producers and transactions.
+    "*.GetOffsetShellTest.testTopicPartitionsArg[*": OFFSETS_TOPIC,
+    "*.GetOffsetShellTest.testTopicPartitionsArgWithInternalIncluded*": OFFSETS_TOPIC,
     "*.testSendToPartitionWithFollowerShutdown*": MAJORITY,
     "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
     "*.ListOffsetsRequestTest.testListOffsetsErrorCodes*": ANY_NODE,
