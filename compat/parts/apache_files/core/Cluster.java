@@ -141,6 +141,7 @@ public class Cluster {
                 member.ports.putIfAbsent(name.value(), Node.freePort());
                 var builder = (KafkaPrincipalBuilder) Utils.newInstance(type);
                 var context = new PlaintextAuthenticationContext(InetAddress.getLoopbackAddress(), name.value());
+                if (hasAuthorizer(config)) seedUser(config, builder.build(context).getName(), settings);
                 int port = member.ports.get(name.value());
                 member.relays.add(new Relay(port, own[index], () -> ensureUser(config, builder.build(context))));
             }
@@ -165,6 +166,15 @@ public class Cluster {
             }
         }
         return users.toString();
+    }
+
+    /** Some tests give a new connection half a second, which is too short to create its user. */
+    private static void seedUser(KafkaConfig config, String name, Map<String, Object> settings) {
+        synchronized (USERS) {
+            if (name.equals("ANONYMOUS") || !USERS.add(name)) return;
+        }
+        String user = name + ":" + Node.PASSWORD + ":" + permissions(config, name);
+        settings.put("DEFAULT_USERS", settings.get("DEFAULT_USERS") + ";" + user);
     }
 
     private static String ensureUser(KafkaConfig config, KafkaPrincipal principal) throws Exception {
