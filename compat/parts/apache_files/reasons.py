@@ -20,6 +20,7 @@ TELEMETRY = "Needs client telemetry (KIP-714), which Malachi does not offer."
 LOG_MANAGER = "Checks its result in the log manager of Kafka's process."
 
 LEFT_OUT = {
+    "*.testAuthorizationWithTopicExisting[*": "Sends WriteTxnMarkers, a request between Kafka's own nodes.",
     "*.GetOffsetShellTest.testGetOffsetsByEarliestLocalSpec*": STORAGE_PLUGIN,
     "*.GetOffsetShellTest.testGetOffsetsByLatestTieredSpec*": STORAGE_PLUGIN,
     "*.ConfigCommandIntegrationTest.*ClientMetrics*": TELEMETRY,
@@ -51,6 +52,7 @@ LEFT_OUT = {
 MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has no separate controllers."
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
 KEYSTORES = "Sets a listener's Java keystore. Malachi refuses that, and has its own TLS settings."
+REGEX_AT_ONCE = "Expects no partitions in the first answer to a regex subscription. Malachi assigns at once."
 CONTROLLERS = "Expects separate controllers as the quorum's voters. In Malachi, the brokers vote."
 HASH_ORDER = "Expects a list in the order of Kafka's hash table. Malachi sorts it."
 PROTOCOL_OFF = "Turns the consumer group protocol off. In Malachi, it is always on."
@@ -66,6 +68,13 @@ EVEN_FOLLOWERS = (
 
 EXCEPTIONS = {
     # Authorization.
+    "*.testPatternSubscriptionMatchingInternalTopic*": OFFSETS_TOPIC,
+    "*.testOffsetFetchMultipleGroupsAuthorization[*": COMMITTED_EPOCH,
+    "*.testConsumerGroupHeartbeaWithRegex[*": REGEX_AT_ONCE,
+    "*.testConsumerGroupHeartbeaWithRegexWithDifferentMemberAcls[*": REGEX_AT_ONCE,
+    "*.testOffsetsForLeaderEpochClusterPermission[*": (
+        "Expects `ClusterAction`, the permission of Kafka's replicas, to stand in for `Describe` on a topic."
+    ),
     # Configs and the admin client.
     "*.testDynamicBrokerConfigUpdateUsingKraft[*": KEYSTORES,
     "*.testUpdatePerBrokerConfigWithListenerName*": KEYSTORES,
