@@ -30,7 +30,11 @@ pub(crate) fn permits(ctx: &Context, session: &Session, access: Access<'_>, topi
         Access::Topic(operation) => on_topic(operation),
         Access::NotDenied(operation) => !is_denied(ctx, session, operation, Resource::Topic(topic)),
         Access::CreateTopic(name) => on_topic_or_cluster(ctx, session, Operation::Create, name),
-        Access::DeleteTopic => on_topic_or_cluster(ctx, session, Operation::Delete, topic),
+        // Kafka lets nobody delete a topic that a rule hides from them.
+        Access::DeleteTopic => {
+            on_topic_or_cluster(ctx, session, Operation::Delete, topic)
+                && !is_denied(ctx, session, Operation::Describe, Resource::Topic(topic))
+        }
         Access::FixedSetup(changes) => {
             can_choose_settings(ctx, session, topic) || are_open_to_creators(ctx, changes)
         }

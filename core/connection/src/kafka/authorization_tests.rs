@@ -374,6 +374,16 @@ fn topic_requests_need_their_operation_whether_the_topic_exists_or_not() {
 }
 
 #[test]
+fn hidden_topic_cannot_be_deleted() {
+    let mut fixture = Fixture::new(USER, true);
+    let allow = Rule::allow(USER, Operation::All, TOPIC);
+    fixture.set(&[allow.clone(), Rule::deny(USER, Operation::Describe, TOPIC)]);
+    assert_eq!(fixture.delete_topic(), denial(TOPIC));
+    fixture.set(&[allow]);
+    assert_eq!(fixture.delete_topic(), 0);
+}
+
+#[test]
 fn create_on_the_topic_or_the_cluster_allows_any_config_but_shows_none() {
     let mut fixture = Fixture::new(USER, true);
     let mut request = creation();
