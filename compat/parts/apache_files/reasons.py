@@ -123,7 +123,6 @@ EXCEPTIONS = {
     "*.MetadataRequestTest.testAutoTopicCreation[*": (
         "Expects an error from the Metadata request that creates a topic. Malachi answers with the new topic."
     ),
-    "*.MetadataRequestTest.testIsInternal[*": OFFSETS_TOPIC,
     "*.OffsetFetchRequestTest.testGroupErrors[*": (
         "Expects no coordinator until `__consumer_offsets` is created. Malachi always has one."
     ),

@@ -189,5 +189,6 @@ pub(super) fn describe(cluster: &Cluster, found: Found, with_operations: bool) -
     response
         .with_name(Some(kafka::string(topic.name.as_str()).into()))
         .with_topic_id(Uuid::from_u128(topic.id.0))
+        .with_is_internal(KAFKA_INTERNAL_TOPICS.contains(&topic.name.as_str()))
         .with_partitions(partitions.collect())
 }

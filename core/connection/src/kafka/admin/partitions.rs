@@ -84,6 +84,7 @@ impl Page {
                 .with_error_code(topic.error_code)
                 .with_name(Some(name))
                 .with_topic_id(topic.topic_id)
+                .with_is_internal(topic.is_internal)
                 .with_topic_authorized_operations(topic.topic_authorized_operations)
                 .with_partitions(partitions);
             self.response.topics.push(described);

@@ -211,6 +211,15 @@ fn automatic_creation_needs_the_setting_the_flag_and_the_permission() {
 }
 
 #[test]
+fn topic_with_one_of_kafkas_own_names_is_internal() {
+    let mut client = Client::start(false);
+    for (name, is_internal) in [("__consumer_offsets", true), ("__other", false)] {
+        client.create(configured("retention.ms", "5000").with_name(string(name).into()));
+        assert_eq!(client.find(name, NO_ID, false).is_internal, is_internal);
+    }
+}
+
+#[test]
 fn only_what_was_set_has_the_topic_as_its_source() {
     let mut client = Client::start(false);
     client.create(configured("retention.ms", "5000"));
