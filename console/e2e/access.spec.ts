@@ -32,7 +32,7 @@ test("a user is created, given rights, unlocked and deleted", async ({ page, clu
   await expect(page.getByText("has the global consume permission")).toBeVisible();
   await button(page.getByRole("row", { name: "consume web.*" }), "Revoke").click();
   await confirm(page, "Revoke access");
-  await expect(page.getByText("No ACLs")).toBeVisible();
+  await expect(page.getByText("No grants")).toBeVisible();
 
   await lockOut(cluster, username);
   await expect(logIn()).rejects.toThrow("account_locked");
@@ -60,7 +60,7 @@ test("a user's ACLs include the rules that are no grants", async ({ page, cluste
   await page.goto("/access");
   await button(page.getByRole("row", { name: "auditor" }), "ACLs").click();
   await expect(page.getByRole("row", { name: "consume web.*" })).toBeVisible();
-  const rule = page.getByRole("row", { name: "deny User:auditor describe_configs" });
+  const rule = page.getByRole("row", { name: "deny this user describe_configs" });
   await expect(rule).toContainText("web.payments.");
   await expect(rule.getByText("192.168.100.0/24")).toBeInViewport({ ratio: 1 });
   await expectAccessible(page);

@@ -5,7 +5,7 @@ import type { ColumnDef } from "@tanstack/react-table";
 import { KeyRound } from "lucide-react";
 import { useState } from "react";
 import { api, unwrap, type Schema } from "@/api/client";
-import { Confirm, DataTable, Empty, ErrorNotice, Notice, Pager, Panel } from "@/components";
+import { Confirm, DataTable, Empty, ErrorNotice, Notice, Pager, Panel, Status } from "@/components";
 import { useReturnFocus } from "@/lib/focus";
 import { usePaging } from "@/lib/url";
 
@@ -14,12 +14,22 @@ type Acl = Schema<"AclEntry">;
 const ROUTE = "/api/v1/users/{username}/acls";
 
 const RULE_COLUMNS: ColumnDef<Schema<"AclRule">>[] = [
-  { header: "Effect", accessorKey: "effect" },
-  { header: "Principal", accessorKey: "principal" },
+  {
+    header: "Effect",
+    cell: ({ row: { original: rule } }) => (
+      <Status tone={rule.effect === "deny" ? "bad" : "good"}>{rule.effect}</Status>
+    ),
+  },
+  { header: "For", cell: ({ row }) => (row.original.principal === "User:*" ? "every user" : "this user") },
   { header: "Operation", accessorKey: "operation" },
-  { header: "Resource", accessorKey: "resource_type" },
-  { header: "Pattern", accessorKey: "pattern_type" },
-  { header: "Name", cell: ({ row }) => <Code>{row.original.name}</Code> },
+  {
+    header: "Resource",
+    cell: ({ row: { original: rule } }) => (
+      <>
+        {rule.resource_type} {rule.pattern_type === "prefixed" && "prefix"} <Code>{rule.name}</Code>
+      </>
+    ),
+  },
   { header: "Host", accessorKey: "host" },
 ];
 
@@ -132,26 +142,32 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
           flush
           empty={(page) =>
             page.acls.length === 0 &&
-            !page.rules &&
             !paging.after && (
-              <Empty icon={KeyRound} title="No ACLs">
-                Only the user's permissions give it access to records.
+              <Empty icon={KeyRound} title="No grants">
+                Only the user's permissions {page.rules && "and the rules below"} give it access to records.
               </Empty>
             )
           }
         >
           {(page) => (
             <>
-              {page.acls.length > 0 && <DataTable label="ACLs" columns={columns} rows={page.acls} />}
+              <DataTable label="ACLs" columns={columns} rows={page.acls} />
               <Pager paging={paging} next={page.next} />
-              {page.rules && <DataTable label="Other rules" columns={RULE_COLUMNS} rows={page.rules} />}
             </>
           )}
         </Panel>
         {acls.data?.rules && (
-          <Notice tone="info">
-            Change rules with <Code>malachi acl</Code> or Kafka's tools. A deny rule beats every grant.
-          </Notice>
+          <Panel
+            title="Other rules"
+            description={
+              <>
+                A deny rule beats every grant. Change rules with <Code>malachi acl</Code> or Kafka's tools.
+              </>
+            }
+            flush
+          >
+            <DataTable label="Rules" columns={RULE_COLUMNS} rows={acls.data.rules} />
+          </Panel>
         )}
       </Stack>
       {revoking && (
