@@ -143,6 +143,7 @@ EXCEPTIONS = {
     "*.ProducerFailureHandlingTest.testCannotSendToInternalTopic*": OFFSETS_TOPIC,
     # Quotas and SCRAM.
     # Streams.
+    "*.PurgeRepartitionTopicIntegrationTest.*": "Sets `segment.bytes` to 2,000. Malachi's minimum is 1 MiB.",
     # Topics and placement.
     "*.DeleteTopicsRequestTest.test*DeleteTopic*": (
         "Checks a deletion with a Metadata request that creates the topic again. Kafka answers that request "
