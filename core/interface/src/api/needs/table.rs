@@ -93,10 +93,10 @@ fn of_wire(request: &R) -> Needs<'_> {
             about(topic, Access::DeleteTopic).leader().reported(KnownTopic)
         }
         R::ForceDeleteTopic { topic } | R::PurgeTopic { topic, id: None, force: true } => {
-            as_operator(Delete, topic).leader().reported(KnownTopic)
+            to_force_deletion(topic).leader().reported(KnownTopic)
         }
         R::PurgeTopic { topic, id: Some(_), force: false } => about(topic, Access::DeleteTopic).in_trash(),
-        R::PurgeTopic { topic, id: Some(_), force: true } => as_operator(Delete, topic).in_trash(),
+        R::PurgeTopic { topic, id: Some(_), force: true } => to_force_deletion(topic).in_trash(),
         R::UndeleteTopic { topic, .. } => {
             about(topic, Access::DeleteTopic).and(Access::NotDenied(Create)).in_trash()
         }
@@ -332,6 +332,10 @@ fn as_consumer<'a>(topic: &'a Str, group: &'a Str) -> Needs<'a> {
 
 fn to_create(topic: &Str) -> Needs<'_> {
     about(topic, Access::CreateTopic(bytes(topic))).existing(Existing::Nothing).leader()
+}
+
+fn to_force_deletion(topic: &Str) -> Needs<'_> {
+    about(topic, Access::DeleteTopic).and(Access::Role(Role::Operator))
 }
 
 /// An operator needs a cursor to reset a group.

@@ -26,6 +26,7 @@ const STOPPED: &[(Denied, &str)] = &[
         "seal_topic split_range force_split_range merge_ranges add_partitions pin_topic make_elastic",
     ),
     (Topic(Describe), "describe_topic routes list_groups list_segments explain describe_group"),
+    (Topic(Describe), "delete_topic force_delete_topic purge_topic"),
     (Topic(DescribeConfigs), "describe_setup describe_config get_policy preview_retention"),
     (Topic(AlterConfigs), "alter_topic configure bind_topic_policy accept_loss"),
     (Group(Read), "fetch subscribe open_stream commit leave_group"),
