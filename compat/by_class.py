@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 import passed
-from part import WORK, Classes, Result, matches
+from part import WORK, Classes, Result, matches, require
 
 
 def check(
@@ -26,10 +26,14 @@ def check(
     def is_wanted(result: Result) -> bool:
         return matches(result.method, selected[result.title]) and not part.reason_to_leave_out(result.test)
 
+    # A test that failed on Kafka by chance would never be required of Malachi.
+    unfinished = ("pending", "failed") if broker == "kafka" else ("pending",)
     remaining = {}
     for title, methods in selected.items():
         if resumes and (known := passed.read_class(store, title)):
-            methods = [result.method for result in known if result.outcome == "pending" and is_wanted(result)]
+            methods = [
+                result.method for result in known if result.outcome in unfinished and is_wanted(result)
+            ]
         if methods:
             remaining[title] = methods
     for results in part.run(broker, remaining, installed, logs):
@@ -58,6 +62,7 @@ def select(part: Classes, patterns: list[str]) -> dict[str, list[str]]:
     for pattern in patterns:
         classes, _, methods = pattern.partition("#")
         titles = [title for title in part.classes if matches(title, [classes, f"*.{classes}"])]
+        require(titles, f"{classes} matches no class")
         for title in titles:
             selected.setdefault(title, []).append(methods or "*")
     return selected

@@ -100,7 +100,8 @@ def classes_section(name: str, part: Classes) -> list[str]:
     blocks = [f"## {part.title}", paragraph(part.about)]
     if results:
         header = ["class", "pass", "fail", "do not count", "no baseline", "methods not run"]
-        blocks += [*summary(results, confirmed, f"{len(rows)} of {len(part.classes)}"), table(header, rows)]
+        blocks += summary(results, confirmed, f"{len(rows)} of {len(part.classes)}")
+        blocks += [suites_table(part, results), table(header, rows)]
         blocks += ["### Tests that fail", reasons_table(part, results, {"failed"})]
         blocks += ["### Tests that do not count", reasons_table(part, results, {"internals", "left out"})]
     if missing:
@@ -114,7 +115,7 @@ def summary(results: list[Result], confirmed: set[str], classes: str) -> list[st
     rate = (
         f"**{passes} of {passes + failures} tests pass ({passes / (passes + failures):.1%})**, in {classes} "
         f"classes. Another {others} do not count, because they need Kafka's internals or a feature that is "
-        "left out, or because they failed on Kafka too."
+        "left out, start no broker, or failed on Kafka too."
     )
     if pending := sum(result.outcome == "pending" for result in results):
         rate += f" {pending} methods of these classes have not run."
@@ -126,6 +127,16 @@ def summary(results: list[Result], confirmed: set[str], classes: str) -> list[st
         "Kafka passed."
     )
     return [paragraph(rate), paragraph(baseline)]
+
+
+def suites_table(part: Classes, results: list[Result]) -> str:
+    rows = []
+    for suite, titles in part.suites.items():
+        own = [result for result in results if result.title in titles]
+        passes, failures, _ = tally(own)
+        classes = f"{len({result.title for result in own})} of {len(titles)}"
+        rows.append([suite, classes, passes, failures, f"{passes / max(passes + failures, 1):.1%}"])
+    return table(["suite", "classes run", "pass", "fail", "pass rate"], rows)
 
 
 def tally(results: list[Result]) -> list[int]:
@@ -145,7 +156,7 @@ def reasons_table(part: Classes, results: list[Result], wanted: set[str]) -> str
 
 
 def short(name: str) -> str:
-    return "`" + re.sub(r"^(org\.apache\.)?kafka\.|integration\.", "", name) + "`"
+    return "`" + re.sub(r"^(org\.apache\.|integration\.)?kafka\.|integration\.", "", name) + "`"
 
 
 def paragraph(text: str) -> str:

@@ -106,7 +106,8 @@ class Classes:
 
     title: str
     about: str
-    classes: list[str]
+    suites: dict[str, list[str]]
+    """The names of the classes in each suite."""
     run: Callable[[str, dict[str, list[str]], Path, Path], Iterable[list[Result]]]
     """Takes the broker, the result of `by_class.select`, and the directories to install and to log in.
     Yields what `passed.update_class` takes."""
@@ -116,6 +117,10 @@ class Classes:
     """Patterns of the tests that neither run nor count, each with its reason."""
     exceptions: dict[str, str]
     """Patterns of the tests that are known to fail, each with its reason. They lower the pass rate."""
+
+    @property
+    def classes(self) -> list[str]:
+        return [title for titles in self.suites.values() for title in titles]
 
     def install(self, _directory: Path) -> None:
         """`run` installs only what its classes need."""

@@ -94,8 +94,9 @@ PART = Classes(
     "starts is a process of Malachi, and each that it stops gets SIGKILL. Classes are left out if they are "
     "about Kafka's internals, its plugins or a feature that Malachi does not offer, or if they need TLS or "
     "Kerberos. The nodes get Kafka's defaults, and four configs are raised to "
-    "[Malachi's minima](../../compat/parts/apache_files/Settings.java).",
-    classes=[name for classes in CLASSES.values() for name in classes],
+    "[Malachi's minima](../../compat/parts/apache_files/Settings.java). A test with variants for separate "
+    "and for combined controllers runs once.",
+    suites=CLASSES,
     run=run,
     quick=reasons.QUICK,
     left_out=reasons.LEFT_OUT,

@@ -19,7 +19,8 @@ public class Node {
     static final String ALL_PERMISSIONS = "admin,produce,consume";
     static final String OPEN_TO_ALL = "ANONYMOUS:" + PASSWORD + ":" + ALL_PERMISSIONS;
     private static final String USER = "adapter";
-    private static final String BINARY = System.getProperty("malachi");
+    /** Null in a run on Kafka. */
+    static final String BINARY = System.getProperty("malachi");
     private static final List<Node> ALL = new CopyOnWriteArrayList<>();
     /** Below the ephemeral ports, so that no connection takes the port of a node that is down. */
     private static final int FIRST_PORT = 28_000;
@@ -31,6 +32,8 @@ public class Node {
 
     static volatile Path log;
     static volatile String crash;
+    /** Whether a node has been running during the current test. */
+    static volatile boolean hasRun;
 
     final int id;
     final int[] kafkaPorts = {freePort(), freePort()};
@@ -71,6 +74,7 @@ public class Node {
         needsLogin = !all.get("DEFAULT_USERS").equals(OPEN_TO_ALL) || Boolean.TRUE.equals(all.get("GROUP_ACL_STRICT"));
         all.put("DEFAULT_USERS", USER + ":" + PASSWORD + ":" + ALL_PERMISSIONS + ";" + all.get("DEFAULT_USERS"));
         process = launch(all, "server");
+        hasRun = true;
     }
 
     public String address() {
@@ -79,6 +83,10 @@ public class Node {
 
     boolean isRunning() {
         return process != null;
+    }
+
+    static boolean isAnyRunning() {
+        return ALL.stream().anyMatch(Node::isRunning);
     }
 
     /** Sends SIGKILL. */

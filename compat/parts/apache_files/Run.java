@@ -98,6 +98,7 @@ public class Run implements TestExecutionListener {
     public void executionStarted(TestIdentifier test) {
         startMs = System.currentTimeMillis();
         Node.crash = null;
+        Node.hasRun = Node.isAnyRunning();
         Node.log = LOGS.resolve(className + "." + method(test) + ".log");
         if (logs.add(Node.log)) Node.log.toFile().delete();
         if (test.isTest()) log("=== " + test.getDisplayName());
@@ -126,6 +127,8 @@ public class Run implements TestExecutionListener {
             report(test, "skipped", "");
         } else if (error != null) {
             report(test, "failed", summary(error));
+        } else if (test.isTest() && Node.BINARY != null && !Node.hasRun) {
+            report(test, "left out", "Starts no broker.");
         } else if (test.isTest()) {
             report(test, "passed", "");
         }

@@ -2,7 +2,39 @@
 
 from part import SHARE_GROUPS
 
-QUICK = ("ClientQuotasRequestTest", "LeaderElectionCommandTest")
+# About ten minutes, with something of every subject, and no test that is known to wait for a timeout.
+QUICK = (
+    "AclCommandTest",
+    "DescribeAuthorizedOperationsTest",
+    "api.AuthorizerIntegrationTest#testAuthorizationWith*",
+    "api.AuthorizerIntegrationTest#*Transaction*",
+    "ClientQuotasRequestTest",
+    "ControllerMutationQuotaTest",
+    "*UserScramCredentials*",
+    "ConfigCommandIntegrationTest",
+    "PlaintextAdminIntegrationTest#test*AlterConfigs",
+    "PlaintextConsumerCommitTest",
+    "PlaintextConsumerFetchTest",
+    "ConsumerBounceTest#testConsumptionWithBrokerFailures",
+    "ConsumerProtocolMigrationTest",
+    "JoinGroupRequestTest",
+    "SyncGroupRequestTest",
+    "*OffsetCommitRequestTest",
+    "DeleteConsumerGroupsTest",
+    "EdgeCaseRequestTest",
+    "LogAppendTimeTest",
+    "ProducerFailureHandlingTest",
+    "TransactionsTest#testBasicTransactions",
+    "TransactionsTest#testFencing*",
+    "AddPartitionsTest",
+    "CreateTopicsRequestTest",
+    "LeaderElectionCommandTest",
+    "ReassignPartitionsCommandTest#testReassignment",
+    "ReassignPartitionsCommandTest#testCancellationWithBootstrapServer",
+    "GlobalKTableEOSIntegrationTest",
+    "InternalTopicIntegrationTest",
+    "KStreamAggregationIntegrationTest",
+)
 
 FETCH_SESSIONS = "Needs fetch sessions (KIP-227), which Malachi does not offer."
 STORAGE_PLUGIN = "Loads a plugin for remote storage into Kafka's process."
@@ -102,6 +134,7 @@ EXCEPTIONS = {
     "*.testElectUncleanLeadersForOnePartition[*": NO_UNCLEAN_ELECTION,
     "*.testElectUncleanLeadersWhenNoLiveBrokers[*": MAJORITY,
     # Consumers.
+    "*.AdminClientRebootstrapTest.*": MAJORITY,
     "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerTest.testListTopics[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerCommitTest.testCommitMetadata[*": COMMITTED_EPOCH,
