@@ -44,6 +44,7 @@ ANY_NODE = (
     "Expects `NOT_LEADER_OR_FOLLOWER` at once. Any node of Malachi serves any partition, and sends a client "
     "to the leader only after 10 s."
 )
+FEATURE_LEVEL = "Lowers the feature `transaction.version`. Malachi always offers version 2, so Java uses it."
 CONSTANT_EPOCH = "Expects a new leader epoch after a failover. Malachi's stays the same."
 COMMITTED_EPOCH = (
     "Commits a leader epoch that the partition never had, and expects it back. Malachi returns its own."
@@ -160,6 +161,8 @@ EXCEPTIONS = {
         "Expects no coordinator until `__consumer_offsets` is created. Malachi always has one."
     ),
     # Producers and transactions.
+    "*.testTransactionAfterProducerIdExpires[1]": FEATURE_LEVEL,
+    "*.testTransactionAfterProducerIdExpires[2]": FEATURE_LEVEL,
     "*.GetOffsetShellTest.testTopicPartitionsArg[*": OFFSETS_TOPIC,
     "*.GetOffsetShellTest.testTopicPartitionsArgWithInternalIncluded*": OFFSETS_TOPIC,
     "*.testSendToPartitionWithFollowerShutdown*": MAJORITY,
