@@ -254,7 +254,7 @@ fn a_pattern_that_matches_nothing_is_refused() {
         assert_refused(&mut cluster, &grant("ann", GrantKind::Produce, bad), Refusal::InvalidPattern);
         assert_refused(&mut cluster, &revoke("ann", GrantKind::Produce, bad), Refusal::InvalidPattern);
     }
-    let long = "x".repeat(200);
+    let long = "x".repeat(limits::TOPIC_NAME_BYTES_MAX);
     for good in [".*", "..*", "...", &long, &format!("{long}*")] {
         assert_eq!(run(&mut cluster, &grant("ann", GrantKind::Produce, good)), Reply::Granted, "{good}");
     }

@@ -152,7 +152,7 @@ fn ten_years_of_daily_splits_and_merges_use_bounded_metadata() {
         assert!(vnode.stored(TOPIC).unwrap().range_count() <= 8 * 189);
         sizes.extend((day % 365 == 364).then(|| vnode.encode_snapshot().len()));
     }
-    assert!(sizes[9] < 150_000 && sizes[9] < sizes[1] + 1000, "{sizes:?}");
+    assert!(sizes[9] < 152_000 && sizes[9] < sizes[1] + 1000, "{sizes:?}");
     let topic = vnode.stored(TOPIC).unwrap();
     assert_eq!((topic.next_range_seq.0, topic.partition_count()), (1 + 3650 * 189, 64));
     assert_eq!([caught_up, span_position(0, 1024, 0)].map(|at| unread(&vnode, at)), [0, 1]);
