@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use types::codec::Codec;
+use types::codec::{self, Codec, Reader, Writer};
 use types::collections::SortedMap;
 use types::quota::{Entity, Quotas};
 use types::settings::{self, Changes};
@@ -41,12 +41,45 @@ pub struct DeclaredValue {
     pub safety: u64,
 }
 
+/// Most nodes declare the same few kilobytes, so a snapshot leaves out a declaration that equals the one before it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Declarations(SortedMap<NodeId, Arc<Declaration>>);
+
+type EncodedDeclarations = SortedMap<NodeId, Option<Arc<Declaration>>>;
+
+impl Codec for Declarations {
+    const BYTES_MIN: usize = <EncodedDeclarations as Codec>::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        let mut rows = EncodedDeclarations::new();
+        let mut previous = None;
+        for (node, declaration) in &self.0 {
+            rows.insert(*node, (previous != Some(declaration)).then(|| Arc::clone(declaration)));
+            previous = Some(declaration);
+        }
+        rows.encode_to(out);
+    }
+
+    fn decode_from(reader: &mut Reader) -> Result<Self, codec::Error> {
+        reader.check_len(..=limits::NODES_MAX, "the number of declarations")?;
+        let rows: EncodedDeclarations = reader.read()?;
+        let mut all = SortedMap::new();
+        let mut previous: Option<Arc<Declaration>> = None;
+        for (node, own) in rows {
+            codec::ensure(own.is_none() || own != previous, "a repeated declaration")?;
+            let declaration = own.or(previous).ok_or(codec::Error::Invalid("the first declaration"))?;
+            all.insert(node, Arc::clone(&declaration));
+            previous = Some(declaration);
+        }
+        Ok(Self(all))
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Settings {
     live: settings::Settings,
     stored: SortedMap<Arc<str>, Arc<str>>,
-    #[codec(len = ..=limits::NODES_MAX)]
-    declared: SortedMap<NodeId, Declaration>,
+    declared: Declarations,
     default_factor_max: u8,
     #[codec(len = ..=limits::NODES_MAX)]
     brokers: SortedMap<NodeId, settings::Settings>,
@@ -131,7 +164,7 @@ impl Cluster {
     /// What `node` last declared.
     #[must_use]
     pub fn declared_settings(&self, node: NodeId) -> Option<&Declaration> {
-        self.settings.declared.get(&node)
+        self.settings.declared.0.get(&node).map(|declaration| &**declaration)
     }
 
     /// The environment's value for `node`, which was started with `own`.
@@ -158,18 +191,19 @@ impl Cluster {
         if settings.encoded_len() > BYTES_MAX {
             return Err(Refusal::InvalidCommand);
         }
-        self.settings.declared.insert(node, settings);
+        let equal = self.settings.declared.0.values().find(|other| ***other == settings).cloned();
+        self.settings.declared.0.insert(node, equal.unwrap_or_else(|| Arc::new(settings)));
         self.settle_settings();
         Ok(Reply::NodesChanged(self.nodes.revision))
     }
 
     /// Updates the stored values after a declaration or the removal of a node.
     pub(super) fn settle_settings(&mut self) {
-        let Settings { stored, declared, brokers, .. } = &mut self.settings;
+        let Settings { stored, declared: Declarations(declared), brokers, .. } = &mut self.settings;
         brokers.retain(|node, _| self.nodes.by_id.contains_key(node));
         declared.retain(|node, _| self.nodes.by_id.contains_key(node));
         stored.retain(|name, _| declared.values().any(|settings| settings.contains_key(name)));
-        let names = self.settings.declared.values().take(1).flat_map(SortedMap::keys);
+        let names = self.settings.declared.0.values().take(1).flat_map(|declaration| declaration.keys());
         let decided: Vec<_> = names.filter_map(|name| Some((name.clone(), self.decide(name)?))).collect();
         self.settings.stored.extend(decided);
         self.record_default_factor();
