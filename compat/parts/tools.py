@@ -139,7 +139,7 @@ PART = Part(
     title="Kafka's tools 4.4.0",
     about="Our own sessions on three nodes, with the tools for topics, configs, quotas, groups, ACLs, "
     "reassignments, elections, the quorum, transactions and records. Both brokers must match the same "
-    "expected output.",
+    "expected output. Apart from configs and placement, Kafka's results date from the sessions on one node.",
     install=lambda _: java(),
     run=run,
     starts_brokers=True,
