@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 import brokers
-from part import Scenarios, require, wait_for
+from part import Scenarios, matches, require, wait_for
 from parts.differential_files.comparison import essence
 from parts.differential_files.subjects import BROKERS, STEPS, SUBJECTS, Dice, Request, Round
 from protocol import Connection
@@ -73,8 +73,10 @@ def transcript(installed: Path, requests: Round) -> Path:
 
 
 def install(installed: Path) -> None:
-    """Gets Kafka's answers."""
-    everything = [requests for subject in SUBJECTS for _, requests in rounds(subject)]
+    """Gets Kafka's answers for the selected subjects."""
+    patterns = (os.environ.get("TESTS") or "*").split(",")
+    subjects = [subject for subject in SUBJECTS if matches(subject, patterns)]
+    everything = [requests for subject in subjects for _, requests in rounds(subject)]
     missing = [requests for requests in everything if not transcript(installed, requests).exists()]
     if missing:
         with brokers.kafka(installed / "kafka.log", nodes=3) as env, Client(env) as kafka:
