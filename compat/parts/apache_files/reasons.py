@@ -178,6 +178,12 @@ EXCEPTIONS = {
     ),
     "*.ProducerFailureHandlingTest.testCannotSendToInternalTopic*": OFFSETS_TOPIC,
     # Quotas and SCRAM.
+    **dict.fromkeys(
+        ["*QuotaTest.testThrottledProducerConsumer*", "*QuotaTest.testQuotaOverrideDelete*"],
+        "Reaches its quota only with about 60 writes a second, one after another. The recorded run, of a "
+        "debug build on an overloaded machine, made about 20.",
+    ),
+    "*.testMetadataVersionTooLow*": "Expects a `metadata.version` that is too old for SCRAM.",
     # Streams.
     "*.PurgeRepartitionTopicIntegrationTest.*": "Sets `segment.bytes` to 2,000. Malachi's minimum is 1 MiB.",
     # Topics and placement.
