@@ -130,7 +130,7 @@ fn backups() {
 
 #[test]
 fn operator() {
-    let total = run("operator", 0..8);
+    let total = run("operator", 0..16);
     exceeds(&total, &[("commands", 500), ("records_acknowledged", 2000), ("transactions_committed", 40)]);
     exceeds(&total, &[("drains_in_outages", 0), ("copies_removed", 50), ("min_insync_audits", 10)]);
     exceeds(&total, &[("late_retries", 50), ("records_dropped", 300), ("full_reads", 12), ("outages", 0)]);
