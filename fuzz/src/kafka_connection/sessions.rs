@@ -38,7 +38,7 @@ pub(crate) fn frames() -> Vec<Vec<u8>> {
 fn sessions() -> impl Iterator<Item = Vec<Bytes>> {
     /// A session, and the last version to run it in.
     type Script = (fn(&mut Session), i16);
-    let scripts: [Script; 11] = [
+    let scripts: [Script; 12] = [
         (records, 18),
         (classic_group, 9),
         (consumer_group, 1),
@@ -47,6 +47,7 @@ fn sessions() -> impl Iterator<Item = Vec<Bytes>> {
         (topics, 7),
         (configs, 4),
         (cluster, 5),
+        (placement, 2),
         (acls, 3),
         (credentials, 0),
         (logins, 2),
@@ -308,6 +309,19 @@ fn cluster(it: &mut Session) {
     it.send(DescribeClientQuotasRequest::default());
     let topic = new!(OffsetForLeaderTopic { topic: topic(), partitions: vec![Default::default()] });
     it.send(new!(OffsetForLeaderEpochRequest { topics: vec![topic] }));
+}
+
+fn placement(it: &mut Session) {
+    use {alter_partition_reassignments_request::*, alter_replica_log_dirs_request::*};
+    it.create_topic(0);
+    let partition = new!(ReassignablePartition { replicas: Some(vec![BrokerId(1)]) });
+    let reassigned = new!(ReassignableTopic { name: topic(), partitions: vec![partition] });
+    it.send(new!(AlterPartitionReassignmentsRequest { topics: vec![reassigned] }));
+    let elected = new!(elect_leaders_request::TopicPartitions { topic: topic(), partitions: vec![0] });
+    it.send(new!(ElectLeadersRequest { topic_partitions: Some(vec![elected]) }));
+    let moved = new!(AlterReplicaLogDirTopic { name: topic(), partitions: vec![0] });
+    let dir = new!(AlterReplicaLogDir { path: "/log".into(), topics: vec![moved] });
+    it.send(new!(AlterReplicaLogDirsRequest { dirs: vec![dir] }));
 }
 
 /// The user may write to a topic. In the filters, 1 and null match anything.
