@@ -39,7 +39,7 @@ fn sample(world: &mut World, client: usize) -> BytesMut {
         }
         2 => frame.put_u32(u32::try_from(world.config.frame_bytes_max).expect("a small limit") + 1),
         shape @ 5.. => {
-            let record = produce::sample(world, 0, 0, None);
+            let record = record(world, client);
             let mut batch = ProduceBatch::from_produce(Produce::new(b"a", &[record]));
             if shape == 5 && world.clients[client].has_permission(broker::Operation::Write) {
                 // Either the records are not compressed, or what is compressed is not a record.
@@ -55,7 +55,7 @@ fn sample(world: &mut World, client: usize) -> BytesMut {
             Request::ProduceBatch(batch).encode(correlation_id, &mut frame);
         }
         shape => {
-            request(world).encode(correlation_id, &mut frame);
+            request(world, client).encode(correlation_id, &mut frame);
             if shape == 3 {
                 // Decoders must reject both truncated input and trailing bytes.
                 let len = world.rng.random_range(PREFIX_BYTES + 6..frame.len());
@@ -70,7 +70,16 @@ fn sample(world: &mut World, client: usize) -> BytesMut {
     frame
 }
 
-fn request(world: &mut World) -> Request {
+/// The connection denies a large produce before it decodes it, so a client that may not write sends a small one.
+fn record(world: &mut World, client: usize) -> types::record::Record {
+    let mut record = produce::sample(world, 0, 0, None);
+    if !world.clients[client].has_permission(broker::Operation::Write) {
+        record.value.truncate(120);
+    }
+    record
+}
+
+fn request(world: &mut World, client: usize) -> Request {
     let topic = world.name_to_send(Some(0));
     match world.rng.random_range(0..5) {
         0 => Request::CreateTopic { topic, keyspace_bits: 0 },
@@ -78,7 +87,7 @@ fn request(world: &mut World) -> Request {
         2 => Request::MergeRanges { topic, a: 1, b: 2 },
         3 => Request::SeekTime { topic, at_ms: 7 },
         _ => {
-            let record = produce::sample(world, 0, 0, None);
+            let record = record(world, client);
             Request::Produce(Produce::new(b"a", &[record]))
         }
     }
