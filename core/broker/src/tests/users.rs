@@ -145,7 +145,7 @@ fn node_is_ready_only_after_seeding_users() {
 
 #[test]
 fn invalid_seed_user_does_not_block_startup() {
-    let bad = SeedUser { name: "no name".into(), hash: "$x$".into(), permissions: NO_PERMISSIONS };
+    let bad = SeedUser { name: "no\nname".into(), hash: "$x$".into(), permissions: NO_PERMISSIONS };
     let unhashed = SeedUser { name: "plain".into(), hash: "secret".into(), permissions: NO_PERMISSIONS };
     let broker = TestBroker::with(|config| config.seed_users.extend([bad, unhashed]));
     assert_eq!(broker.seeded.len(), 8);
