@@ -53,7 +53,7 @@ impl Context {
             calls: LeaderCalls::default(),
             service: PeerService::default(),
             startup: StartupBarrier::default(),
-            replicas: Replicas::new(store),
+            replicas: Replicas::new(store, &config.budget),
             rt: Runtime::new(config),
         }
     }

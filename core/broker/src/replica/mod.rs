@@ -5,6 +5,7 @@
 
 mod append_batcher;
 mod attempts;
+mod copy_budget;
 mod delete_precondition;
 pub(crate) mod disk_health;
 mod guard;
@@ -25,6 +26,7 @@ use types::{Epoch, NodeId, SegmentId, limits};
 use crate::api::action::{Action, LogEvent, StopReason};
 use crate::api::event::Volume;
 use crate::api::repair_log::RepairLogEvent;
+use crate::budget::Limits;
 use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::runtime::tags::Io;
@@ -34,6 +36,7 @@ use crate::runtime::{Completion, InternalEvent, Lifecycle, ReplicaResponse, Runt
 use disk_health::DiskHealth;
 
 pub(crate) use attempts::{Attempts, Verdict};
+pub(crate) use copy_budget::largest_batch_bytes;
 pub(crate) use replication::source::Source;
 pub(crate) use translate::storage_error;
 
@@ -69,6 +72,7 @@ pub(crate) struct Replicas {
     delete_precondition: delete_precondition::DeletePrecondition,
     disk_health: DiskHealth,
     pub(crate) remote: remote::RemoteReader,
+    pub(crate) copy_budget: copy_budget::CopyBudget,
     /// Until when new segments should not be placed on each node.
     avoided: SortedMap<NodeId, types::Instant>,
     /// When each node last finished a write, if that was recently.
@@ -76,7 +80,7 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    pub(crate) fn new(store: Box<dyn SegmentStore>) -> Self {
+    pub(crate) fn new(store: Box<dyn SegmentStore>, budget: &Limits) -> Self {
         Self {
             store,
             store_actions: Vec::new(),
@@ -87,6 +91,7 @@ impl Replicas {
             delete_precondition: Default::default(),
             disk_health: DiskHealth::default(),
             remote: remote::RemoteReader::default(),
+            copy_budget: copy_budget::CopyBudget::new(budget),
             avoided: SortedMap::new(),
             written_at: SortedMap::new(),
         }

@@ -17,6 +17,7 @@ use super::{Env, JobContext, copy};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
+use crate::replica::largest_batch_bytes;
 use crate::runtime::ProposalError;
 
 /// Uploads that one leader coordinates at once.
@@ -342,15 +343,18 @@ impl Call for Upload {
 
     async fn serve(self, job: &JobContext) -> Outcome {
         let epoch = self.epoch;
+        let rows = self.rows.clone();
         let admitted = job.with_env(move |Env { ctx, state, .. }| {
             let limit = slots(ctx).min(1 + state.uploads.extra_slots);
             let tier = ctx.meta.cluster().tier();
             let location =
                 tier.location().filter(|_| tier.epoch == epoch && state.uploads.writing < limit)?;
+            let batch_bytes = rows.iter().map(|(id, row)| largest_batch_bytes(&ctx.meta, *id, row)).max();
+            let memory = ctx.replicas.copy_budget.reserve_for_upload(batch_bytes.unwrap_or(0))?;
             state.uploads.writing += 1;
-            Some(location.to_owned())
+            Some((location.to_owned(), memory))
         });
-        let Some(location) = admitted.await else { return Outcome::Busy };
+        let Some((location, _memory)) = admitted.await else { return Outcome::Busy };
         let began = job.with(|ctx| ctx.rt.now).await;
         let result = job.timeout(self.timeout(), self.write(job, location)).await;
         let elapsed = job.with(move |ctx| ctx.rt.now.since(began)).await;

@@ -545,6 +545,35 @@ fn repair_is_rate_limited() {
 }
 
 #[test]
+fn repairs_of_large_batches_take_turns() {
+    use peer::message::replica::{ReplicaRequest, Request::Append};
+
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    for node in 0..3 {
+        cluster.nodes[node].config.segment_bytes = 1;
+        cluster.nodes[node].config.budget.replica_bytes = 8 << 20;
+        cluster.restart(node);
+    }
+    cluster.wait_until("the nodes are ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    for _ in 0..3 {
+        assert_eq!(cluster.call(0, produce("t", &[&"x".repeat(3 << 20)])), produced(1));
+    }
+    cluster.advance(Duration::from_secs(15));
+    let wiped = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
+    cluster.nodes[wiped].log.wipe();
+    cluster.hold(|_, _, message| {
+        matches!(message, peer::Message::Replica(ReplicaRequest { request: Append { .. }, .. }))
+    });
+    cluster.restart(wiped);
+    cluster.wait_until("a batch is in flight", |cluster| !cluster.held.is_empty());
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.held.len(), 1);
+    cluster.release();
+    cluster.wait_until("all replicas are complete again", |cluster| cluster.is_fully_replicated(0, "t", 3));
+}
+
+#[test]
 fn sealed_replicas_are_rebalanced_to_a_new_node() {
     check_rebalance(types::limits::SCAN_STEP_ITEMS_MAX);
 }

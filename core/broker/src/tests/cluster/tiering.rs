@@ -124,6 +124,17 @@ fn evicted_segment_leaves_every_disk_and_a_recall_brings_it_back() {
 }
 
 #[test]
+fn upload_of_a_large_batch_waits_for_memory() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+    let other_upload = cluster.nodes[0].node.ctx.replicas.copy_budget.reserve_for_upload(usize::MAX);
+    write(&mut cluster, &[&"x".repeat(3 << 20), "b"]);
+    cluster.advance(A_WHILE);
+    assert!(!first(&cluster).1.is_uploaded());
+    drop(other_upload);
+    cluster.wait_until("the segment is uploaded", |cluster| first(cluster).1.is_uploaded());
+}
+
+#[test]
 fn recall_stops_below_the_node_byte_limit() {
     let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
     write(&mut cluster, &["a"; 13]);
