@@ -159,7 +159,7 @@ impl Lookup {
         let (partition, target) = self.targets[index];
         let topic = deps.ctx.meta.resolve(self.topic).map_err(|_| Error::Unavailable)?;
         let chain = topic.chain(partition).ok_or(Error::NoSuchPartition)?;
-        if target == Target::Start || matches!(target, Target::EndOfEpoch(epoch) if epoch < topic.name_epoch)
+        if target == Target::Start || matches!(target, Target::EndOfEpoch(epoch) if epoch != topic.name_epoch)
         {
             return Poll::Ready(listed(start_of(topic, chain)));
         }

@@ -67,7 +67,8 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
 
 /// The current epoch ends where the partition does. Clients take a lower end for data loss, so it must be confirmed.
 ///
-/// An earlier one ends at the start. That answer names the current epoch too, so that the client may commit it.
+/// Any other ends at the start. That answer names the current epoch too, so that the client may commit it. Without an
+/// end, the client would follow `auto.offset.reset`, which skips records by default.
 pub(in crate::kafka) async fn offset_for_leader_epoch(
     cx: &Call,
     request: OffsetForLeaderEpochRequest,
@@ -89,8 +90,7 @@ pub(in crate::kafka) async fn offset_for_leader_epoch(
         let partitions = topic.partitions.iter().map(|asked| {
             let end = results[&(topic.topic.as_str(), asked.partition)];
             let end = end.and_then(|end| end.in_epoch(asked.current_leader_epoch));
-            let row =
-                Row::of(end.map(|end| end.only_if((0..=end.leader_epoch).contains(&asked.leader_epoch))));
+            let row = Row::of(end.map(|end| end.only_if(asked.leader_epoch >= 0)));
             EpochEndOffset::default()
                 .with_partition(asked.partition)
                 .with_error_code(row.code)

@@ -421,7 +421,7 @@ fn the_first_epoch_is_in_every_batch_and_ends_with_the_partition() {
     for offset in [0, 2] {
         assert_eq!(it.fetch_one(12, ("t", 0, offset)).records.unwrap()[12..16], [0; 4]);
     }
-    for (epoch, expected) in [(0, (0, 0, 3)), (1, (0, -1, -1))] {
+    for (epoch, expected) in [(0, (0, 0, 3)), (1, (0, 0, 0)), (-1, (0, -1, -1))] {
         let asked = vec![OffsetForLeaderPartition::default().with_leader_epoch(epoch)];
         let topics = vec![OffsetForLeaderTopic::default().with_topic(name("t")).with_partitions(asked)];
         let response =
@@ -470,7 +470,7 @@ fn position_in_an_earlier_topic_of_the_name_is_truncated_to_the_start() {
 
     let metadata = it.broker.call(it.admin, 12, MetadataRequest::default().with_topics(None));
     assert_eq!(metadata.topics[0].partitions[0].leader_epoch, 1);
-    for (epoch, expected) in [(0, (1, 0)), (1, (1, 4)), (2, (-1, -1))] {
+    for (epoch, expected) in [(0, (1, 0)), (1, (1, 4)), (2, (1, 0))] {
         let asked = OffsetForLeaderPartition::default().with_current_leader_epoch(1).with_leader_epoch(epoch);
         let topics = vec![OffsetForLeaderTopic::default().with_topic(name("t")).with_partitions(vec![asked])];
         let response =

@@ -137,7 +137,7 @@ pub struct PartitionData {
 pub enum Target {
     Start,
     End,
-    /// Where this leader epoch ends. An earlier one was that of another topic, and so ends at the start.
+    /// Where this leader epoch ends. Any but the current one was that of another topic, and so ends at the start.
     EndOfEpoch(u32),
     /// The first record with at least this timestamp.
     Time(u64),
