@@ -143,10 +143,12 @@ pub(super) async fn find_by_name(
         })
         .await
     {
-        Ok(_) | Err(Reason::AlreadyExists) => {
+        // Kafka's answer says whether the topic existed before the request. Clients ask again.
+        Ok(_) => {
             super::quotas::throttle_mutations(cx).await;
-            ask!(cx, request, Topic)
+            Err(Reason::NoSuchTopic)
         }
+        Err(Reason::AlreadyExists) => ask!(cx, request, Topic),
         Err(reason) => Err(reason),
     }
 }

@@ -207,7 +207,8 @@ fn automatic_creation_needs_the_setting_the_flag_and_the_permission() {
     assert_eq!(client.login("nobody").find("t", NO_ID, true).error_code, TopicAuthorizationFailed.code());
     assert_eq!(client.login("consumer").find("t", NO_ID, true).error_code, TopicAuthorizationFailed.code());
     assert_eq!(client.find("t", NO_ID, false).error_code, unknown);
-    assert_eq!(client.login("producer").find("t", NO_ID, true).partitions.len(), 3);
+    assert_eq!(client.login("producer").find("t", NO_ID, true).error_code, unknown);
+    assert_eq!(client.find("t", NO_ID, false).partitions.len(), 3);
 }
 
 #[test]

@@ -47,10 +47,8 @@ impl Client {
         client.set(CLUSTER, "auto.create.topics.enable=true num.partitions=2");
         let topic = MetadataRequestTopic::default().with_name(Some(string("t").into()));
         let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-        assert_eq!(
-            client.call(12, request.with_allow_auto_topic_creation(true)).topics[0].partitions.len(),
-            2
-        );
+        client.call(12, request.clone().with_allow_auto_topic_creation(true));
+        assert_eq!(client.call(12, request).topics[0].partitions.len(), 2);
         client
     }
 
