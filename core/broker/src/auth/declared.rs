@@ -35,6 +35,11 @@ pub(crate) fn permits(ctx: &Context, session: &Session, access: Access<'_>, topi
             on_topic_or_cluster(ctx, session, Operation::Delete, topic)
                 && !is_denied(ctx, session, Operation::Describe, Resource::Topic(topic))
         }
+        Access::DescribeEpochs => {
+            on_topic(Operation::Describe)
+                || is_granted(ctx, session, Operation::ClusterAction, Resource::Cluster)
+                    && !is_denied(ctx, session, Operation::Describe, Resource::Topic(topic))
+        }
         Access::FixedSetup(changes) => {
             can_choose_settings(ctx, session, topic) || are_open_to_creators(ctx, changes)
         }

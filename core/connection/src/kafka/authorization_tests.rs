@@ -502,3 +502,22 @@ fn producer_id_needs_a_topic_that_no_deny_rule_covers() {
     fixture.set(&[allow, prefixed(deny)]);
     assert_eq!(init(&mut fixture), denial(Resource::Cluster));
 }
+
+#[test]
+fn cluster_action_shows_where_an_epoch_ends_unless_the_topic_is_denied() {
+    let end_of_epoch = |fixture: &mut Fixture| {
+        let topics = vec![new!(offset_for_leader_epoch_request::OffsetForLeaderTopic {
+            topic: topic(),
+            partitions: vec![Default::default()]
+        })];
+        fixture.call(4, new!(OffsetForLeaderEpochRequest { topics: topics })).topics[0].partitions[0]
+            .error_code
+    };
+    let mut fixture = Fixture::new(USER, false);
+    assert_eq!(end_of_epoch(&mut fixture), denial(TOPIC));
+    let allow = || Rule::allow(USER, Operation::ClusterAction, Resource::Cluster);
+    fixture.set(&[allow()]);
+    assert_eq!(end_of_epoch(&mut fixture), 0);
+    fixture.set(&[allow(), Rule::deny(USER, Operation::Describe, TOPIC)]);
+    assert_eq!(end_of_epoch(&mut fixture), denial(TOPIC));
+}

@@ -76,7 +76,7 @@ pub(in crate::kafka) async fn offset_for_leader_epoch(
     let mut queries = Queries::new();
     for topic in &request.topics {
         for asked in &topic.partitions {
-            let target = Ok(u32::try_from(asked.leader_epoch).map_or(Target::End, Target::EndOfEpoch));
+            let target = Ok(Target::EndOfEpoch(asked.leader_epoch.cast_unsigned()));
             queries.entry(topic.topic.as_str()).or_default().insert(asked.partition, target);
         }
     }

@@ -43,8 +43,12 @@ impl Request {
             },
             Self::Fetch(_) => Needs::default(),
             // These pass a read barrier of their own, which also shows new partitions.
-            Self::ListOffsets { topic, .. } => {
-                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Describe)) }
+            Self::ListOffsets { topic, partitions, .. } => {
+                let is_for_epochs = !partitions.is_empty()
+                    && partitions.iter().all(|(_, target)| matches!(target, Target::EndOfEpoch(_)));
+                let access =
+                    if is_for_epochs { Access::DescribeEpochs } else { Access::Topic(Operation::Describe) };
+                Needs { leader: true, ..Needs::topic(topic, access) }
             }
             Self::BeginReplay { topic, .. } => {
                 Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Read)) }

@@ -55,6 +55,8 @@ pub enum Access<'a> {
     CreateTopic(&'a [u8]),
     /// `Delete` on the topic, or on the cluster.
     DeleteTopic,
+    /// `Describe` on the topic, or `ClusterAction` on the cluster.
+    DescribeEpochs,
     /// To give a new fixed topic these settings.
     FixedSetup(&'a SettingChanges),
     /// To choose a new elastic topic's ranges, and these settings.
