@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use types::{GroupName, TopicName};
+use types::{GroupName, TopicName, settings};
 
 use super::leadership::TopicOwner;
 use super::machine::{Machine, Step};
@@ -16,6 +16,7 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
+use crate::metadata::Catalog;
 use crate::runtime::tags::kafka_groups::GroupTopics;
 use crate::runtime::tags::{Barrier, Scope};
 
@@ -65,6 +66,9 @@ impl KafkaGroups {
                 })
             }
             Request::List { after } => return self.list(ctx, id, session, after),
+            Request::CheckConsumerProtocol => {
+                check_consumer_protocol(&ctx.meta).map(|()| ctx.reply(id, GroupReply::Done))
+            }
             Request::Group(request) => self.dispatch(ctx, id, session, request, Checked::default()),
         };
         result.unwrap_or_else(|error| fail(ctx, id, error));
@@ -90,6 +94,9 @@ impl KafkaGroups {
         request: GroupRequest,
         Checked { has_fresh_grants, found }: Checked,
     ) -> Result<(), GroupError> {
+        if matches!(request.op, GroupOp::ConsumerHeartbeat(_) | GroupOp::DescribeConsumers) {
+            check_consumer_protocol(&ctx.meta)?;
+        }
         let name = &access::group_name(&request.group)?;
         let topic = self.open(ctx, &name.coordinator_topic()).ok_or(GroupError::NotCoordinator)?;
         if topic.epoch.is_none() {
@@ -302,4 +309,10 @@ impl KafkaGroups {
         }
         Ok(())
     }
+}
+
+fn check_consumer_protocol(meta: &Catalog) -> Result<(), GroupError> {
+    let protocols = meta.defaults().get(settings::GROUP_PROTOCOLS).value;
+    let is_on = settings::items(protocols).any(|protocol| protocol == "consumer");
+    if is_on { Ok(()) } else { Err(GroupError::UnsupportedVersion) }
 }

@@ -53,6 +53,9 @@ impl Definition {
             "group.consumer.min.session.timeout.ms" => {
                 "The lowest `consumer.session.timeout.ms` that can be set."
             }
+            "group.coordinator.rebalance.protocols" => {
+                "With `classic` alone, consumers with `group.protocol=consumer` fail, also running ones."
+            }
             "group.initial.rebalance.delay.ms" => {
                 "Time for which an empty classic group waits for more members."
             }

@@ -238,6 +238,9 @@ pub fn check(scope: Scope, name: &str, value: Option<&str>) -> Result<(), Error>
         "compression.gzip.level" if value.parse() == Ok(0_i32) => {
             "Value must be between 1 and 9 or equal to -1".to_owned()
         }
+        GROUP_PROTOCOLS if !items(value).any(|protocol| protocol == "classic") => {
+            "the classic protocol cannot be turned off".to_owned()
+        }
         "errors.deadletterqueue.group.enable" if is_true(value) => "share groups are not offered".to_owned(),
         // A vnode's state machine must know which topics are compacted, and cannot see the cluster's values.
         CLEANUP_POLICY if scope != Scope::Topic && value != definition.default => {

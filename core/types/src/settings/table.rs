@@ -100,6 +100,8 @@ pub const CONSUMER_GROUP_SIZE: &str = "group.consumer.max.size";
 pub const CLASSIC_GROUP_SIZE: &str = "group.max.size";
 /// The directions in which a Kafka group with members may change its protocol.
 pub const GROUP_MIGRATION: &str = "group.consumer.migration.policy";
+/// The protocols that members of Kafka groups may use.
+pub const GROUP_PROTOCOLS: &str = "group.coordinator.rebalance.protocols";
 /// The longest timeout that a transactional producer may ask for.
 pub const TRANSACTION_TIMEOUT_MS: &str = "transaction.max.timeout.ms";
 /// The least severe lines that a node logs. Kafka's tools know it as the logger `root`.
@@ -178,6 +180,7 @@ pub static ALL: &[Definition] = &[
     ),
     broker("group.consumer.min.heartbeat.interval.ms", POSITIVE, "5000"),
     broker("group.consumer.min.session.timeout.ms", POSITIVE, "45000"),
+    broker(GROUP_PROTOCOLS, Kind::List(&["classic", "consumer"]), "classic,consumer"),
     native("group.hand.over.timeout.ms", Kind::Millis(2000, 86_400_000), "300000")
         .for_cluster("GROUP_HAND_OVER_TIMEOUT_MS"),
     broker("group.initial.rebalance.delay.ms", NATURAL, "3000").for_cluster("KAFKA_GROUP_INITIAL_DELAY_MS"),

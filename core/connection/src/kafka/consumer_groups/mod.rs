@@ -11,7 +11,7 @@ use interface::api::kafka::admin;
 use interface::api::kafka::consumer_groups::{
     Assignor, Heartbeat, JOINING, Membership, Partitions, RESTARTING, Unmatched, by_topic,
 };
-use interface::api::kafka::groups::{GroupError, GroupOp, GroupReply};
+use interface::api::kafka::groups::{GroupError, GroupOp, GroupReply, Request};
 use kafka::messages::{
     self, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse, GroupId, consumer_group_describe_response as described,
@@ -83,7 +83,10 @@ async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result
         return Err((code(GroupError::Unavailable), None));
     }
     if let Some(message) = violation(request, cx.version) {
-        // Kafka reports a missing permission first.
+        // Kafka first reports that the protocol is off, and then a missing permission.
+        if let Ok(GroupReply::Failed(error)) = cx.send(Request::CheckConsumerProtocol).await {
+            return Err((code(error), None));
+        }
         authorize(cx, Operation::Read, &request.group_id).await.map_err(|error| (code(error), None))?;
         for topic in request.subscribed_topic_names.iter().flatten().take(FAN_OUT) {
             let permitted = cx.authorize(Operation::Describe, Resource::Topic(topic.as_bytes())).await;

@@ -33,6 +33,8 @@ pub enum Request {
     List {
         after: Option<GroupName>,
     },
+    /// Any node answers this, with [`GroupReply::Done`] unless the `consumer` protocol is turned off.
+    CheckConsumerProtocol,
     Group(GroupRequest),
 }
 
@@ -45,7 +47,7 @@ impl Request {
             ..Needs::topic(topic, access)
         };
         match self {
-            Self::List { .. } => Needs::default(),
+            Self::List { .. } | Self::CheckConsumerProtocol => Needs::default(),
             Self::Group(GroupRequest { group, op: GroupOp::Commit { by, topic, offsets } }) => Needs {
                 id: by.topic_id,
                 ..of_offsets(Access::ConsumeAs(group), topic, offsets.keys().next_back())
@@ -180,7 +182,7 @@ pub enum GroupError {
     NotConsumers,
     /// Its assignor does, because it does more than to divide partitions.
     CustomAssignor,
-    /// The request's version cannot carry a member epoch.
+    /// The request's version cannot carry a member epoch, or its protocol is turned off.
     UnsupportedVersion,
     /// The user may not consume a topic of the subscription.
     TopicDenied,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kafka::ErrorCode::{
     ClusterAuthorizationFailed, GroupAuthorizationFailed, GroupMaxSizeReached, InvalidConfig, InvalidRequest,
-    InvalidTransactionTimeout, TopicDeletionDisabled, UnknownMemberId,
+    InvalidTransactionTimeout, TopicDeletionDisabled, UnknownMemberId, UnsupportedVersion,
 };
 use kafka::messages::describe_configs_request::DescribeConfigsResource;
 use kafka::messages::describe_configs_response::DescribeConfigsResult;
@@ -164,6 +164,7 @@ fn refusal_has_the_code_of_kafka_and_changes_nothing() {
     for (resource, edits, code, words) in [
         (CLUSTER, "num.partitions=5 message.max.bytes=x", InvalidRequest, "message.max.bytes: Not a number"),
         (CLUSTER, "num.partitions=5 ssl.keystore.location=x", InvalidRequest, "Cannot update"),
+        (CLUSTER, "group.coordinator.rebalance.protocols=consumer", InvalidRequest, "cannot be turned off"),
         (CLUSTER, "log.cleanup.policy=compact", InvalidRequest, "each topic"),
         (CLUSTER, "group.max.session.timeout.ms=5", InvalidRequest, "group.min.session.timeout.ms"),
         (CLUSTER, "log.retention.ms=9223372036854775808", InvalidRequest, "type LONG"),
@@ -250,6 +251,17 @@ fn group_follows_its_own_timeouts_and_the_size_limit() {
     assert_eq!(client.heartbeat("a", joined.member_epoch).error_code, UnknownMemberId.code());
     client.set(GROUP_G, "consumer.session.timeout.ms consumer.heartbeat.interval.ms");
     assert_eq!(client.resources(), ["8:1", "4:1", "2:t"]);
+}
+
+#[test]
+fn cluster_can_turn_the_consumer_protocol_off_and_on() {
+    let mut client = Client::start();
+    client.set(CLUSTER, "group.coordinator.rebalance.protocols=classic");
+    assert_eq!(client.heartbeat("a", 0).error_code, UnsupportedVersion.code());
+    let malformed = ConsumerGroupHeartbeatRequest::default();
+    assert_eq!(client.call(1, malformed).error_code, UnsupportedVersion.code());
+    client.set(CLUSTER, "group.coordinator.rebalance.protocols");
+    assert_eq!(client.heartbeat("a", 0).error_code, 0);
 }
 
 #[test]
