@@ -10,8 +10,11 @@
 //! The encoding and hash are frozen per version. A new version would change every placement, so the whole
 //! cluster would have to agree to it.
 
+use types::collections::SortedMap;
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, VnodeId};
 use xxhash_rust::xxh64::xxh64;
+
+use crate::domains::{Domain, Domains};
 
 const VERSION: u8 = 1;
 
@@ -56,9 +59,38 @@ pub fn rank(item: Item, candidates: &[NodeId]) -> Vec<NodeId> {
 /// The node that gets `range` if a topic's ranges go to `nodes` in turn. A hash spreads a few ranges unevenly.
 #[must_use]
 pub fn round_robin(range: RangeId, nodes: &[NodeId]) -> Option<NodeId> {
-    let first = SegmentId { range: RangeId { seq: RangeSeq(0), ..range }, seq: SegmentSeq(0) };
-    let ranked = rank(Item::Segment(first), nodes);
+    let ranked = rank_for_topic(range, nodes);
     Some(ranked[usize::try_from(range.seq.0).ok()?.checked_rem(ranked.len())?])
+}
+
+/// The nodes from `primary` on, in a ring of the topic that alternates between domains. If each primary takes its
+/// followers in this order, they are spread as evenly as the primaries.
+///
+/// `None` unless there are several domains of one size. In other rings, one node would follow many primaries.
+#[must_use]
+pub fn ring_from(
+    primary: NodeId,
+    range: RangeId,
+    nodes: &[NodeId],
+    domains: &Domains,
+) -> Option<Vec<NodeId>> {
+    let mut sizes: SortedMap<Domain, usize> = SortedMap::new();
+    for node in nodes {
+        *sizes.entry(domains.of(*node)).or_default() += 1;
+    }
+    if sizes.len() < 2 || sizes.values().min() != sizes.values().max() {
+        return None;
+    }
+    let mut ring = domains.interleave(&rank_for_topic(range, nodes));
+    let start = ring.iter().position(|node| *node == primary)?;
+    ring.rotate_left(start);
+    Some(ring)
+}
+
+/// The same for all ranges of a topic.
+fn rank_for_topic(range: RangeId, nodes: &[NodeId]) -> Vec<NodeId> {
+    let first = SegmentId { range: RangeId { seq: RangeSeq(0), ..range }, seq: SegmentSeq(0) };
+    rank(Item::Segment(first), nodes)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
-use placement::rank::{Item, rank, round_robin};
+use placement::rank::{Item, rank, ring_from, round_robin};
 use placement::rules::Rules;
 use types::collections::SharedSort;
 use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
@@ -164,7 +164,7 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     let rules = placement_rules::segment_rules(&ctx.meta, topic);
     let factor = placement_rules::replication_factor(&ctx.meta, segment.range);
     let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
-    let mut nodes = rank(range_item(segment.range), &eligible_nodes(ctx));
+    let mut nodes = rank_followers(ctx, segment.range, &rules);
     nodes.retain(is_follower);
     let pool = nodes.len().min(factor.saturating_sub(1) + SPARE_FOLLOWERS);
     let rotated = rank(Item::Segment(segment), &nodes[..pool]);
@@ -190,6 +190,20 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
         return Some(first.to_vec());
     }
     acceptable_set(&ctx.meta, &rules, &nodes, factor).filter(|_| rules.allows(local))
+}
+
+/// The eligible nodes, in the order in which this primary prefers them for the range.
+fn rank_followers(ctx: &Context, range: RangeId, rules: &Rules) -> Vec<NodeId> {
+    let mut nodes = eligible_nodes(ctx);
+    nodes.retain(|node| rules.allows(*node));
+    if let Some(domains) = &rules.domains
+        && rules.penalties.is_empty()
+        && ctx.meta.stored(range.topic).is_some_and(metadata::vnode::Topic::is_fixed)
+        && let Some(ring) = ring_from(ctx.rt.config.node, range, &nodes, domains)
+    {
+        return ring;
+    }
+    rank(range_item(range), &nodes)
 }
 
 /// The nodes that could store a new segment now, those that failed recently last.

@@ -112,3 +112,37 @@ fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_
         assert!(view.replicas(&pairs, partition).all.contains(&lone), "each pair spans both racks");
     }
 }
+
+#[test]
+fn followers_spread_evenly_over_equal_racks_as_forecast() {
+    use crate::api::kafka::{Exchange, Listener, admin};
+    let racks = ["a", "a", "b", "b"];
+    let mut cluster = super::placement::RackedCluster::new(&racks, |_| {}).cluster;
+    assert_eq!(cluster.call(0, crate::tests::topic_kinds::create_fixed(32)), Reply::DONE);
+    let mut counts = [0; 4];
+    for node in 0..racks.len() {
+        let requests =
+            [admin::Request::Cluster(Listener::Main), admin::Request::Topic(TopicName::new(b"t").unwrap())];
+        let replies = requests.map(|request| admin::Request::reply(cluster.call(node, request)));
+        let [Some(admin::Reply::Cluster(mut view)), Some(admin::Reply::Topic(found))] = replies else {
+            panic!("refused")
+        };
+        for (other, member) in &view.nodes {
+            let rack = Some(racks[repair::node_index(*other)].to_owned());
+            view.brokers
+                .insert(member.id, admin::Broker { id: member.id, host: String::new(), port: 0, rack });
+        }
+        let ctx = &cluster.nodes[node].node.ctx;
+        for partition in &found.topic.partitions {
+            let range = types::RangeId { topic: found.topic.id, seq: partition.range };
+            if preferred_primary(ctx, range) != id(node) {
+                continue;
+            }
+            let segment = types::SegmentId { range, seq: types::SegmentSeq(0) };
+            let follower = crate::write::placement::choose_replicas(ctx, segment).unwrap()[1];
+            assert_eq!(view.replicas(&found.topic, partition).all, [view.local, view.nodes[&follower].id]);
+            counts[repair::node_index(follower)] += 1;
+        }
+    }
+    assert_eq!(counts, [8; 4]);
+}

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use placement::rank::{Item, rank, round_robin};
+use placement::domains::Domains;
+use placement::rank::{Item, rank, ring_from, round_robin};
 use types::acl::{Filter, Operations, Rule};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::settings::{Settings, Source, Sourced};
@@ -369,6 +370,12 @@ impl Cluster {
         });
         let ranked_ids = ranked.iter().map(|node| self.nodes[node].id);
         let leader = stored.iter().copied().take(1).chain(ranked_ids).find(is_listed).unwrap_or(self.local);
+        if topic.is_fixed
+            && let Some(ring) = self.follower_ring(leader, range)
+        {
+            ranked
+                .shared_sort_by_key(|node| ring.iter().position(|other| other == node).unwrap_or(usize::MAX));
+        }
         let mut all = vec![leader];
         for id in stored.iter().copied().filter(|id| self.has_broker(*id)) {
             if all.len() < count && !all.contains(&id) {
@@ -383,6 +390,19 @@ impl Cluster {
         let (mut in_sync, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_up);
         in_sync.retain(|id| *id == leader || stored.is_empty() || stored.contains(id));
         Replicas { leader: Some(leader), all, in_sync, offline }
+    }
+
+    /// The order in which the leader of a fixed topic's range will take its followers, if the racks decide that.
+    fn follower_ring(&self, leader: i32, range: RangeId) -> Option<Vec<NodeId>> {
+        let (primary, _) = self.nodes.iter().find(|(_, member)| member.id == leader)?;
+        let mut nodes = Vec::new();
+        let mut racks = Vec::new();
+        for (node, member) in self.nodes.iter().filter(|(_, member)| member.is_up && !member.is_draining) {
+            let rack = self.brokers.get(&member.id)?.rack.clone()?;
+            nodes.push(*node);
+            racks.push((*node, Bytes::from(rack)));
+        }
+        ring_from(*primary, range, &nodes, &Domains::new(racks))
     }
 
     /// Prefers the least used rack, because a rollback or a cancellation makes an assignment of the reported list.
