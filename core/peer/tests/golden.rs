@@ -474,10 +474,11 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                     epoch: types::ProducerEpoch(4),
                     user: "u".into(),
                     may_add: true,
+                    id: peer::message::transaction::IdDigest(5),
                 }),
                 overdue: None,
             })),
-            format!("{:016x}{:032x}00000001740000000003010000000400000001750100", 1, 2),
+            format!("{:016x}{:032x}000000017400000000030100000004000000017501{:032x}00", 1, 2, 5),
         ),
         (
             Message::TransactionReply(peer::message::transaction::Answer::Open {

@@ -139,8 +139,8 @@ impl KafkaGroups {
             Some(_) if is_from_member => partitions,
             Some(_) => 0,
         };
-        let question = by.transaction.map(|InTransaction { producer, may_add }| {
-            let write = Some(Write { epoch: producer.epoch, user: session.user.clone(), may_add });
+        let question = by.transaction.map(|InTransaction { id, producer, may_add }| {
+            let write = Some(Write { epoch: producer.epoch, user: session.user.clone(), may_add, id });
             let name = name.clone();
             let part = Part::Offsets(group.clone());
             Box::new(Question { producer: producer.id, topic, name, part, write, overdue: None })

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use metadata::vnode::Life;
 use peer::Message;
-use peer::message::transaction::{Answer, Overdue, Part, Question};
+use peer::message::transaction::{Answer, IdDigest, Overdue, Part, Question};
 use types::collections::SortedSet;
 use types::keyspace::KeyHash;
 use types::settings::TRANSACTION_TIMEOUT_MS;
@@ -253,6 +253,9 @@ impl Transactions {
                 if write.user != row.user {
                     // Even with the current epoch: a grant may have reserved the id for its new user.
                     return Err(if write.user == row.owner { Error::Fenced } else { Error::Denied });
+                } else if write.id != IdDigest::of(id.as_bytes()) {
+                    // The user may have lost access to this id, and have named another to pass the check.
+                    return Err(Error::UnknownProducer);
                 } else if !write.may_add {
                     row.check_announced(by, *topic, part)?;
                 }

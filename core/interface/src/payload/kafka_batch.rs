@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka::batch::{Codec, HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
 use peer::message::primary::TransactionStep;
-use peer::message::transaction::Write;
+use peer::message::transaction::{IdDigest, Write};
 use storage::format::batch::{Batch, Flags};
 use types::settings::TopicCompression;
 use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, TopicId, UserTag};
@@ -27,6 +27,8 @@ pub struct KafkaBatch {
     pub may_add: bool,
     /// What the request names, which the session must be allowed to use. The connection sets it.
     pub transactional_id: Option<Arc<str>>,
+    /// Of that id. The coordinator compares it with the producer's.
+    pub id_digest: IdDigest,
     /// The connection sets it.
     pub acks: Acks,
     /// The topic that the producer means, if it named one by id. The connection sets it.
@@ -60,6 +62,7 @@ impl KafkaBatch {
             sequence: header.producer.and_then(sequence_of),
             may_add: false,
             transactional_id: None,
+            id_digest: IdDigest::default(),
             acks: Acks::All,
             topic: None,
             has_null_key,
@@ -85,11 +88,11 @@ impl KafkaBatch {
     }
 
     pub fn into_records(self, user: &Arc<str>) -> Records {
-        let Self { stored, count, crc, sequence, may_add, acks, .. } = self;
+        let Self { stored, count, crc, sequence, may_add, id_digest, acks, .. } = self;
         let transaction = sequence.filter(|it| it.producer.is_transactional()).map(|it| {
             Box::new(TransactionStep::Write(
                 it.producer,
-                Write { epoch: it.epoch, user: user.clone(), may_add },
+                Write { epoch: it.epoch, user: user.clone(), may_add, id: id_digest },
             ))
         });
         Records {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
 use types::codec::Codec;
 use types::{GroupName, NodeId, ProducerEpoch, ProducerId, TopicId, TopicName, limits};
 
@@ -47,6 +48,21 @@ pub struct Write {
     pub user: Arc<str>,
     /// Whether it adds its part, and begins a transaction if none is open, as in transaction version 2.
     pub may_add: bool,
+    /// The transactional id that the request named, and for which it was authorized.
+    pub id: IdDigest,
+}
+
+/// Stands for a transactional id, which can have 32 KiB and would otherwise travel with every batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub struct IdDigest(pub u128);
+
+impl IdDigest {
+    #[must_use]
+    pub fn of(id: &[u8]) -> Self {
+        let mut start = [0; 16];
+        start.copy_from_slice(&Sha256::digest(id)[..16]);
+        Self(u128::from_be_bytes(start))
+    }
 }
 
 /// The end of a transaction.
@@ -78,7 +94,7 @@ pub enum Answer {
     NotIncluded = 2,
     /// The write has another epoch than the producer.
     Fenced = 3,
-    /// No transactional id has the write's producer id.
+    /// The write's transactional id does not have its producer id.
     UnknownProducer = 4,
     /// The transactional id belongs to another user than the write.
     Denied = 5,

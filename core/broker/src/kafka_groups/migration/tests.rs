@@ -14,7 +14,7 @@ use crate::api::event::ConnectionId;
 use crate::api::kafka::Config;
 use crate::api::kafka::consumer_groups::{LEAVING, MigrationPolicy, RESTARTING};
 use crate::api::kafka::groups::{Committer, GroupReply, GroupState, Identity, Joined, SyncGroup};
-use crate::api::kafka::transactions::{InTransaction, Producer};
+use crate::api::kafka::transactions::{IdDigest, InTransaction, Producer};
 use crate::kafka_groups::machine::Effects;
 use crate::kafka_groups::watches::{Shape, Watches};
 
@@ -330,7 +330,7 @@ fn group_rolls_to_the_consumer_protocol_and_back() {
 #[test]
 fn classic_member_commits_until_it_has_released() {
     let producer = Producer { id: ProducerId(1), epoch: ProducerEpoch(0) };
-    for transaction in [None, Some(InTransaction { producer, may_add: true })] {
+    for transaction in [None, Some(InTransaction { id: IdDigest::of(b"x"), producer, may_add: true })] {
         let mut all = [process(Cooperative, None), process(Modern, None)];
         let mut world = World::stable(2, &mut all[..1]);
         let before = all[0].clone();

@@ -6,7 +6,7 @@ use crate::api::kafka::Exchange;
 use crate::api::kafka::consumer_groups::Heartbeat;
 use crate::api::kafka::groups::{Change, Committer, GroupError, GroupOp, GroupReply, Identity};
 use crate::api::kafka::offsets::{self, CommittedOffset};
-use crate::api::kafka::transactions::InTransaction;
+use crate::api::kafka::transactions::{IdDigest, InTransaction};
 
 fn topic() -> TopicName {
     TopicName::new(b"t").unwrap()
@@ -92,7 +92,7 @@ fn transaction_that_read_before_a_forced_split_cannot_commit_one_half() {
             knows_member_epochs: true,
             leader_epoch: None,
             topic_id: None,
-            transaction: Some(InTransaction { producer, may_add: true }),
+            transaction: Some(InTransaction { id: IdDigest::of(b"x"), producer, may_add: true }),
         };
         let offsets = [(0, CommittedOffset::new(7))].into();
         ask(cluster, 0, request(group, GroupOp::Commit { by, topic: topic(), offsets }))

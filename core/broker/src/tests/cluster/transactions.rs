@@ -9,7 +9,7 @@ use super::*;
 use crate::api::kafka::Exchange;
 use crate::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply};
 use crate::api::kafka::offsets::{self, CommittedOffset};
-use crate::api::kafka::transactions::{self as api, Error, InTransaction, Op, Producer};
+use crate::api::kafka::transactions::{self as api, Error, IdDigest, InTransaction, Op, Producer};
 
 const INIT: Op = Op::Init { timeout_ms: 60_000, current: None };
 const PRODUCES: Permissions = Permissions { admin: false, produce: true, consume: true };
@@ -64,7 +64,9 @@ impl Client {
         let (id, _) = cluster.nodes[node].node.ctx.meta.topic_by_name(&name).unwrap();
         let add = Op::AddPartitions(self.producer, vec![(id, name.clone(), [0].into())]);
         Self::call(cluster, &self.id, add).unwrap();
-        let batches = vec![(0, ledgers::batch_of(self.producer, sequence, value, false))];
+        let mut batch = ledgers::batch_of(self.producer, sequence, value, false);
+        batch.id_digest = IdDigest::of(self.id.as_bytes());
+        let batches = vec![(0, batch)];
         let append = crate::api::kafka::produce::Request::Append { topic: name, batches };
         kafka_produce::offset(cluster.call(node, append)).unwrap();
     }
@@ -117,7 +119,8 @@ impl Fixture {
     }
 
     fn offset_request(&self, producer: Producer, offset: i64) -> (usize, Request) {
-        let transaction = Some(InTransaction { producer, may_add: true });
+        let transaction =
+            Some(InTransaction { id: IdDigest::of(self.id.as_bytes()), producer, may_add: true });
         let by = Committer {
             member: "".into(),
             instance: None,
@@ -197,7 +200,8 @@ fn consecutive_transactions_wait_for_no_timer() {
     // The first one opens segments and ledgers.
     let [first, _, last] = [2, 3, 4].map(|offset| {
         for node in 0..3 {
-            let batch = super::ledgers::batch_of(producer, 0, "value", true);
+            let mut batch = super::ledgers::batch_of(producer, 0, "value", true);
+            batch.id_digest = IdDigest::of(it.id.as_bytes());
             let topic = TopicName::new(b"out").unwrap();
             let append =
                 crate::api::kafka::produce::Request::Append { topic, batches: vec![(node as u32, batch)] };

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use interface::api::kafka::produce::{Error, Reply, Request, Stored};
+use interface::api::kafka::transactions::IdDigest;
 use interface::payload::KafkaBatch;
 use kafka::ErrorCode;
 use kafka::batch::{self, Record, Records};
@@ -79,6 +80,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         redirects::refresh(cx).await;
     }
     let transactional_id: Option<Arc<str>> = request.transactional_id.map(|id| id.as_str().into());
+    let id_digest = transactional_id.as_ref().map(|id| IdDigest::of(id.as_bytes())).unwrap_or_default();
     let ids = request
         .topic_data
         .iter()
@@ -96,6 +98,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
                 if batch.sequence.is_some_and(|sequence| sequence.producer.is_transactional()) {
                     // Leaving the id out must not skip its check.
                     batch.transactional_id = Some(transactional_id.clone().unwrap_or_default());
+                    batch.id_digest = id_digest;
                 }
             }
             if may_redirect {

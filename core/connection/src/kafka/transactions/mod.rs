@@ -6,7 +6,9 @@ mod tests;
 
 use futures_util::future::join_all;
 use interface::api::kafka::groups::{Committer, GroupError};
-use interface::api::kafka::transactions::{Description, Error, InTransaction, Op, Producer, Reply, Request};
+use interface::api::kafka::transactions::{
+    Description, Error, IdDigest, InTransaction, Op, Producer, Reply, Request,
+};
 use kafka::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
 };
@@ -143,7 +145,11 @@ pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest
         knows_member_epochs: true,
         leader_epoch: None,
         topic_id: None,
-        transaction: Some(InTransaction { producer, may_add: cx.version >= 5 }),
+        transaction: Some(InTransaction {
+            id: IdDigest::of(request.transactional_id.as_bytes()),
+            producer,
+            may_add: cx.version >= 5,
+        }),
     };
     let permitted = authorize(cx, &request.transactional_id).await;
     let ids = request

@@ -19,6 +19,8 @@ struct Fixture {
     broker: Broker,
     client: ConnectionId,
     id: messages::ProducerId,
+    /// What its batches and offsets claim as their transactional id.
+    named: messages::TransactionalId,
 }
 
 fn x() -> messages::TransactionalId {
@@ -55,7 +57,7 @@ impl Fixture {
         let client = broker.connect("admin");
         let first = broker.call(client, 5, init(60_000));
         assert_eq!((first.error_code, first.producer_epoch), (0, 0));
-        Self { broker, client, id: first.producer_id }
+        Self { broker, client, id: first.producer_id, named: x() }
     }
 
     fn add(&mut self, version: i16, partitions: &[i32]) -> Vec<Option<ErrorCode>> {
@@ -79,7 +81,7 @@ impl Fixture {
         let topic =
             TxnOffsetCommitRequestTopic::default().with_name(string("t").into()).with_partitions(partitions);
         let request = TxnOffsetCommitRequest::default()
-            .with_transactional_id(x())
+            .with_transactional_id(self.named.clone())
             .with_producer_id(self.id)
             .with_group_id(string("g").into())
             .with_generation_id_or_member_epoch(generation)
@@ -109,7 +111,7 @@ impl Fixture {
         let data = PartitionProduceData::default().with_records(Some(records));
         let topic = TopicProduceData::default().with_name(string("t").into()).with_partition_data(vec![data]);
         let request = messages::ProduceRequest::default()
-            .with_transactional_id(Some(x()))
+            .with_transactional_id(Some(self.named.clone()))
             .with_acks(-1)
             .with_topic_data(vec![topic]);
         let response = self.broker.call(self.client, version, request);
@@ -270,7 +272,7 @@ fn existing_id_keeps_working_after_two_users_have_filled_the_table() {
         assert_eq!([codes[0], codes[39]], [0, ErrorCode::CoordinatorNotAvailable.code()]);
     }
     assert!(broker.node.gauges().table_refusals[broker::budget::Table::TransactionalIds as usize] > 0);
-    assert_eq!(Fixture { broker, client, id }.add(3, &[0]), [None]);
+    assert_eq!(Fixture { broker, client, id, named: x() }.add(3, &[0]), [None]);
 }
 
 #[test]
@@ -293,4 +295,17 @@ fn producer_without_a_member_id_must_abort_when_its_input_is_replaced() {
     assert_eq!(fixture.send_offset(5, -1), Some(ErrorCode::UnknownMemberId));
     assert_eq!(fixture.offsets(true), [(-1, 0), (-1, 0)]);
     assert_eq!(fixture.send_offset(5, -1), None);
+}
+
+/// Otherwise the permission for any id would do for a transaction whose own id is denied.
+#[test]
+fn write_must_name_the_id_of_its_transaction() {
+    let mut fixture = Fixture::new();
+    let refused = Some(ErrorCode::InvalidProducerIdMapping);
+    // By the third round, the primary has the coordinator's confirmation for this producer.
+    for (named, expected) in [("y", refused), ("x", None), ("y", refused), ("x", None)] {
+        fixture.named = string(named).into();
+        assert_eq!([12, 9].map(|version| fixture.produce(version, 0)), [expected; 2], "{named}");
+        assert_eq!([5, 4].map(|version| fixture.send_offset(version, -1)), [expected; 2], "{named}");
+    }
 }

@@ -79,7 +79,7 @@ pub enum Error {
     WrongSequence,
     #[error("The batch is not part of an open transaction that includes this partition.")]
     NotInTransaction,
-    #[error("No transactional id has this producer id.")]
+    #[error("The request's transactional id does not have this producer id.")]
     UnknownProducer,
     #[error("The producer's transactional id belongs to another user.")]
     ForeignProducer,

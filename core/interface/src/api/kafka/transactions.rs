@@ -3,6 +3,7 @@
 //! A transactional id is a [`GroupName`], because the same naming rules apply to it.
 
 use bytes::Bytes;
+pub use peer::message::transaction::IdDigest;
 use types::collections::SortedSet;
 use types::keyspace::KeyHash;
 use types::{Codec, GroupName, ProducerEpoch, ProducerId, TopicId, TopicName, WallTime};
@@ -81,6 +82,8 @@ pub struct Producer {
 /// The transaction that an offset commit is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InTransaction {
+    /// The transactional id that the request names.
+    pub id: IdDigest,
     pub producer: Producer,
     /// Whether the commit adds its group to the transaction, as in transaction version 2.
     pub may_add: bool,
