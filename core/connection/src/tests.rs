@@ -130,6 +130,14 @@ fn costly_produce_is_denied_without_validating_its_records() {
 }
 
 #[test]
+fn produce_is_refused_for_now_while_the_codec_of_its_topic_is_unknown() {
+    let mut client = Client::new();
+    client.send(&Request::Produce(empty_records(1000)));
+    assert!(is_permission_check(&client.reply(Reply::Failed(Reason::Unavailable))));
+    assert_eq!(client.response(ApiKey::Produce), (ID, Response::Error(Reason::Unavailable)));
+}
+
+#[test]
 fn import_is_validated_only_for_an_administrator() {
     let target = wire::import::Target { topic: "t".into(), source: "s".into() };
     let mut client = Client::new();

@@ -263,17 +263,17 @@ impl Caller {
         task.await.map_err(|_| Reason::ServerShutdown)
     }
 
-    /// Denies a produce of `bytes` before they are parsed. Any other error is left for the produce to meet.
+    /// Refuses a produce of `bytes` before they are parsed, if it is denied or its topic's codec is unknown.
     pub(super) async fn check_produce(&mut self, topic: &str, bytes: usize) -> Result<(), ApiError> {
         let check = Request::CheckProduce { topic: Some(topic.to_owned().into()) };
         let reply = self.send_cancellable(check).await;
         if let Ok(Reply::Routes(routes)) = &reply {
             self.routes = routes.clone();
         }
-        let Ok(Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions))) = reply else {
-            return Ok(());
-        };
-        self.budget.throttle_denied(bytes).await;
+        let Ok(Reply::Failed(reason)) = reply else { return Ok(()) };
+        if matches!(reason, Reason::PermissionDenied | Reason::StalePermissions) {
+            self.budget.throttle_denied(bytes).await;
+        }
         self.check_produce_rate(ApiKey::Produce)?;
         self.shared.metrics.record_request(ApiKey::Produce);
         Err(self.refuse(ApiKey::Produce, reason))

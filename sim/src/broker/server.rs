@@ -65,19 +65,23 @@ impl World {
         Ok(())
     }
 
-    /// After a denial, the connection answers the produce that it asked for by itself.
+    /// After a failure, the connection answers the produce that it asked for by itself.
     pub(super) fn on_permission_checked(
         &mut self,
         id: RequestId,
         check: &Request,
         reply: Reply,
     ) -> Result<(), Violation> {
-        if let (Request::CheckProduce { .. }, Reply::Failed(Reason::PermissionDenied)) = (check, &reply)
+        if let (Request::CheckProduce { .. }, Reply::Failed(reason)) = (check, &reply)
             && let Some(call) =
                 self.open_server(ConnId(id.connection.0)).and_then(|conn| conn.sent.pop_front())
         {
-            self.expect_reply(call, &reply, self.is_authorized(call) == Some(false))?;
-            self.calls[call].response = Some(Response::Error(Reason::PermissionDenied));
+            let is_expected = match reason {
+                Reason::PermissionDenied => self.is_authorized(call) == Some(false),
+                other => self.is_expected_failure(*other),
+            };
+            self.expect_reply(call, &reply, is_expected)?;
+            self.calls[call].response = Some(Response::Error(*reason));
         }
         self.deliver(id, ClientEvent::Reply { number: id.number, reply });
         Ok(())

@@ -9,7 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use interface::api::kafka::{Exchange, Listener, admin, produce};
+use interface::api::kafka::{Exchange, Listener, admin};
 use interface::budget::{Account, Charge};
 use interface::payload::Routes;
 use interface::{Reply, Request};
@@ -23,8 +23,6 @@ use super::mailbox::{Answer, ComputeJob, Effect, Mailbox};
 
 /// Beyond this many topics, a connection asks again for some.
 const PERMITTED_TOPICS_MAX: usize = 512;
-/// How long a Produce waits to learn the codecs of its topics. Meanwhile it holds up its other topics.
-const TOPIC_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection may always have a response of this size.
 pub(super) const UNCHARGED_RESPONSE_BYTES_MAX: usize = 128 * 1024;
 /// How often and how long a handler looks for response memory. Slow readers lose theirs well within that.
@@ -128,8 +126,8 @@ impl Call {
         access(&mut self.mailbox.lock().state)
     }
 
-    /// Fails with `PermissionDenied` or `StalePermissions` if validating records for `topic` would be wasted.
-    /// This only saves work: the node authorizes every produce.
+    /// Fails with `PermissionDenied` if validating records for `topic` would be wasted. This only saves work: the
+    /// node authorizes every produce. Any other error is transient.
     ///
     /// Returns how the topic compresses its batches. The node withdraws its routes when that changes.
     pub(super) async fn may_produce(&self, topic: &TopicName) -> Result<TopicCompression, Reason> {
@@ -137,19 +135,9 @@ impl Call {
             return Ok(known);
         }
         let name = Bytes::copy_from_slice(topic.as_str().as_bytes());
-        let mut reply = self.send(Request::CheckProduce { topic: Some(name.clone()) }).await;
-        let deadline = self.received_at.plus(TOPIC_TIMEOUT);
-        if reply == Ok(Reply::DONE) && self.now() < deadline {
-            // The node may lag, or not have loaded the topic. Unlike the check, an append waits for that.
-            let loaded = self.send(produce::Request::Append { topic: topic.clone(), batches: Vec::new() });
-            futures_util::future::select(loaded, self.sleep_until(deadline)).await;
-            reply = self.send(Request::CheckProduce { topic: Some(name) }).await;
-        }
-        let routes = match reply {
-            Err(denial @ (Reason::PermissionDenied | Reason::StalePermissions)) => return Err(denial),
-            Ok(Reply::Routes(routes)) => routes,
-            // The produce itself will meet the error.
-            Ok(_) | Err(_) => return Ok(TopicCompression::Producer),
+        let Reply::Routes(routes) = self.send(Request::CheckProduce { topic: Some(name) }).await? else {
+            // The topic takes no records, and the produce itself will learn why.
+            return Ok(TopicCompression::Producer);
         };
         let compression = routes.compression().unwrap_or_default();
         self.state(|state| {

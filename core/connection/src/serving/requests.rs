@@ -117,7 +117,7 @@ impl<H: Host> Connection<H> {
         });
     }
 
-    /// Any error but a denial, confirmed or not, is left for the produce itself to meet.
+    /// A produce whose check has failed is refused, because it would be stored without its topic's codec.
     pub(super) fn on_authorized(&mut self, slot: &Slot<H::Change>, reply: &Reply) {
         let Some(Next::Authorizing(frame, topic)) = self.next.take() else {
             panic!("no frame awaits permission")
@@ -137,8 +137,9 @@ impl<H: Host> Connection<H> {
             });
             return;
         }
-        if let (true, Reply::Failed(reason)) = (frame.is_import(), reply) {
-            self.next = Some(self.refusal(slot, *reason));
+        if let Reply::Failed(reason) = reply {
+            self.host.on_request(slot.operation);
+            self.next = Some(self.refusal(slot, self.known_reason(*reason)));
             return;
         }
         self.may_import |= frame.is_import();

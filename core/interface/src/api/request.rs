@@ -51,9 +51,11 @@ pub enum Request {
     /// Succeeds if the session may administer users. The driver asks before it hashes a password or reports
     /// an admin request as invalid.
     CheckAdmin,
-    /// Succeeds if the session may produce to the topic, which need not exist or be loaded. The driver asks
-    /// before it spends time on a request's records. A writable topic yields
-    /// [`Reply::Routes`](crate::Reply::Routes).
+    /// Succeeds if the session may produce to the topic, which need not exist. The driver asks before it spends
+    /// time on a request's records. A writable topic yields [`Reply::Routes`](crate::Reply::Routes).
+    ///
+    /// It waits for the topic as a produce does. After `Unavailable` the topic's codec is unknown, so the driver
+    /// refuses the produce.
     CheckProduce {
         topic: Option<Bytes>,
     },

@@ -118,6 +118,20 @@ fn every_operation_finds_a_new_topic() {
 }
 
 #[test]
+fn first_produce_learns_the_routes_of_a_topic_that_its_node_lacks() {
+    for count in [3, 4] {
+        let (mut cluster, leader, node) = cluster_of(count);
+        lag(&mut cluster, node);
+        assert_eq!(cluster.call(leader, create("new")), Reply::DONE);
+        let id = cluster.nodes[node].send(Request::CheckProduce { topic: name("new") });
+        cluster.deliver_all();
+        cluster.release();
+        let reply = cluster.await_reply(node, id);
+        assert!(matches!(&reply, Reply::Routes(routes) if routes.compression().is_some()), "{reply:?}");
+    }
+}
+
+#[test]
 fn append_is_forwarded_again_until_the_primary_has_the_topic() {
     let (mut cluster, leader, node) = cluster_of(3);
     lag(&mut cluster, node);

@@ -587,23 +587,18 @@ fn librdkafka_is_sent_to_this_node_while_its_group_has_no_coordinator() {
 }
 
 #[test]
-fn first_batch_waits_briefly_for_the_codec_of_a_topic_that_the_node_lacks() {
-    for is_loaded in [true, false] {
-        let mut client = Client::logged_in(None);
-        client.table =
-            crate::tests::route_table().with_compression(types::settings::TopicCompression::Snappy);
-        client.permission = Reply::DONE;
-        client.send(9, produce());
-        if is_loaded {
-            client.permission = Reply::Routes(client.table.share());
-            client.reply(0, Produced::Appended(Vec::new()).into());
-            assert_eq!(client.jobs.len(), 1, "a job compresses the batch");
-        } else {
-            assert_eq!(client.wait_for_deadline(), SECOND);
-            client.store(1);
-            assert_eq!(client.answered(), [1]);
-        }
-    }
+fn batch_is_refused_for_now_while_the_codec_of_its_topic_is_unknown() {
+    let mut client = Client::logged_in(None);
+    client.permission = Reply::Failed(Reason::Unavailable);
+    client.send(9, numbered(0));
+    let code = client.response::<ProduceRequest>(9).responses[0].partition_responses[0].error_code;
+    assert!(kafka::ErrorCode::try_from_code(code).unwrap().is_retriable());
+    assert!(client.asked.is_empty());
+
+    client.table = crate::tests::route_table().with_compression(types::settings::TopicCompression::Snappy);
+    client.permission = Reply::Routes(client.table.share());
+    client.send(9, numbered(0));
+    assert_eq!(client.jobs.len(), 1, "a job compresses the retry");
 }
 
 #[test]

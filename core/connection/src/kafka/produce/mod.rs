@@ -12,6 +12,7 @@ mod unacknowledged;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use interface::api::kafka::produce::{Error, Reply, Request, Stored};
 use interface::api::kafka::transactions::IdDigest;
 use interface::payload::KafkaBatch;
@@ -30,6 +31,7 @@ use wire::Reason;
 
 use self::recompress::Recompressor;
 pub(super) use self::unacknowledged::Unacknowledged;
+use super::groups::FAN_OUT;
 use super::mailbox::CONCURRENT_JOB_BYTES_MAX;
 use super::redirects::{Arrival, RetryOrder};
 use super::{Call, redirects, topic_ids};
@@ -88,10 +90,14 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         .map(|topic| topic.topic_id)
         .collect();
     let names = topic_ids::resolve(cx, ids).await;
-    for topic in request.topic_data {
-        let name = name_of(&topic, &names);
+    // Together, so that the waits for topics that the node has yet to load do not add up.
+    let mut targets = Vec::with_capacity(request.topic_data.len());
+    for topics in request.topic_data.chunks(FAN_OUT) {
+        targets.extend(join_all(topics.iter().map(|topic| target_of(cx, topic, &names, refusal))).await);
+    }
+    for (topic, target) in request.topic_data.into_iter().zip(targets) {
         let id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
-        let (response, append) = produce.prepare(topic, name, refusal).await;
+        let (response, append) = produce.prepare(topic, target).await;
         if let Some(mut append) = append {
             for (_, batch) in &mut append.batches {
                 batch.topic = id;
@@ -104,7 +110,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
             if may_redirect {
                 append.redirect(cx);
             }
-            appends.push((responses.len(), cx.send(append.request(cx)), append));
+            appends.push((responses.len(), append.request(cx).map(|request| cx.send(request)), append));
         }
         responses.push(response);
     }
@@ -119,7 +125,11 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     for (index, reply, append) in appends {
         let batches = append.batches.iter().filter(|(_, batch)| may_redirect && batch.sequence.is_none());
         unsequenced.extend(batches.map(|(partition, _)| (append.topic.clone(), *partition)));
-        produce.finish(append, reply.await, &mut responses[index]).await;
+        let reply = match reply {
+            Ok(pending) => pending.await,
+            Err(reason) => Err(reason),
+        };
+        produce.finish(append, reply, &mut responses[index]).await;
     }
     let now = cx.now();
     for (topic, partition) in unsequenced {
@@ -150,6 +160,30 @@ async fn report_denied_id(cx: &Call, id: &str, responses: &mut [TopicProduceResp
     }
 }
 
+/// A topic whose batches are worth validating.
+struct Target {
+    topic: TopicName,
+    /// The error is transient.
+    compression: Result<TopicCompression, Reason>,
+}
+
+async fn target_of(
+    cx: &Call,
+    data: &TopicProduceData,
+    by_id: &topic_ids::Names,
+    refusal: Option<Refusal>,
+) -> Result<Target, Refusal> {
+    if let Some(refusal) = refusal {
+        return Err(refusal);
+    }
+    let topic = name_of(data, by_id)?;
+    let compression = cx.may_produce(&topic).await;
+    if compression == Err(Reason::PermissionDenied) {
+        return Err(Refusal::Denied);
+    }
+    Ok(Target { topic, compression })
+}
+
 fn name_of(topic: &TopicProduceData, by_id: &topic_ids::Names) -> Result<TopicName, Refusal> {
     match by_id.get(&topic.topic_id) {
         None => TopicName::new(topic.name.as_bytes()).map_err(|_| Refusal::Node(Error::NoSuchPartition)),
@@ -178,6 +212,8 @@ struct Append {
     redirected: SortedSet<u32>,
     /// The partitions whose batches are [`Checked::Postponed`].
     postponed: SortedSet<u32>,
+    /// Why the topic's codec is unknown. No batch is sent then, but [`Unacknowledged`] must know them all.
+    failure: Option<Reason>,
 }
 
 /// A batch that the connection does not refuse for good.
@@ -208,15 +244,18 @@ impl Append {
         }
     }
 
-    fn request(&mut self, cx: &Call) -> Request {
+    fn request(&mut self, cx: &Call) -> Result<Request, Reason> {
         for (partition, KafkaBatch { sequence, .. }) in &mut self.batches {
             if let Some(sequence) = sequence {
                 cx.state(|state| state.unacknowledged.on_send(&self.topic, *partition, sequence));
             }
         }
+        if let Some(reason) = self.failure {
+            return Err(reason);
+        }
         let batches = self.batches.iter().filter(|(partition, _)| !self.redirected.contains(partition));
         let batches = batches.filter(|(partition, _)| !self.postponed.contains(partition));
-        Request::Append { topic: self.topic.clone(), batches: batches.cloned().collect() }
+        Ok(Request::Append { topic: self.topic.clone(), batches: batches.cloned().collect() })
     }
 }
 
@@ -225,22 +264,9 @@ impl Produce<'_> {
     async fn prepare(
         &mut self,
         data: TopicProduceData,
-        name: Result<TopicName, Refusal>,
-        refusal: Option<Refusal>,
+        target: Result<Target, Refusal>,
     ) -> (TopicProduceResponse, Option<Append>) {
         const UNKNOWN: Refusal = Refusal::Node(Error::NoSuchPartition);
-        let mut compression = TopicCompression::Producer;
-        let topic = match (refusal, name) {
-            (Some(refusal), _) | (None, Err(refusal)) => Err(refusal),
-            (None, Ok(topic)) => match self.cx.may_produce(&topic).await {
-                Err(Reason::PermissionDenied) => Err(Refusal::Denied),
-                // A batch that fails transiently must be known to `Unacknowledged`.
-                result => {
-                    compression = result.unwrap_or_default();
-                    Ok(topic)
-                }
-            },
-        };
         // A copy, because a slice would keep the request in memory beside its batches.
         let mut response =
             TopicProduceResponse::default().with_name(kafka::string(data.name.as_str()).into());
@@ -251,22 +277,26 @@ impl Produce<'_> {
             let mut entry =
                 PartitionProduceResponse::default().with_index(partition.index).with_base_offset(-1);
             let records = partition.records.unwrap_or_default();
-            match (&topic, u32::try_from(partition.index)) {
+            match (&target, u32::try_from(partition.index)) {
                 (Err(refusal), _) => refusal.report(&mut entry),
                 (Ok(_), Err(_)) => UNKNOWN.report(&mut entry),
-                (Ok(_), Ok(number)) => match self.check(records, compression).await {
-                    Ok(Checked::Ready(batch)) => batches.push((number, batch)),
-                    Ok(Checked::Postponed(batch)) => {
-                        postponed.insert(number);
-                        batches.push((number, batch));
+                (Ok(target), Ok(number)) => {
+                    match self.check(records, target.compression.unwrap_or_default()).await {
+                        Ok(Checked::Ready(batch)) => batches.push((number, batch)),
+                        Ok(Checked::Postponed(batch)) => {
+                            postponed.insert(number);
+                            batches.push((number, batch));
+                        }
+                        Err(refusal) => refusal.report(&mut entry),
                     }
-                    Err(refusal) => refusal.report(&mut entry),
-                },
+                }
             }
             response.partition_responses.push(entry);
         }
-        let topic = topic.ok().filter(|_| !batches.is_empty());
-        (response, topic.map(|topic| Append { topic, batches, redirected: SortedSet::new(), postponed }))
+        let append = target.ok().filter(|_| !batches.is_empty()).map(|Target { topic, compression }| {
+            Append { topic, batches, redirected: SortedSet::new(), postponed, failure: compression.err() }
+        });
+        (response, append)
     }
 
     async fn check(&mut self, records: Bytes, compression: TopicCompression) -> Result<Checked, Refusal> {
@@ -332,7 +362,7 @@ impl Produce<'_> {
         reply: Result<Reply, Reason>,
         response: &mut TopicProduceResponse,
     ) {
-        let Append { topic, batches, redirected, postponed } = append;
+        let Append { topic, batches, redirected, postponed, .. } = append;
         let mut results = reply.map(|reply| match reply {
             Reply::Appended(results) => results.into_iter(),
             Reply::Producer(_) => unreachable!("the request was an append"),

@@ -23,7 +23,7 @@ impl Request {
             Self::Produce(produce) => {
                 on_topic(Write, &produce.topic).existing(Existing::Writable(Some(produce)))
             }
-            Self::CheckProduce { topic } => only(Access::On(Write, Resource::Topic(bytes(topic)))),
+            Self::CheckProduce { topic } => on_topic(Write, topic).existing(Existing::Writable(None)),
             // Readers wait for a missing topic, and run their own barrier when they give up.
             Self::Fetch(fetch) => {
                 let needs = as_consumer(&fetch.topic, &fetch.group).existing(Existing::Nothing);
