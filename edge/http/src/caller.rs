@@ -39,7 +39,7 @@ pub(super) struct Caller {
 }
 
 /// Extracts a caller who needs no role, for their own account and the routes that topic ACLs protect.
-pub(super) struct RecordCaller(pub(super) Caller);
+pub(super) struct AnyCaller(pub(super) Caller);
 
 /// Extracts a caller with the admin role.
 pub(super) struct Admin(pub(super) Caller);
@@ -62,7 +62,7 @@ macro_rules! extractor {
 }
 
 extractor!(Caller, Some(Role::Viewer), std::convert::identity);
-extractor!(RecordCaller, None, Self);
+extractor!(AnyCaller, None, Self);
 extractor!(Admin, Some(Role::Admin), Self);
 
 impl Caller {

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::Shared;
-use super::caller::{Admin, Caller, RecordCaller};
+use super::caller::{Admin, AnyCaller, Caller};
 use super::error::ApiError;
 use super::extract::{Json, Path, Query};
 

@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 use views::access::User;
 use wire::Reason;
 
-use super::{ACKNOWLEDGED, Acknowledged, ApiError, Caller, Json, RecordCaller, Shared, Success};
+use super::{ACKNOWLEDGED, Acknowledged, AnyCaller, ApiError, Caller, Json, Shared, Success};
 use crate::auth::Visitor;
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
@@ -99,7 +99,7 @@ struct OwnPassword {
 #[utoipa::path(put, path = "/api/v1/me/password", tag = "session", request_body = OwnPassword,
     responses((status = 200, description = "Changed", body = Acknowledged)))]
 async fn change_own_password(
-    RecordCaller(mut caller): RecordCaller,
+    AnyCaller(mut caller): AnyCaller,
     Json(body): Json<OwnPassword>,
 ) -> Result<Json<Acknowledged>, ApiError> {
     let [current_password, new_password] = [body.current_password, body.new_password].map(views::wire_name);

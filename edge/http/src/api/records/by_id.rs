@@ -11,7 +11,7 @@ use wire::Reason;
 
 use super::page::{Stored, respond};
 use super::topic::Topic;
-use super::{ApiError, Path, RecordCaller};
+use super::{AnyCaller, ApiError, Path};
 use crate::budget::ConnectionBudget;
 
 /// Read one record
@@ -27,7 +27,7 @@ use crate::budget::ConnectionBudget;
 )]
 pub(super) async fn read_record(
     Extension(connection): Extension<ConnectionBudget>,
-    RecordCaller(caller): RecordCaller,
+    AnyCaller(caller): AnyCaller,
     Path((topic, id)): Path<(String, String)>,
 ) -> Result<Response, ApiError> {
     let fetched = Topic::open(caller, topic).await?.fetch_record(id).await?;

@@ -30,7 +30,7 @@ use wire::{ApiKey, Effect, Payload, Reason};
 use self::page::RecordPage;
 use self::query::{Read, RecordQuery};
 use self::topic::Topic;
-use super::{ApiError, Caller, Json, Path, Query, RecordCaller, Shared};
+use super::{AnyCaller, ApiError, Caller, Json, Path, Query, Shared};
 use crate::budget::ConnectionBudget;
 use crate::extract;
 
@@ -75,7 +75,7 @@ struct RecordsStored {
     responses((status = 200, description = "A quorum has fsynced every record.", body = RecordsStored)),
 )]
 async fn produce_records(
-    RecordCaller(mut caller): RecordCaller,
+    AnyCaller(mut caller): AnyCaller,
     Path(topic): Path<String>,
     headers: HeaderMap,
     request: axum::extract::Request,
@@ -160,7 +160,7 @@ fn with_outcome(error: ApiError) -> ApiError {
 )]
 async fn read_records(
     Extension(connection): Extension<ConnectionBudget>,
-    RecordCaller(caller): RecordCaller,
+    AnyCaller(caller): AnyCaller,
     Path(topic): Path<String>,
     Query(query): Query<RecordQuery>,
 ) -> Result<Response, ApiError> {
@@ -180,7 +180,7 @@ async fn read_records(
 )]
 async fn search_records(
     Extension(connection): Extension<ConnectionBudget>,
-    RecordCaller(caller): RecordCaller,
+    AnyCaller(caller): AnyCaller,
     Path(topic): Path<String>,
     Json(query): Json<RecordQuery>,
 ) -> Result<Response, ApiError> {
@@ -209,7 +209,7 @@ struct CommitCursor {
     responses((status = 204, description = "The position is durable.")),
 )]
 async fn commit_cursor(
-    RecordCaller(mut caller): RecordCaller,
+    AnyCaller(mut caller): AnyCaller,
     Path(topic): Path<String>,
     Json(body): Json<CommitCursor>,
 ) -> Result<StatusCode, ApiError> {
@@ -255,7 +255,7 @@ struct RecordAccess {
     responses((status = 200, description = "The allowed operations.", body = RecordAccess)),
 )]
 async fn record_access(
-    RecordCaller(mut caller): RecordCaller,
+    AnyCaller(mut caller): AnyCaller,
     Path(topic): Path<String>,
 ) -> Result<Json<RecordAccess>, ApiError> {
     let is_allowed = |result: Result<Payload, ApiError>| match result {

@@ -19,7 +19,7 @@ use utoipa::IntoParams;
 use super::in_log_order::{self, Start};
 use super::query::{Read, RecordQuery};
 use super::topic::Topic;
-use super::{ApiError, Path, Query, RecordCaller};
+use super::{AnyCaller, ApiError, Path, Query};
 use crate::budget::ConnectionBudget;
 
 /// The length of one poll, and so the longest that an idle tail outlives its session or ACL.
@@ -70,7 +70,7 @@ pub(super) struct TailQuery {
 )]
 pub(super) async fn tail_records(
     Extension(connection): Extension<ConnectionBudget>,
-    RecordCaller(caller): RecordCaller,
+    AnyCaller(caller): AnyCaller,
     Path(topic): Path<String>,
     Query(query): Query<TailQuery>,
     headers: HeaderMap,
