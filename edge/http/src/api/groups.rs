@@ -14,7 +14,7 @@ use wire::response::GroupLag;
 use wire::{Payload, Reason, Request};
 
 use super::source::{ask, node_names};
-use super::{ApiError, Caller, Json, Path, Query, Shared};
+use super::{AnyCaller, ApiError, Caller, Json, Path, Query, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -45,7 +45,7 @@ pub(super) struct GroupPath {
     responses((status = 200, description = "Its members, assignment and lag", body = Group)),
 )]
 async fn describe_group(
-    mut caller: Caller,
+    AnyCaller(mut caller): AnyCaller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
 ) -> Result<Json<Group>, ApiError> {
     describe(&mut caller, &topic, &name_of(&group)).await.map(Json)
@@ -104,7 +104,7 @@ async fn measure_lag(
     responses((status = 200, description = "The diagnosis", body = Explanation)),
 )]
 async fn explain_group(
-    mut caller: Caller,
+    AnyCaller(mut caller): AnyCaller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
 ) -> Result<Json<Explanation>, ApiError> {
     let subject = Subject::Group { topic: wire_name(topic), group: Some(name_of(&group)) };
@@ -234,7 +234,7 @@ struct NextRecordsQuery {
     responses((status = 200, description = "The records that can be skipped", body = NextRecords)),
 )]
 async fn next_records(
-    mut caller: Caller,
+    AnyCaller(mut caller): AnyCaller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
     Query(query): Query<NextRecordsQuery>,
 ) -> Result<Json<NextRecords>, ApiError> {

@@ -17,7 +17,7 @@ use wire::{Payload, Reason, Request};
 
 use super::params::{Paging, TopicPath};
 use super::source::{ask, node_names};
-use super::{ApiError, Caller, Json, Path, Query, Shared};
+use super::{AnyCaller, ApiError, Caller, Json, Path, Query, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -44,7 +44,7 @@ struct RangeFilter {
     responses((status = 200, description = "Ranges, sorted by id", body = Page<Range>)),
 )]
 async fn list_ranges(
-    mut caller: Caller,
+    AnyCaller(mut caller): AnyCaller,
     Path(TopicPath { topic }): Path<TopicPath>,
     Query(filter): Query<RangeFilter>,
     Query(paging): Query<Paging>,
@@ -165,7 +165,7 @@ async fn merge_ranges(
     responses((status = 200, description = "The diagnosis", body = Explanation)),
 )]
 async fn explain_range(
-    mut caller: Caller,
+    AnyCaller(mut caller): AnyCaller,
     Path((topic, range)): Path<(String, u64)>,
 ) -> Result<Json<Explanation>, ApiError> {
     let names = node_names(&mut caller).await?;
@@ -190,7 +190,7 @@ struct SegmentFilter {
     responses((status = 200, description = "Segments, sorted by range and number", body = Page<Segment>)),
 )]
 async fn list_segments(
-    mut caller: Caller,
+    AnyCaller(mut caller): AnyCaller,
     Path(TopicPath { topic }): Path<TopicPath>,
     Query(filter): Query<SegmentFilter>,
     Query(paging): Query<Paging>,

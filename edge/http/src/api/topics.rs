@@ -15,7 +15,7 @@ use wire::{Payload, Reason, Request};
 use super::params::TopicPath;
 use super::policies::{RetentionPreview, preview};
 use super::source::ask;
-use super::{ApiError, Caller, Json, Path, Query, Shared};
+use super::{AnyCaller, ApiError, Caller, Json, Path, Query, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -276,7 +276,7 @@ async fn alter_topic(
     Json(body): Json<AlterTopic>,
 ) -> Result<Json<TopicAltered>, ApiError> {
     let overridden = topic_setup::alter(&mut caller, &path.topic, body.parse()?, drop).await?;
-    Ok(Json(TopicAltered { topic: describe_topic(caller, Path(path)).await?.0, overridden }))
+    Ok(Json(TopicAltered { topic: describe_topic(AnyCaller(caller), Path(path)).await?.0, overridden }))
 }
 
 /// Describe a topic
@@ -286,7 +286,7 @@ async fn alter_topic(
     responses((status = 200, description = "Its state, totals, kind and settings", body = TopicDescription)),
 )]
 async fn describe_topic(
-    mut caller: Caller,
+    AnyCaller(mut caller): AnyCaller,
     Path(TopicPath { topic }): Path<TopicPath>,
 ) -> Result<Json<TopicDescription>, ApiError> {
     let setup = *ask!(caller, Request::DescribeSetup { topic: wire_name(&topic) }, Setup)?;

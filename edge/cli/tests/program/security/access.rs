@@ -29,6 +29,7 @@ fn assert_refused(result: Result<String, String>, reason: &str) {
 #[test]
 fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
     let fixture = Fixture::new().with("MALACHI_ACL_STRICT", "true").with("MALACHI_NODE_NAME", "n1");
+    let (fixture, api) = with_console(fixture);
     let _broker = fixture.start();
     let admin = |line: &str| run(&fixture, ADMIN, line).unwrap();
     let app = |line: &str| run(&fixture, ("app", "app123"), line);
@@ -42,6 +43,17 @@ fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
         assert!(shown.contains("n1"), "{line}: {shown}");
     }
     assert!(app("policy get orders").unwrap().contains("retention.max_age_ms"));
+    admin("group create orders mine --to-start");
+    let http = api.login("app", "app123");
+    let status = |path: String| http.get(&format!("/api/v1/topics/{path}")).status;
+    for path in ["", "/ranges", "/ranges/0/explain", "/segments", "/groups/mine", "/groups/mine/explain"] {
+        let statuses = ["orders", "payroll", "absent"].map(|topic| status(format!("{topic}{path}")));
+        assert_eq!(statuses, [200, 403, 403], "{path}");
+    }
+    for path in ["", "/explain", "/next-records"] {
+        let statuses = ["mine", "theirs"].map(|group| status(format!("orders/groups/{group}{path}")));
+        assert_eq!(statuses, [200, 403], "{path}");
+    }
     let foreign = [
         "policy get payroll",
         "explain range payroll 0",
