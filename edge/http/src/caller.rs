@@ -8,6 +8,7 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use broker::api::overview::{self, Report};
+use broker::api::session::Resource;
 use broker::payload::Routes;
 use broker::{Dispatch, Event, NewPassword, Operation, Reply, Request, Role, Session, UserInfo};
 use connection::Produced;
@@ -29,7 +30,7 @@ pub(super) struct Caller {
     pub(super) user: UserInfo,
     pub(super) visitor: Visitor,
     pub(super) budget: Arc<UserBudget>,
-    session: Session,
+    pub(super) session: Session,
     /// The role that the route requires.
     role_min: Option<Role>,
     /// Kept between requests, but dropped with a cancelled one so that the core abandons it.
@@ -92,7 +93,8 @@ impl Caller {
     /// core.
     pub(super) async fn check_deny_rules(&self, operation: Operation) -> Result<(), ApiError> {
         let session = self.session.clone();
-        let is_denied = self.shared.core.inspect(move |node| node.is_denied_on_cluster(&session, operation));
+        let is_denied =
+            self.shared.core.inspect(move |node| node.is_denied(&session, operation, Resource::Cluster));
         if !is_denied.await.ok_or(Reason::Unavailable)? {
             return Ok(());
         }

@@ -155,9 +155,9 @@ impl Node {
         auth::user_info(&self.ctx.meta, session)
     }
 
-    /// Whether a deny rule keeps the session from this operation on the cluster, for what the driver serves itself.
-    pub fn is_denied_on_cluster(&self, session: &Session, operation: Operation) -> bool {
-        auth::is_denied(&self.ctx, session, operation, Resource::Cluster)
+    /// Whether a deny rule keeps the session from this operation, for what the driver serves itself.
+    pub fn is_denied(&self, session: &Session, operation: Operation, resource: Resource<'_>) -> bool {
+        auth::is_denied(&self.ctx, session, operation, resource)
     }
 
     /// Whether a deny rule may hide something from the session, so that it cannot share lists with other viewers.

@@ -26,15 +26,13 @@ pub(super) async fn metrics(
     visitor: Visitor,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    if !visitor.is_scraper() {
-        admit_reader(visitor).await?;
-    }
+    let caller = if visitor.is_scraper() { None } else { admit_reader(visitor).await? };
     let is_text = |accept: &str| accept.contains("text/plain") || accept.contains("openmetrics");
     Ok(if headers.get_all(header::ACCEPT).iter().any(|accept| accept.to_str().is_ok_and(is_text)) {
-        (NO_CACHE, [(header::CONTENT_TYPE, server::metrics::CONTENT_TYPE)], exposition(&shared).await)
-            .into_response()
+        let text = exposition(&shared, caller.as_ref()).await?;
+        (NO_CACHE, [(header::CONTENT_TYPE, server::metrics::CONTENT_TYPE)], text).into_response()
     } else {
-        (NO_CACHE, Json(snapshot(&shared).await)).into_response()
+        (NO_CACHE, Json(snapshot(&shared, caller.as_ref()).await?)).into_response()
     })
 }
 
@@ -53,7 +51,7 @@ pub(super) async fn stream(State(shared): State<Shared>, visitor: Visitor) -> Re
                 caller.recheck().await.ok()?;
                 caller.check_deny_rules(Operation::Describe).await.ok()?;
             }
-            let json = serde_json::to_string(&snapshot(&shared).await).ok()?;
+            let json = serde_json::to_string(&snapshot(&shared, caller.as_ref()).await.ok()?).ok()?;
             Some((Event::default().data(json), (shared, caller, timer)))
         }),
     )

@@ -14,6 +14,7 @@ mod lag;
 mod maintenance;
 mod process;
 mod registrar;
+mod restricted;
 mod sampled;
 mod security;
 mod series;
@@ -25,6 +26,7 @@ use std::time::{Duration, SystemTime};
 
 use broker::{Reply, SealCause, Volume};
 use connection::Produced;
+use prometheus::proto::MetricFamily;
 use prometheus::{
     Counter, Encoder, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
@@ -43,6 +45,7 @@ use self::totals::TotalSeries;
 pub(crate) use budget::BudgetSeries;
 pub use json::JsonSnapshot;
 pub(crate) use maintenance::MaintenanceSeries;
+pub use restricted::RestrictedReader;
 pub(crate) use sampled::{CoreStats, SampledMetrics};
 
 /// Content type of the Prometheus text format.
@@ -452,24 +455,39 @@ impl Metrics {
         self.segments_sealed.with_label_values(&[label]).inc();
     }
 
-    /// Renders all metrics in the Prometheus text format. If `stats` is `None`, the previous core sample is
-    /// used.
-    pub fn render(&self, stats: Option<CoreStats>, topics: &[TopicRow], sessions: usize) -> String {
+    /// Collects all metrics. If `stats` is `None`, the previous core sample is used.
+    pub fn gather(
+        &self,
+        stats: Option<CoreStats>,
+        topics: &[TopicRow],
+        sessions: usize,
+    ) -> Vec<MetricFamily> {
         if let Some(stats) = &stats {
             self.maintenance.export_skips_of(&stats.groups);
         }
         let mut families = self.sampled.update(stats, sessions);
         families.extend(self.registry.gather());
         families.extend(self.topics.families(topics));
-        // The encoder rejects a family without series.
-        families.retain(|family| !family.get_metric().is_empty());
-        families.shared_sort_by(|a, b| a.name().cmp(b.name()));
-        let mut text = Vec::new();
-        if let Err(error) = TextEncoder::new().encode(&families, &mut text) {
-            tracing::error!(reason = %error, "failed to encode metrics");
-        }
-        String::from_utf8_lossy(&text).into_owned()
+        families
     }
+
+    #[cfg(test)]
+    fn render(&self, stats: Option<CoreStats>, topics: &[TopicRow], sessions: usize) -> String {
+        encode(self.gather(stats, topics, sessions))
+    }
+}
+
+/// Renders metrics in the Prometheus text format.
+#[must_use]
+pub fn encode(mut families: Vec<MetricFamily>) -> String {
+    // The encoder rejects a family without series.
+    families.retain(|family| !family.get_metric().is_empty());
+    families.shared_sort_by(|a, b| a.name().cmp(b.name()));
+    let mut text = Vec::new();
+    if let Err(error) = TextEncoder::new().encode(&families, &mut text) {
+        tracing::error!(reason = %error, "failed to encode metrics");
+    }
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 fn unix_time() -> Duration {

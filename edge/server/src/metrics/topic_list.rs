@@ -23,7 +23,7 @@ const REUSE_MAX: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// One element of `topics` in the JSON metrics.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct TopicRow {
     pub(super) name: String,
     pub(super) state: &'static str,

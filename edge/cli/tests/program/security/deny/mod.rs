@@ -179,13 +179,36 @@ fn deny_rule_hides_names_from_a_role_in_every_list() {
     scene.deny(Topic(Describe), "*");
     assert_eq!(counts(&scene), [0; 5]);
 
-    // The metrics name every topic.
     let dashboard = Http::dashboard(&scene.fixture).login("app", "app123");
     assert_eq!(dashboard.get("/metrics").status, 200);
     scene.deny(Cluster(Describe), "*");
     for path in ["/metrics", "/rate_limits", "/state_hashes"] {
         assert_eq!(dashboard.get(path).status, 403, "{path}");
     }
+}
+
+#[test]
+fn deny_rule_hides_names_from_a_role_in_the_metrics() {
+    let mut scene = Scene::new();
+    crate::backup::ok(&scene.fixture, "topic delete t --yes");
+    crate::backup::ok(&scene.fixture, "topic create t");
+    crate::backup::ok(&scene.fixture, "group create t g --to-start");
+    let dashboard = Http::dashboard(&scene.fixture).login("app", "app123");
+    let shown = || {
+        let forms = [
+            dashboard.with("Accept", "text/plain").get("/metrics").body,
+            dashboard.get("/metrics").ok().to_string(),
+        ];
+        forms.map(|form| [r#""t""#, r#""g""#].map(|name| form.contains(name)))
+    };
+    crate::process::wait_for("the metrics to name the group", || shown() == [[true; 2]; 2]);
+    scene.deny(Group(Describe), "*");
+    assert_eq!(shown(), [[true, false]; 2]);
+    scene.remove_deny_rule();
+    scene.deny(Topic(Describe), "*");
+    assert_eq!(shown(), [[false; 2]; 2]);
+    let event = dashboard.events("/stream").next().unwrap();
+    assert!(event.data["topics"].as_array().unwrap().iter().all(|topic| topic["name"] != "t"));
 }
 
 #[test]
