@@ -54,8 +54,8 @@ def install(suite: str, installed: Path, broker: str) -> list[Path]:
         path.insert(2, next(jars.glob("kafka_*-test.jar")))
         path.append(jvm.install(installed / "logger", [LOGGER]))
     if suite == "streams":
-        # Some tests read what Streams logs, which only the log4j.properties of their own jar enables.
-        path.insert(2, next(jars.glob("kafka-streams-*-test.jar")))
+        # For its log4j.properties.
+        path.insert(2, FILES / suite)
     return path
 
 
