@@ -7,6 +7,7 @@ import java.nio.file.*;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.function.IntUnaryOperator;
+import javax.net.SocketFactory;
 import org.apache.kafka.common.message.*;
 import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.requests.*;
@@ -43,6 +44,7 @@ public class Node {
     private final Node seed;
     private final File directory = Files.createTempDirectory("malachi").toFile();
     private volatile Process process;
+    private volatile SocketFactory sockets = SocketFactory.getDefault();
     private Socket connection;
     /** A login hashes a password, which is a tenth of the cost of a short test. */
     private boolean needsLogin;
@@ -55,7 +57,8 @@ public class Node {
     }
 
     /** The settings lack their prefix. DEFAULT_USERS must include ANONYMOUS. */
-    public void start(Map<String, Object> settings) throws IOException {
+    public void start(Map<String, Object> settings) throws Exception {
+        sockets = Tls.sockets(settings);
         var all = new HashMap<>(settings);
         all.put("CONFIG_ENV", "dev");
         all.put("CONSOLE_ENABLED", false);
@@ -161,14 +164,14 @@ public class Node {
         connection = null;
     }
 
-    private static Socket connect(int port) throws IOException {
-        var socket = new Socket("127.0.0.1", port);
+    private Socket connect(int port) throws IOException {
+        var socket = sockets.createSocket("127.0.0.1", port);
         socket.setTcpNoDelay(true);
         socket.setSoTimeout(60_000);
         return socket;
     }
 
-    static Socket logIn(int port, String user) throws IOException {
+    Socket logIn(int port, String user) throws IOException {
         var socket = connect(port);
         exchange(socket, new SaslHandshakeRequest.Builder(new SaslHandshakeRequestData().setMechanism("PLAIN")));
         var login = new SaslAuthenticateRequestData().setAuthBytes(("\0" + user + "\0" + PASSWORD).getBytes());

@@ -27,8 +27,8 @@ public class Settings {
         "log.retention.check.interval.ms", "RETENTION_INTERVAL_MS");
 
     /** For a cluster without an authorizer. */
-    public static Map<String, Object> of(Map<?, ?> configs) {
-        var settings = new HashMap<String, Object>();
+    public static Map<String, Object> of(Map<?, ?> configs) throws Exception {
+        var settings = new HashMap<>(Tls.settings(configs));
         var shared = new TreeMap<>(KAFKA_DEFAULTS);
         for (var config : configs.entrySet()) {
             String name = config.getKey().toString();

@@ -48,9 +48,11 @@ public class Cluster {
         configs.putAll(controllerConfigs);
         // A controller that is also a broker has a rack of its own.
         configs.compute("broker.rack", (name, rack) -> config.originals().get(name));
+        configs.put("listeners", config.originals().get("listeners"));
         var settings = Settings.of(configs);
         settings.put("GROUP_ACL_STRICT", hasAuthorizer(config));
         settings.put("DEFAULT_USERS", initialUsers(config));
+        settings.put("KAFKA_SCRAM", config.getList("sasl.enabled.mechanisms").toString().contains("SCRAM"));
         openListeners(member, config, settings);
         member.node.start(settings);
         if (hasMajority()) Node.awaitMembers(running());
@@ -143,27 +145,34 @@ public class Cluster {
                 var context = new PlaintextAuthenticationContext(InetAddress.getLoopbackAddress(), name.value());
                 if (hasAuthorizer(config)) seedUser(config, builder.build(context).getName(), settings);
                 int port = member.ports.get(name.value());
-                member.relays.add(new Relay(port, own[index], () -> ensureUser(config, builder.build(context))));
+                int target = own[index];
+                member.relays.add(
+                    new Relay(port, () -> member.node.logIn(target, ensureUser(config, builder.build(context)))));
             }
             settings.put(ADVERTISED[index], "localhost:" + member.ports.get(name.value()));
         }
         if (listeners.size() > 1) settings.put("KAFKA_INTERNAL_PORT", own[1]);
     }
 
-    /** ANONYMOUS, and the users of the broker's login module for PLAIN. */
+    /** ANONYMOUS, and the users of the broker's login modules for PLAIN and SCRAM. */
     private static String initialUsers(KafkaConfig config) {
-        var users = new StringJoiner(";").add("ANONYMOUS:" + Node.PASSWORD + ":" + permissions(config, "ANONYMOUS"));
+        var passwords = new TreeMap<String, Object>(Map.of("ANONYMOUS", Node.PASSWORD));
         for (EndPoint listener : listeners(config)) {
-            if (listener.securityProtocol() != SecurityProtocol.SASL_PLAINTEXT) continue;
+            if (!listener.securityProtocol().name.startsWith("SASL")) continue;
             var jaas = Configuration.getConfiguration();
             var modules = jaas.getAppConfigurationEntry(listener.listenerName().value().toLowerCase() + ".KafkaServer");
             for (var module : modules == null ? jaas.getAppConfigurationEntry("KafkaServer") : modules) {
-                for (var option : module.getOptions().entrySet()) {
+                var options = module.getOptions();
+                if (options.get("username") instanceof String name) passwords.put(name, options.get("password"));
+                for (var option : options.entrySet()) {
                     if (!option.getKey().startsWith("user_")) continue;
-                    String name = option.getKey().substring("user_".length());
-                    users.add(name + ":" + option.getValue() + ":" + permissions(config, name));
+                    passwords.put(option.getKey().substring("user_".length()), option.getValue());
                 }
             }
+        }
+        var users = new StringJoiner(";");
+        for (var user : passwords.entrySet()) {
+            users.add(user.getKey() + ":" + user.getValue() + ":" + permissions(config, user.getKey()));
         }
         return users.toString();
     }

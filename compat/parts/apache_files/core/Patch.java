@@ -26,10 +26,21 @@ public class Patch {
         var extension = POOL.get(TEST_KIT + "junit.ClusterTestExtensions");
         extension.getDeclaredMethod("provideTestTemplateInvocationContexts").insertAfter("$_ = Variants.of($_);");
         extension.writeFile(arguments[0] + "/both");
+        reuseKeys(arguments[0] + "/both");
         servers();
         harnesses();
         helpersOfSingleClasses();
         for (CtClass changed : CHANGED) changed.writeFile(arguments[0] + "/malachi");
+    }
+
+    /** New RSA keys for each broker and client would take most of the time of a test with TLS. */
+    private static void reuseKeys(String directory) throws Exception {
+        var type = POOL.get("org.apache.kafka.test.TestSslUtils");
+        type.addField(CtField.make("static java.util.Map keys = new java.util.Hashtable();", type));
+        var generate = type.getDeclaredMethod("generateKeyPair");
+        generate.insertAfter("keys.put($1, $_);");
+        generate.insertBefore("if (keys.containsKey($1)) return (java.security.KeyPair) keys.get($1);");
+        type.writeFile(directory);
     }
 
     private static void servers() throws Exception {
@@ -104,7 +115,7 @@ public class Patch {
             .replace("waitForQuotaUpdate", "Views.awaitAgreement();")
             .replace("throttleMetric", "boolean produces = $1.name().equals(\"PRODUCE\");"
                 + "return Views.throttleTime(produces ? producer().metrics() : consumer().metrics());");
-        // Without SASL, nobody logs in again.
+        // It reads the broker's count of repeated logins, after the test's own checks.
         new Patch("kafka.api.EndToEndAuthorizationTest").replace("confirmReauthenticationMetrics", "");
     }
 

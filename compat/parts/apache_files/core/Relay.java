@@ -11,18 +11,18 @@ import java.util.concurrent.Callable;
 class Relay implements Closeable {
     private final ServerSocket listener;
 
-    Relay(int port, int target, Callable<String> user) throws IOException {
+    Relay(int port, Callable<Socket> logIn) throws IOException {
         listener = new ServerSocket(port, 100, InetAddress.getLoopbackAddress());
         inBackground(() -> {
             while (true) {
                 Socket client = listener.accept();
-                inBackground(() -> serve(client, target, user));
+                inBackground(() -> serve(client, logIn));
             }
         });
     }
 
-    private static long serve(Socket client, int target, Callable<String> user) throws Exception {
-        try (client; Socket node = Node.logIn(target, user.call())) {
+    private static long serve(Socket client, Callable<Socket> logIn) throws Exception {
+        try (client; Socket node = logIn.call()) {
             client.setTcpNoDelay(true);
             node.setSoTimeout(0);
             inBackground(() -> {

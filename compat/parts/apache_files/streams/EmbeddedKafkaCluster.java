@@ -51,7 +51,13 @@ public class EmbeddedKafkaCluster {
             nodes.get(id).start(Settings.of(configs));
             Node.awaitMembers(nodes);
         }
-        admin = Admin.create(Map.<String, Object>of("bootstrap.servers", bootstrapServers()));
+        var client = new Properties();
+        client.put("bootstrap.servers", bootstrapServers());
+        if (shared.containsKey("ssl.truststore.location")) {
+            client.putAll(shared);
+            client.put("security.protocol", "SSL");
+        }
+        admin = Admin.create(client);
     }
 
     public void stop() throws Exception {
