@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use crate::codec::Codec;
@@ -147,8 +147,14 @@ impl Entity {
         Ok(())
     }
 
+    /// An IPv6 address may have brackets and a zone, which do not count.
     fn address(&self) -> Option<IpAddr> {
-        let address: IpAddr = self.ip.as_ref()?.text()?.parse().ok()?;
+        let text = self.ip.as_ref()?.text()?;
+        if !text.contains(':') {
+            return text.parse().ok();
+        }
+        let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+        let address: Ipv6Addr = bare.split('%').next()?.parse().ok()?;
         Some(address.to_canonical())
     }
 }
@@ -346,11 +352,14 @@ mod tests {
     #[test]
     fn address_matches_however_it_is_spelled() {
         let mut quotas = Quotas::default();
-        for (rate, ip) in (1_usize..).zip(["0:0:0:0:0:0:0:1", "192.0.2.1", "*"]) {
+        for (rate, ip) in (1_usize..).zip(["0:0:0:0:0:0:0:1", "192.0.2.1", "*", "[fe80::1%2]"]) {
             quotas.change(&entity(["-", "-", ip]), set(Kind::Connections, Some(rate))).unwrap();
         }
         let rate = |ip: &str| quotas.connection_limit(ip.parse().unwrap()).unwrap().rate;
-        assert_eq!(["::1", "::ffff:192.0.2.1", "192.0.2.2"].map(rate), [1.0, 2.0, 3.0]);
+        assert_eq!(["::1", "::ffff:192.0.2.1", "192.0.2.2", "fe80::1"].map(rate), [1.0, 2.0, 3.0, 4.0]);
+        for text in ["[192.0.2.1]", "[::1", "192.0.2.1%2", "192.0.2"] {
+            assert_eq!(entity(["-", "-", text]).address(), None, "{text}");
+        }
     }
 
     #[test]
