@@ -25,6 +25,7 @@ mod mailbox;
 mod offsets;
 mod produce;
 mod redirects;
+mod repeats;
 pub mod scram;
 #[cfg(test)]
 mod testing;

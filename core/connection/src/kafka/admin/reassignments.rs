@@ -23,6 +23,7 @@ use types::{Instant, NodeId, TopicName};
 use wire::Reason;
 
 use super::{Call, Failure, RETRY_PAUSE, ask, cluster_failure, deadline, each, ensure, status};
+use crate::kafka::repeats::merged;
 
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
@@ -200,7 +201,12 @@ pub(in crate::kafka) async fn alter_partition_reassignments(
         });
         ReassignableTopicResponse::default().with_name(asked.name).with_partitions(partitions.collect())
     };
-    let responses = each(request.topics, alter).await;
+    let topics = merged(
+        request.topics,
+        |topic| topic.name.clone(),
+        |first, later| first.partitions.extend(later.partitions),
+    );
+    let responses = each(topics, alter).await;
     let (code, message) = status(cluster);
     AlterPartitionReassignmentsResponse::default()
         .with_allow_replication_factor_change(may_resize)
@@ -315,7 +321,11 @@ pub(in crate::kafka) async fn elect_leaders(cx: &Call, request: ElectLeadersRequ
         cluster = Err(Failure::new(ErrorCode::InvalidRequest, &format!("Unknown election type {kind}")));
     }
     let elects_all = request.topic_partitions.is_none();
-    let mut topics = request.topic_partitions.unwrap_or_default();
+    let mut topics = merged(
+        request.topic_partitions.unwrap_or_default(),
+        |asked| asked.topic.clone(),
+        |first, later| first.partitions.extend(later.partitions),
+    );
     if elects_all && cluster.is_ok() {
         let whole = |name: String| TopicPartitions::default().with_topic(kafka::string(name).into());
         match controller.unsettled_topics().await {

@@ -23,6 +23,7 @@ use wire::Reason;
 use super::{TOPIC_ID_VERSION, name_of};
 use crate::kafka::fetch::begin_replays;
 use crate::kafka::groups::{ask, code, text};
+use crate::kafka::repeats::{merged, widen};
 use crate::kafka::{Call, topic_ids};
 
 /// The groups of one request that are read at a time. Each may need every vnode.
@@ -31,17 +32,16 @@ pub(in crate::kafka) const GROUPS_AT_ONCE: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(2);
 const BACKOFF: Duration = Duration::from_millis(200);
 
-pub(in crate::kafka) async fn offset_fetch(
-    cx: &Call,
-    mut request: OffsetFetchRequest,
-) -> OffsetFetchResponse {
+pub(in crate::kafka) async fn offset_fetch(cx: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {
     let mut response = OffsetFetchResponse::default();
     let deadline = cx.now().plus(PATIENCE);
     if cx.version >= 8 {
-        // Repetitions, of groups here and of partitions below, would multiply the response.
-        let mut seen = SortedSet::new();
-        request.groups.retain(|group| seen.insert(group.group_id.clone()));
-        for groups in request.groups.chunks(GROUPS_AT_ONCE) {
+        let asked = merged(
+            request.groups,
+            |group| group.group_id.clone(),
+            |first, later| widen(&mut first.topics, later.topics),
+        );
+        for groups in asked.chunks(GROUPS_AT_ONCE) {
             response.groups.extend(
                 join_all(
                     groups.iter().map(|group| fetch_one_of_many(cx, group, request.require_stable, deadline)),

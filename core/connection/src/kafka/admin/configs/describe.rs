@@ -18,7 +18,8 @@ use super::{
     failure, is_routing, source, source_code,
 };
 use crate::kafka::Call;
-use crate::kafka::admin::{Failure, ask, distinct, each, ensure, status};
+use crate::kafka::admin::{Failure, ask, each, ensure, status};
+use crate::kafka::repeats::{merged, widen};
 
 /// Kafka lists these only while they are set, and its reassignment tool relies on that.
 const THROTTLES: [&str; 3] =
@@ -40,7 +41,7 @@ pub(in crate::kafka) async fn describe_configs(
     let defaults = &defaults_for(cx, request.resources.len()).await;
     let with_synonyms = request.include_synonyms;
     let with_documentation = request.include_documentation;
-    let describe = |(resource, _): (DescribeConfigsResource, bool)| async move {
+    let describe = |resource: DescribeConfigsResource| async move {
         let described = match defaults {
             Ok(defaults) => describe_resource(cx, &resource, defaults).await,
             Err(reason) => Err(Failure::from(*reason)),
@@ -48,8 +49,9 @@ pub(in crate::kafka) async fn describe_configs(
         let mut result = DescribeConfigsResult::default();
         (result.error_code, result.error_message) = status(&described);
         let mut configs = described.unwrap_or_default();
-        let keys = resource.configuration_keys.unwrap_or_default();
-        configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
+        if let Some(keys) = &resource.configuration_keys {
+            configs.retain(|config| keys.contains(&config.name));
+        }
         for config in &mut configs {
             if !with_synonyms {
                 config.synonyms = Vec::new();
@@ -63,8 +65,21 @@ pub(in crate::kafka) async fn describe_configs(
             .with_resource_name(resource.resource_name)
             .with_configs(configs)
     };
-    let resources = distinct(request.resources, |it| (it.resource_type, it.resource_name.clone()));
-    DescribeConfigsResponse::default().with_results(each(resources, describe).await)
+    DescribeConfigsResponse::default().with_results(each(selections(request.resources), describe).await)
+}
+
+/// Each resource once, with the keys to list, or `None` for all.
+fn selections(mut resources: Vec<DescribeConfigsResource>) -> Vec<DescribeConfigsResource> {
+    for resource in &mut resources {
+        if resource.configuration_keys.as_ref().is_some_and(Vec::is_empty) {
+            resource.configuration_keys = None;
+        }
+    }
+    merged(
+        resources,
+        |resource| (resource.resource_type, resource.resource_name.clone()),
+        |first, later| widen(&mut first.configuration_keys, later.configuration_keys),
+    )
 }
 
 async fn describe_resource(
@@ -77,7 +92,7 @@ async fn describe_resource(
         Target::Topic(topic) => {
             let mut listed = ask!(cx, Request::Settings { topic, to_change: false }, Settings)?;
             // Tools copy a topic's whole list to a new topic, so it leaves out the routing that Kafka has too.
-            if resource.configuration_keys.as_ref().is_none_or(Vec::is_empty) {
+            if resource.configuration_keys.is_none() {
                 listed.retain(|setting| !is_routing(setting, settings::FIXED_ROUTING));
             }
             listed.iter().map(|setting| topic_config(setting, defaults)).collect()
