@@ -178,6 +178,17 @@ fn invalid_or_only_validated_creation_stores_nothing() {
 }
 
 #[test]
+fn request_for_too_many_partitions_fails_whole() {
+    let mut client = Client::start(false);
+    let topics = vec![topic("t"), topic("u").with_num_partitions(9998)];
+    let results = client.call(7, CreateTopicsRequest::default().with_topics(topics)).topics;
+    assert_eq!(Vec::from_iter(results.iter().map(|result| result.error_code)), [PolicyViolation.code(); 2]);
+    assert_eq!(client.create(topic("t")).error_code, 0);
+    assert_eq!(client.grow("t", 10_004), PolicyViolation.code());
+    assert_eq!(client.list(), ["t/3"]);
+}
+
+#[test]
 fn topic_is_created_grown_and_deleted() {
     let mut client = Client::start(false);
     let created = client.login("producer").create(topic("t").with_replication_factor(1));

@@ -1,5 +1,7 @@
 //! CreateTopics, DeleteTopics and CreatePartitions.
 
+use std::sync::Arc;
+
 use interface::api::kafka::admin::{Cluster, Request, Setting, Topic};
 use kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -25,20 +27,23 @@ use super::{Call, Failure, ask, bytes, change, deadline, distinct, each, ensure,
 
 /// Bounds the response, which lists every setting of every topic.
 const CREATIONS_MAX: usize = 2000;
+/// Kafka's limit on the partitions that one request creates. Above it, the whole request fails.
+const NEW_PARTITIONS_MAX: usize = 10_000;
 
 pub(in crate::kafka) async fn create_topics(cx: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let deadline = deadline(cx, request.timeout_ms);
     let dry_run = request.validate_only;
-    let defaults = &defaults(cx, request.topics.len()).await;
+    let topics = distinct(request.topics, |topic| topic.name.clone());
+    let defaults = &admit(cx, &topics).await;
     let create = |(topic, is_unique): (CreatableTopic, bool)| async move {
-        let created = match ensure_unique(is_unique).and(defaults.as_ref().map_err(Failure::clone)) {
-            Ok(defaults) => create_if_permitted(cx, &topic, defaults, deadline, dry_run).await,
-            Err(failure) => Err(failure),
+        let created = match (defaults, ensure_unique(is_unique)) {
+            (Ok(defaults), Ok(())) => create_if_permitted(cx, &topic, defaults, deadline, dry_run).await,
+            (Ok(_), Err(failure)) => Err(failure),
+            (Err(failure), _) => Err(failure.clone()),
         };
         let (code, message) = status(&created);
         created.unwrap_or_default().with_name(topic.name).with_error_code(code).with_error_message(message)
     };
-    let topics = distinct(request.topics, |topic| topic.name.clone());
     CreateTopicsResponse::default().with_topics(each(topics, create).await)
 }
 
@@ -63,10 +68,22 @@ async fn create_if_permitted(
         .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed.code()))
 }
 
-async fn defaults(cx: &Call, topics: usize) -> Result<(Cluster, Vec<Setting>), Failure> {
+/// Checks the size of the request, and returns what its topics inherit.
+async fn admit(cx: &Call, topics: &[(CreatableTopic, bool)]) -> Result<(Cluster, Vec<Setting>), Failure> {
+    let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+    let mut partitions = 0_usize;
+    for (topic, _) in topics.iter().filter(|(_, is_unique)| *is_unique) {
+        partitions = partitions.saturating_add(match topic.num_partitions {
+            _ if !topic.assignments.is_empty() => topic.assignments.len(),
+            -1 => cluster.partitions as usize,
+            count => usize::try_from(count).unwrap_or(0),
+        });
+    }
+    let message = "Excessively large number of partitions per request.";
+    ensure(partitions <= NEW_PARTITIONS_MAX, ErrorCode::PolicyViolation, message)?;
     let message = format!("One request can create at most {CREATIONS_MAX} topics.");
-    ensure(topics <= CREATIONS_MAX, ErrorCode::PolicyViolation, &message)?;
-    Ok((ask!(cx, Request::Cluster(cx.listener), Cluster)?, configs::defaults_for(cx, topics).await?))
+    ensure(topics.len() <= CREATIONS_MAX, ErrorCode::PolicyViolation, &message)?;
+    Ok((cluster, configs::defaults_for(cx, topics.len()).await?))
 }
 
 async fn create_topic(
@@ -288,41 +305,67 @@ pub(in crate::kafka) async fn create_partitions(
 ) -> CreatePartitionsResponse {
     let deadline = deadline(cx, request.timeout_ms);
     let dry_run = request.validate_only;
-    let grow = |(topic, is_unique): (CreatePartitionsTopic, bool)| async move {
-        let grown = async {
-            ensure_unique(is_unique)?;
-            let resource = Resource::Topic(topic.name.as_bytes());
-            if cx.authorize(Operation::Alter, resource).await == Err(Reason::PermissionDenied) {
-                return Err(Failure::from(Reason::PermissionDenied));
-            }
-            grow_topic(cx, &topic, deadline, dry_run).await
+    let find = |(asked, is_unique): (CreatePartitionsTopic, bool)| async move {
+        let current = find_to_grow(cx, &asked.name, is_unique).await;
+        Growth { asked, current }
+    };
+    let growths = each(distinct(request.topics, |topic| topic.name.clone()), find).await;
+    let added = growths.iter().map(Growth::added).fold(0, usize::saturating_add);
+    let message = "Excessively large number of additional partitions per request.";
+    let admitted = &ensure(added <= NEW_PARTITIONS_MAX, ErrorCode::PolicyViolation, message);
+    let grow = |Growth { asked, current }: Growth| async move {
+        let grown = match admitted.clone().and(current) {
+            Ok(current) => grow_topic(cx, &current, &asked, deadline, dry_run).await,
+            Err(failure) => Err(failure),
         };
-        let (code, message) = status(&grown.await);
+        let (code, message) = status(&grown);
         CreatePartitionsTopicResult::default()
-            .with_name(topic.name)
+            .with_name(asked.name)
             .with_error_code(code)
             .with_error_message(message)
     };
-    let topics = distinct(request.topics, |topic| topic.name.clone());
-    CreatePartitionsResponse::default().with_results(each(topics, grow).await)
+    CreatePartitionsResponse::default().with_results(each(growths, grow).await)
+}
+
+/// One topic of a request for more partitions.
+struct Growth {
+    asked: CreatePartitionsTopic,
+    current: Result<Arc<Topic>, Failure>,
+}
+
+impl Growth {
+    fn added(&self) -> usize {
+        let Ok(current) = &self.current else { return 0 };
+        usize::try_from(self.asked.count).unwrap_or(0).saturating_sub(current.partitions.len())
+    }
+}
+
+async fn find_to_grow(cx: &Call, name: &str, is_unique: bool) -> Result<Arc<Topic>, Failure> {
+    ensure_unique(is_unique)?;
+    if cx.authorize(Operation::Alter, Resource::Topic(name.as_bytes())).await == Err(Reason::PermissionDenied)
+    {
+        return Err(Reason::PermissionDenied.into());
+    }
+    match find_by_name(cx, name, false).await {
+        Ok(visible) => Ok(visible.topic),
+        Err(Reason::NoSuchTopic | Reason::InvalidTopicName) => Err(Failure::new(
+            ErrorCode::UnknownTopicOrPartition,
+            "This server does not host this topic-partition.",
+        )),
+        Err(reason) => Err(reason.into()),
+    }
 }
 
 async fn grow_topic(
     cx: &Call,
+    current: &Topic,
     topic: &CreatePartitionsTopic,
     deadline: Instant,
     dry_run: bool,
 ) -> Result<(), Failure> {
     let total = u32::try_from(topic.count).unwrap_or(0);
-    let current = find_by_name(cx, &topic.name, false).await.map_err(|reason| match reason {
-        Reason::NoSuchTopic | Reason::InvalidTopicName => Failure::new(
-            ErrorCode::UnknownTopicOrPartition,
-            "This server does not host this topic-partition.",
-        ),
-        _ => Failure::from(reason),
-    })?;
     let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
-    let assignments = added_assignments(&cluster, &current.topic, topic)?;
+    let assignments = added_assignments(&cluster, current, topic)?;
     let add = wire::Request::AddPartitions { topic: Some(bytes(&topic.name)), total, dry_run, assignments };
     change(cx, deadline, add).await.map_err(|reason| match reason {
         Reason::TopicNotFixed => Failure::new(
