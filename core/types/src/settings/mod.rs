@@ -138,7 +138,7 @@ impl Kind {
     }
 
     fn accepts(self, text: &str) -> bool {
-        let is_id = |text: &str| text.parse::<u32>().is_ok();
+        let is_id = |text: &str| !text.starts_with('+') && text.parse::<u32>().is_ok();
         let is_replica = |item: &str| item.split_once(':').is_some_and(|(a, b)| is_id(a) && is_id(b));
         match self {
             Self::Boolean => text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false"),
@@ -147,7 +147,7 @@ impl Kind {
             Self::Ratio => text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)),
             Self::Choice(choices) => choices.contains(&text),
             Self::List(choices) => items(text).all(|item| choices.contains(&item)),
-            Self::Replicas => text == "*" || items(text).all(is_replica),
+            Self::Replicas => text == "*" || items(text).all(|item| item.is_empty() || is_replica(item)),
             Self::Limit(..) if text == OFF => true,
             Self::Limit(min, max) | Self::Millis(min, max) => {
                 text.parse().is_ok_and(|number: u64| (min..=max).contains(&number))
@@ -285,6 +285,7 @@ mod tests {
             ("preallocate", "TRUE", "1"),
             ("min.cleanable.dirty.ratio", "1e-2", "NaN"),
             ("leader.replication.throttled.replicas", "0:1,1:2", "0:1,*"),
+            ("leader.replication.throttled.replicas", "0:1,,1:2,", "+0:1"),
         ] {
             assert_eq!(
                 [good, bad].map(|it| check(Scope::Topic, name, Some(it)).is_ok()),

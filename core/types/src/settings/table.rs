@@ -138,7 +138,7 @@ pub static ALL: &[Definition] = &[
     kafka("compression.zstd.level", Kind::Int(-131_072, 22), "3")
         .broker_name("compression.zstd.level")
         .for_brokers(),
-    group("consumer.assignment.interval.ms", NATURAL, "1000")
+    group("consumer.assignment.interval.ms", Kind::Int(0, 15_000), "1000")
         .broker_name("group.consumer.assignment.interval.ms")
         .for_brokers()
         .without_effect(),

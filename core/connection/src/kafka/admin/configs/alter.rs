@@ -40,6 +40,10 @@ impl Changes {
         {
             return Err(bad_value(scope, &format!("The value of {known_as} is not a number of type LONG")));
         }
+        // Kafka refuses it too. Taken for "no limit", it would delete the records of every topic.
+        if known_as == "log.retention.ms" && value.is_some_and(|text| text.parse() == Ok(0_i64)) {
+            return Err(bad_value(scope, "log.retention.ms must be at least 1, or -1 for no limit"));
+        }
         self.0.retain(|(other, _)| *other != definition.name);
         self.0.push((definition.name, value.map(str::to_owned)));
         Ok(())

@@ -11,6 +11,7 @@ use kafka::messages::{
     DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use kafka::{ErrorCode, StrBytes};
+use types::collections::SortedSet;
 use types::settings::{self, Definition, Kind, Scope, Source, Sourced};
 
 use super::{
@@ -188,7 +189,11 @@ fn canonical(kind: Kind, text: &str) -> Option<String> {
     Some(match kind {
         Kind::Boolean => text.to_ascii_lowercase(),
         Kind::Int(..) | Kind::Long(_) | Kind::Millis(..) => text.parse::<i64>().ok()?.to_string(),
-        Kind::List(_) | Kind::Replicas => Vec::from_iter(settings::items(text)).join(","),
+        Kind::List(_) => {
+            let mut seen = SortedSet::new();
+            Vec::from_iter(settings::items(text).filter(|item| seen.insert(*item))).join(",")
+        }
+        Kind::Replicas => Vec::from_iter(settings::items(text)).join(","),
         Kind::Ratio => {
             let ratio: f64 = text.parse().ok()?;
             let printed =

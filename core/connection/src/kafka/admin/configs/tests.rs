@@ -290,3 +290,17 @@ fn documentation_marks_exactly_the_configs_without_effect() {
         );
     }
 }
+
+#[test]
+fn only_a_topic_can_have_a_retention_of_zero() {
+    let mut client = Client::start();
+    assert_eq!(client.alter(CLUSTER, "log.retention.ms=0", false).0, InvalidRequest.code());
+    client.set(TOPIC_T, "retention.ms=0");
+}
+
+#[test]
+fn repeated_cleanup_policy_reads_back_once() {
+    let mut client = Client::start();
+    client.set(TOPIC_T, "cleanup.policy=delete,delete");
+    assert!(client.shown(TOPIC_T, "cleanup.policy").starts_with("1:delete "));
+}
