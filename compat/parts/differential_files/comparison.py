@@ -1,4 +1,4 @@
-"""What must agree between an answer of Kafka's and one of Malachi's. Every exception is in this file."""
+"""What must agree between an answer of Kafka's and one of Malachi's."""
 
 from parts.differential_files.subjects import Request
 
@@ -11,6 +11,17 @@ DYNAMIC_SOURCES = {1, 2, 3, 8}
 # Kafka's controller sets this one on the cluster by itself.
 PRESET = ("min.insync.replicas", 3)
 NO_OFFSET = {"CommittedOffset": -1, "Metadata": "", "ErrorCode": 0}
+# Where these requests name something twice, Kafka may answer twice. We answer once, with all that was asked,
+# because a small request could otherwise fill the broker's memory.
+MERGING = {
+    "AlterPartitionReassignments",
+    "DescribeConfigs",
+    "DescribeGroups",
+    "ElectLeaders",
+    "OffsetCommit",
+    "OffsetDelete",
+    "OffsetFetch",
+}
 
 
 def essence(subject: str, request: Request, answer: dict) -> dict:
@@ -21,7 +32,7 @@ def essence(subject: str, request: Request, answer: dict) -> dict:
             fields = without_choices(subject, value)
             return {key: reduce(key, fields[key]) for key in fields if key not in INCIDENTAL | EPOCHS}
         if isinstance(value, list):
-            items = [reduce(name, item) for item in value]
+            items = [reduce(name, item) for item in (merged(value) if request.api in MERGING else value)]
             items = [item for item in items if not says_nothing(request, item)]
             return items if is_ordered(request, name) else sorted(items, key=repr)
         return value
@@ -29,11 +40,25 @@ def essence(subject: str, request: Request, answer: dict) -> dict:
     return reduce("", answer)
 
 
+def merged(entries: list[dict]) -> list[dict]:
+    """Joins the entries that differ only in their lists."""
+    joined = {}
+    for entry in entries:
+        lists = [key for key in entry if isinstance(entry[key], list)]
+        emptied = entry | {key: [] for key in lists}
+        first = joined.setdefault(repr(emptied), emptied)
+        for key in lists:
+            first[key] += entry[key]
+    return list(joined.values())
+
+
 def says_nothing(request: Request, item) -> bool:
     """Whether it is a topic without partitions, or "no offset" for a partition that nobody asked about."""
+    if request.api == "ElectLeaders":
+        return item.get("PartitionResult") == []
     if not request.api.startswith("Offset") or not isinstance(item, dict):
         return False
-    is_unasked = request.body["Topics"] is None
+    is_unasked = request.body.get("Topics", []) is None
     return item.get("Partitions") == [] or (is_unasked and NO_OFFSET.items() <= item.items())
 
 
@@ -49,6 +74,9 @@ def without_choices(subject: str, fields: dict) -> dict:
     """Drops what each cluster may choose: its defaults, and the replicas that nobody has assigned."""
     if "ConfigSource" in fields and is_default(fields["Name"], fields["ConfigSource"]):
         return {"Name": fields["Name"]}
+    if "Synonyms" in fields:
+        declared = [other for other in fields["Synonyms"] if not is_default(other["Name"], other["Source"])]
+        return fields | {"Synonyms": declared}
     if "ReplicaNodes" in fields and subject == "topics":
         return fields | {
             "LeaderId": fields["LeaderId"] in fields["ReplicaNodes"],

@@ -1,8 +1,10 @@
 """Random administrative requests. They depend on the seed alone, never on a broker's answers.
 
-Each subject draws from a few names, so that its requests meet each other's effects.
+Each subject draws from a few names, so that its requests meet each other's effects. What the subjects
+avoid because the brokers differ is in `deliberate.py`.
 """
 
+import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,6 +15,7 @@ TIMEOUT_MS = 60_000
 TOPIC = 2
 BROKER = 4
 GROUP = 32
+INT_MAX = 2**31 - 1
 
 
 @dataclass(frozen=True)
@@ -43,6 +46,9 @@ class Dice(random.Random):
     def some(self, make: Callable) -> list:
         return [make() for _ in range(self.usually([1, 1, 1, 2], [0, 3, 4]))]
 
+    def repeated(self, items: list) -> list:
+        return self.usually([items], [items * 2])
+
     def steps(self, *kinds: Callable[[], Request]) -> list[Request]:
         return [self.choice(kinds)() for _ in range(STEPS)]
 
@@ -54,7 +60,7 @@ class Dice(random.Random):
 
 
 def create(dice: Dice, topics: list[dict], dry_run: bool = False) -> Request:
-    return dice.request("CreateTopics", 4, 7, Topics=topics, timeoutMs=TIMEOUT_MS, validateOnly=dry_run)
+    return dice.request("CreateTopics", 2, 7, Topics=topics, timeoutMs=TIMEOUT_MS, validateOnly=dry_run)
 
 
 def new_topic(name: str, partitions: int = 1, factor: int = 1, **more) -> dict:
@@ -72,7 +78,7 @@ def delete(dice: Dice, names: list[str]) -> Request:
 
 
 def metadata(dice: Dice, names: list[str]) -> Request:
-    topics = [{"Name": name} for name in names]
+    topics = [{"Name": name} for name in dice.repeated(names)]
     options = {"AllowAutoTopicCreation": False, "IncludeTopicAuthorizedOperations": True}
     return dice.request("Metadata", 4, 13, Topics=topics, **options)
 
@@ -85,10 +91,12 @@ def topics(dice: Dice) -> Round:
         return dice.usually(names, invalid)
 
     def topic() -> dict:
-        return new_topic(name(), dice.usually([1, 2, -1], [0, -2]), dice.usually([1, 2, 3, -1], [0, -2, 4]))
+        partitions = dice.usually([1, 2, -1], [0, -2, 10_001, INT_MAX])
+        return new_topic(name(), partitions, dice.usually([1, 2, 3, -1], [0, -2, 4, 32767]))
 
     def growth() -> dict:
-        return {"Name": name(), "Count": dice.usually([2, 3, 4, 5], [-1, 0, 1]), "Assignments": None}
+        count = dice.usually([2, 3, 4, 5], [-1, 0, 1, 10_010, INT_MAX])
+        return {"Name": name(), "Count": count, "Assignments": dice.usually([None], [[]])}
 
     steps = dice.steps(
         lambda: create(dice, dice.some(topic)),
@@ -123,12 +131,14 @@ def assignments(dice: Dice) -> Round:
             {"PartitionIndex": index, "Replicas": dice.usually([replicas(dice.randint(1, 3))], [None])}
             for index in partitions()
         ]
-        moves = [{"Name": dice.usually(names[:1], [names[1], "a b"]), "Partitions": rows}]
+        name = dice.usually(names[:1], [names[1], "a b"])
+        moves = dice.repeated([{"Name": name, "Partitions": dice.repeated(rows)}])
         options = {"AllowReplicationFactorChange": dice.chance(0.7)}
         return dice.request("AlterPartitionReassignments", 0, 1, Topics=moves, **options)
 
     def elect() -> Request:
-        chosen = [{"Topic": dice.usually(names[:1], [names[1], ""]), "Partitions": partitions()}]
+        name = dice.usually(names[:1], [names[1], ""])
+        chosen = dice.usually([dice.some(lambda: {"Topic": name, "Partitions": partitions()})], [None])
         return dice.request("ElectLeaders", 0, 2, ElectionType=dice.usually([0], [1]), TopicPartitions=chosen)
 
     steps = dice.steps(
@@ -146,41 +156,63 @@ def assignments(dice: Dice) -> Round:
 
 LONG_MAX = str(2**63 - 1)
 TOPIC_CONFIGS = {
-    "cleanup.policy": ["compact", "delete", "delete,compact", "compact, delete"],
+    "cleanup.policy": ["compact", "delete", "delete,compact", "compact, delete", "delete,delete"],
     "compression.type": ["producer", "uncompressed", "zstd", "gzip", "lz4", "snappy", "ZSTD", "none"],
     "compression.gzip.level": ["1", "9", "10"],
+    "compression.lz4.level": ["1", "17", "18"],
     "compression.zstd.level": ["-5", "22", "23"],
     "delete.retention.ms": ["0", "1000", LONG_MAX],
+    "file.delete.delay.ms": ["60000"],
     "flush.messages": ["1", LONG_MAX],
+    "flush.ms": ["1000", LONG_MAX],
+    "follower.replication.throttled.replicas": ["0:1,", "0:1,,1:2", "0:1,0:1", "+0:1", "0:99999"],
+    "index.interval.bytes": ["4096"],
     "leader.replication.throttled.replicas": ["*", "0:1", "0:1,1:2", "0:1, 1:2"],
+    "local.retention.bytes": ["-2", "1000"],
+    "local.retention.ms": ["-2", "1000", LONG_MAX],
     "max.compaction.lag.ms": ["1000", LONG_MAX],
     "max.message.bytes": ["100", "50000000", "2147483647", "2147483648"],
+    "message.downconversion.enable": ["true"],
+    "message.format.version": ["3.0-IV1"],
+    "message.timestamp.after.max.ms": ["3600000", LONG_MAX],
     "message.timestamp.before.max.ms": ["5", LONG_MAX],
     "message.timestamp.type": ["CreateTime", "LogAppendTime", "createtime"],
     "min.cleanable.dirty.ratio": ["0.10", "1", ".5", "1e-4", "1.1"],
     "min.compaction.lag.ms": ["10", "5000"],
     "min.insync.replicas": ["1", "2", "5", "100"],
     "preallocate": ["true", "FALSE"],
+    "remote.log.copy.disable": ["true", "false"],
+    "remote.log.delete.on.disable": ["true", "false"],
+    "remote.storage.enable": ["false"],
     "retention.bytes": ["1", "-1", "-5", LONG_MAX],
     "retention.ms": ["60000", " 60000 ", "+7", "007", "-1", LONG_MAX],
     "segment.bytes": ["1048576", "2147483647", "1000"],
     "segment.index.bytes": ["1024", "3"],
     "segment.jitter.ms": ["0", "10"],
     "segment.ms": ["1", "60000", LONG_MAX],
-    "unclean.leader.election.enable": ["false", "False"],
+    "unclean.leader.election.enable": ["true", "False"],
     "no.such.config": ["1"],
 }
 BROKER_CONFIGS = {
     "compression.type": ["zstd", "producer"],
+    "follower.replication.throttled.rate": ["1000000", "-1"],
+    "log.cleaner.delete.retention.ms": ["0", "86400000"],
+    "log.cleaner.max.compaction.lag.ms": ["0", LONG_MAX],
     "log.cleaner.min.cleanable.ratio": ["0.25", "2"],
     "log.message.timestamp.type": ["CreateTime", "LogAppendTime"],
     "log.retention.bytes": ["1000000000", "-1"],
-    "log.retention.ms": ["86400000", "-1"],
-    "log.roll.ms": ["3600000"],
+    "log.retention.ms": ["86400000", "-1", "0"],
+    "log.retention.hours": ["24"],
+    "log.roll.ms": ["3600000", "0"],
+    "log.segment.bytes": ["1073741824", "1000"],
     "message.max.bytes": ["2000000", "50000000"],
     "node.id": ["7"],
+    "num.io.threads": ["8", "12", "0"],
+    "producer.id.expiration.ms": ["3600000", "0"],
+    "unclean.leader.election.enable": ["true", "FALSE"],
 }
 GROUP_CONFIGS = {
+    "consumer.assignment.interval.ms": ["0", "15000", "15001"],
     "consumer.heartbeat.interval.ms": ["5000", "15000", "15001"],
     "consumer.session.timeout.ms": ["45000", "50000", "60000", "60001"],
     "no.such.config": ["1"],
@@ -216,8 +248,9 @@ def configs(dice: Dice, kind: int, names: list[str], known: dict, odd_values: li
         kinds.append(lambda: alter("AlterConfigs", 2, entry))
     if kind == TOPIC:
         kinds.append(lambda: create(dice, [new_topic(names[1], Configs=dice.some(entry))], dice.chance(0.7)))
-    described = [resource(name, ConfigurationKeys=keys) for name in names]
-    reads = [dice.request("DescribeConfigs", 1, 4, Resources=described)]
+    selections = dice.choice([[keys], [keys[:2], keys[1:]]])
+    described = [resource(name, ConfigurationKeys=some) for name in names for some in selections]
+    reads = [dice.request("DescribeConfigs", 1, 4, Resources=described, IncludeSynonyms=dice.chance(0.5))]
     if kind == TOPIC:
         return Round(dice.steps(*kinds), reads, [delete(dice, names)], [create(dice, [new_topic(names[0])])])
     removals = [resource(names[0], Configs=[{"Name": key, "ConfigOperation": 1}]) for key in keys]
@@ -238,13 +271,16 @@ def group_configs(dice: Dice) -> Round:
     return configs(dice, GROUP, [group_name(dice), ""], GROUP_CONFIGS, ["", "0", "-1", "x", None])
 
 
+ODD_HOSTS = ["::1", "0:0:0:0:0:0:0:1", "[::1]", "example.com", "", "10.0.0.0/8", "10.0.0.0/33"]
+
+
 def acls(dice: Dice) -> Round:
     names = ["*", "a", "ab", dice.choice(["a*", "a b", "é\n", "x" * 300, "kafka-cluster"])]
     principals = ["User:*", "User:bob", dice.choice(["User:CN=a b,O=c", "Group:g", "User:", "User:a:b"])]
-    hosts = ["*", "*", "10.0.0.1", dice.choice(["::1", "0:0:0:0:0:0:0:1", "example.com"])]
+    hosts = ["*", "*", "10.0.0.1", *dice.sample(ODD_HOSTS, 2)]
     # The codes are those of Kafka's enums, in which 1 is "any".
     kinds = dice.sample([2, 3, 4, 5, 6, 7], 2)
-    operations = dice.sample(range(2, 15), 3)
+    operations = dice.sample(range(2, 16), 3)
 
     def rule() -> dict:
         kind = dice.choice(kinds)
@@ -284,7 +320,7 @@ def acls(dice: Dice) -> Round:
 
 def quotas(dice: Dice) -> Round:
     names = [None, "a", dice.choice(["CN=a b,O=c", "<default>", "*", "é/%2F", "x" * 300])]
-    addresses = [None, "10.0.0.1", "::2"]
+    addresses = [None, "10.0.0.1", dice.choice(["::2", "[::2]", "fe80::2%1", "[::ffff:10.0.0.2]"])]
     rates = ["producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"]
     cleanup = []
 
@@ -293,7 +329,9 @@ def quotas(dice: Dice) -> Round:
         return dice.usually(valid, [[], ["group"], ["user", "ip"], ["user", "user"]])
 
     def name(kind: str) -> str | None:
-        return dice.usually(addresses, ["not an address"]) if kind == "ip" else dice.usually(names, [""])
+        if kind == "ip":
+            return dice.usually(addresses, ["not an address", "[10.0.0.1]", "[::2", "10.0.0.0/8", ""])
+        return dice.usually(names, [""])
 
     def entry() -> dict:
         chosen = kinds()
@@ -306,7 +344,7 @@ def quotas(dice: Dice) -> Round:
     def change(keys: list[str]) -> dict:
         key = dice.usually(keys, ["bad", "connection_creation_rate", rates[0]])
         # High enough not to slow this test.
-        value = dice.usually([1e6, 12345678.0, 2e9], [0.0, -1.0, 1e6 + 0.5, 1e12, 1e30])
+        value = dice.usually([1e6, 12345678.0, 2e9], [0.0, -1.0, 1e6 + 0.5, 1e12, 1e30, math.inf, math.nan])
         return {"Key": key, "Value": value, "Remove": dice.chance(0.25)}
 
     def component(kind: str) -> dict:
@@ -341,7 +379,7 @@ def credentials(dice: Dice) -> Round:
         chosen = deletion()
         return chosen | {
             "Iterations": dice.usually([4096, 8192, 16384], [-1, 0, 4095, 16385]),
-            "Salt": dice.randbytes(dice.choice([1, 16, 64])).hex(),
+            "Salt": dice.randbytes(dice.choice([1, 16, 64, 128])).hex(),
             "SaltedPassword": dice.randbytes(32 if chosen["Mechanism"] == 1 else 64).hex(),
         }
 
@@ -380,7 +418,7 @@ def offsets(dice: Dice) -> Round:
         }
 
     def of_topics(make: Callable) -> list[dict]:
-        chosen = dice.usually([names[:1], names[1:], names], [[], ["missing"], ["a b", names[0]]])
+        chosen = dice.usually([names[:1], names[1:], names], [[], ["missing"], ["a b", names[0]], names * 2])
         return [{"Name": name, "Partitions": dice.some(make)} for name in chosen]
 
     def commit() -> Request:
@@ -396,8 +434,16 @@ def offsets(dice: Dice) -> Round:
         body = {"GroupId": group, "Topics": chosen}
         return dice.request("OffsetFetch", 2, 9, group, Groups=[body], **body)
 
+    def selection() -> dict:
+        indexes = dice.choices([0, 1, 5], k=3)
+        return {"Name": dice.usually(names, ["missing", "a b"]), "PartitionIndexes": indexes}
+
+    def fetch_twice() -> Request:
+        groups = [{"GroupId": group, "Topics": [selection()]} for _ in range(2)]
+        return dice.request("OffsetFetch", 8, 9, group, Groups=groups)
+
     def delete_group() -> Request:
-        return dice.request("DeleteGroups", 0, 2, group, GroupsNames=[group])
+        return dice.request("DeleteGroups", 0, 2, group, GroupsNames=dice.repeated([group]))
 
     steps = dice.steps(
         commit,
@@ -405,9 +451,11 @@ def offsets(dice: Dice) -> Round:
         commit,
         delete_group,
         lambda: dice.request("OffsetDelete", 0, 0, group, GroupId=group, Topics=of_topics(partition)),
-        lambda: fetch([{"Name": dice.usually(names, ["missing", "a b"]), "PartitionIndexes": [1, 0, 5]}]),
+        lambda: fetch(dice.some(selection)),
+        fetch_twice,
     )
-    reads = [fetch(None), dice.request("DescribeGroups", 0, 6, group, Groups=[group])]
+    described = {"Groups": dice.repeated([group]), "IncludeAuthorizedOperations": dice.chance(0.5)}
+    reads = [fetch(None), dice.request("DescribeGroups", 0, 6, group, **described)]
     setup = [create(dice, [new_topic(name, 2) for name in names])]
     return Round(steps, reads, [delete_group(), delete(dice, names)], setup)
 
