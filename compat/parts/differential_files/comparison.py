@@ -3,7 +3,14 @@
 from parts.differential_files.subjects import Request
 
 # Two clusters of Kafka would differ in these too, or two of its releases.
-INCIDENTAL = {"Brokers", "ClusterId", "ControllerId", "ErrorMessage", "ThrottleTimeMs", "TopicId"}
+INCIDENTAL = {
+    "Brokers",
+    "ClusterId",
+    "ControllerId",
+    "ErrorMessage",
+    "ThrottleTimeMs",
+    "TopicId",
+}
 # The guide describes how leader epochs differ.
 EPOCHS = {"LeaderEpoch", "CommittedLeaderEpoch"}
 # The sources of the configs that a request has set: on a topic, a broker, the cluster and a group.
@@ -15,6 +22,8 @@ NO_OFFSET = {"CommittedOffset": -1, "Metadata": "", "ErrorCode": 0}
 # because a small request could otherwise fill the broker's memory.
 MERGING = {
     "AlterPartitionReassignments",
+    "CreatePartitions",
+    "CreateTopics",
     "DescribeConfigs",
     "DescribeGroups",
     "ElectLeaders",
@@ -30,9 +39,16 @@ def essence(subject: str, request: Request, answer: dict) -> dict:
     def reduce(name: str, value):
         if isinstance(value, dict):
             fields = without_choices(subject, value)
-            return {key: reduce(key, fields[key]) for key in fields if key not in INCIDENTAL | EPOCHS}
+            return {
+                key: reduce(key, fields[key])
+                for key in fields
+                if key not in INCIDENTAL | EPOCHS
+            }
         if isinstance(value, list):
-            items = [reduce(name, item) for item in (merged(value) if request.api in MERGING else value)]
+            items = [
+                reduce(name, item)
+                for item in (merged(value) if request.api in MERGING else value)
+            ]
             items = [item for item in items if not says_nothing(request, item)]
             return items if is_ordered(request, name) else sorted(items, key=repr)
         return value
@@ -59,7 +75,9 @@ def says_nothing(request: Request, item) -> bool:
     if not request.api.startswith("Offset") or not isinstance(item, dict):
         return False
     is_unasked = request.body.get("Topics", []) is None
-    return item.get("Partitions") == [] or (is_unasked and NO_OFFSET.items() <= item.items())
+    return item.get("Partitions") == [] or (
+        is_unasked and NO_OFFSET.items() <= item.items()
+    )
 
 
 def is_ordered(request: Request, name: str) -> bool:
@@ -75,7 +93,11 @@ def without_choices(subject: str, fields: dict) -> dict:
     if "ConfigSource" in fields and is_default(fields["Name"], fields["ConfigSource"]):
         return {"Name": fields["Name"]}
     if "Synonyms" in fields:
-        declared = [other for other in fields["Synonyms"] if not is_default(other["Name"], other["Source"])]
+        declared = [
+            other
+            for other in fields["Synonyms"]
+            if not is_default(other["Name"], other["Source"])
+        ]
         return fields | {"Synonyms": declared}
     if "ReplicaNodes" in fields and subject == "topics":
         return fields | {
