@@ -104,6 +104,8 @@ def classes_section(name: str, part: Classes) -> list[str]:
         blocks += [suites_table(part, results), table(header, rows)]
         blocks += ["### Tests that fail", reasons_table(part, results, {"failed"})]
         blocks += ["### Tests that do not count", reasons_table(part, results, {"internals", "left out"})]
+    left_out = [[", ".join(map(short, titles.split())), why] for why, titles in part.classes_left_out.items()]
+    blocks += ["### Classes that do not count", table(["classes", "reason"], left_out)]
     if missing:
         blocks += ["### Classes that have not run", "The figures above say nothing about these:"]
         blocks.append("\n".join(["```text", paragraph(" ".join(missing).replace("`", "")), "```"]))
@@ -116,6 +118,13 @@ def summary(results: list[Result], confirmed: set[str], classes: str) -> list[st
         f"**{passes} of {passes + failures} tests pass ({passes / (passes + failures):.1%})**, in {classes} "
         f"classes. Another {others} do not count, because they need Kafka's internals or a feature that is "
         "left out, start no broker, or failed on Kafka too."
+    )
+    counted = [result for result in results if result.outcome in ("passed", "failed")]
+    methods = {(result.title, result.method) for result in counted}
+    whole = methods - {(result.title, result.method) for result in counted if result.outcome == "failed"}
+    rate += (
+        f" Each variant of a method is a test, and some have many. Of {len(methods)} methods, {len(whole)} "
+        f"pass in every variant ({len(whole) / len(methods):.1%})."
     )
     if pending := sum(result.outcome == "pending" for result in results):
         rate += f" {pending} methods of these classes have not run."

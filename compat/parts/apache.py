@@ -91,14 +91,14 @@ def run_jvm(java: list, arguments: list[str], log: Path) -> Iterator[list[Result
 PART = Classes(
     title="Apache Kafka's own tests",
     about="These are the integration tests of Kafka 4.0.2 and of Streams 3.9.2. Each broker that a test "
-    "starts is a process of Malachi, and each that it stops gets SIGKILL. Classes are left out if they are "
-    "about Kafka's internals, its plugins or a feature that Malachi does not offer, or if they need TLS or "
-    "Kerberos. The nodes get Kafka's defaults, and four configs are raised to "
+    "starts is a process of Malachi, and each that it stops gets SIGKILL. "
+    "The nodes get Kafka's defaults, and four configs are raised to "
     "[Malachi's minima](../../compat/parts/apache_files/Settings.java). A test with variants for separate "
     "and for combined controllers runs once.",
     suites=CLASSES,
     run=run,
     quick=reasons.QUICK,
     left_out=reasons.LEFT_OUT,
+    classes_left_out=reasons.CLASSES_LEFT_OUT,
     exceptions=reasons.EXCEPTIONS,
 )

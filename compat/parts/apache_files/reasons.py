@@ -51,8 +51,48 @@ COMMITTED_EPOCH = (
 )
 TELEMETRY = "Needs client telemetry (KIP-714), which Malachi does not offer."
 LOG_MANAGER = "Checks its result in the log manager of Kafka's process."
+METRIC = "Reads a metric from the registry in Kafka's process."
+LOG_FILES = "Edits Kafka's log files."
+
+# The other published classes that start a broker.
+CLASSES_LEFT_OUT = {
+    "Need Kerberos.": """
+        GssapiAuthenticationTest MultipleListenersWithAdditionalJaasContextTest
+        MultipleListenersWithDefaultJaasContextTest SaslGssapiSslEndToEndAuthorizationTest
+        SaslMultiMechanismConsumerTest SaslPlaintextConsumerTest SaslSslAdminIntegrationTest
+        SaslSslConsumerTest UserQuotaTest""",
+    "Need delegation tokens, telemetry, share groups or follower reads.": """
+        DelegationToken* ClientTelemetryTest Share* FetchFromFollowerIntegrationTest""",
+    "Load a plugin into Kafka's process.": """
+        AdminClientWithPoliciesIntegrationTest CreateTopicsRequestWithPolicyTest CustomQuotaCallbackTest
+        DynamicBrokerReconfigurationTest EndToEndClusterIdTest GroupAuthorizerIntegrationTest
+        GroupEndToEndAuthorizationTest KafkaMetricReporterExceptionHandlingTest KafkaMetricsReporterTest
+        ListOffsetsRequestWithRemoteStoreTest RemoteTopicCrudTest RequestQuotaTest
+        SaslPlainSslEndToEndAuthorizationTest SslAdminIntegrationTest SslEndToEndAuthorizationTest""",
+    "Needs Kafka's plugin for development that accepts unsigned tokens.": """
+        SaslOAuthBearerSslEndToEndAuthorizationTest""",
+    "Use objects, metrics or files of Kafka's process.": """
+        AlterReplicaLogDirsRequestTest AuthorizerTest BrokerMetadataPublisherTest BrokerMetricNamesTest
+        DescribeLogDirsRequestTest DynamicConnectionQuotaTest DynamicNumNetworkThreadsTest
+        LeaderEpochIntegrationTest LogDirFailureTest LogManagerIntegrationTest LogRecoveryTest
+        ConsumerWithLegacyMessageFormatIntegrationTest MetricsDuringTopicCreationDeletionTest MetricsTest
+        MinIsrConfigTest RaftClusterSnapshotTest ReplicaFetchTest ReplicationQuotasTest ServerShutdownTest""",
+    "Are about Kafka's separate controllers.": """
+        AllocateProducerIdsRequestTest BootstrapControllersIntegrationTest BrokerRegistrationRequestTest
+        ReconfigurableQuorumIntegrationTest""",
+    "Need helpers that are not published. The same tests of Streams 3.9.2 run instead.": """
+        tools.ResetIntegrationTest tools.ResetIntegrationWithSslTest""",
+}
 
 LEFT_OUT = {
+    "*.GroupCoordinatorIntegrationTest.test*Compacting*": "Calls the log cleaner in Kafka's process.",
+    "*.GroupCoordinatorIntegrationTest.test*CompressionCodec[*": LOG_MANAGER,
+    "*.UncleanLeaderElectionTest.test*Enable*": METRIC,
+    "*.UncleanLeaderElectionTest.test*Disable*": METRIC,
+    "*.testElrMemberShouldBeKickOutWhenUncleanShutdown[*": LOG_FILES,
+    "*.testLastKnownLeaderShouldBeElectedIfEmptyElr[*": LOG_FILES,
+    "*.SaslApiVersionsRequestTest.*BeforeSaslHandshakeRequest[*": ALL_KEYS,
+    "*.SaslApiVersionsRequestTest.*WithUnsupportedVersion[*": ALL_KEYS,
     "*.testAuthorizationWithTopicExisting[*": "Sends WriteTxnMarkers, a request between Kafka's own nodes.",
     "*.GetOffsetShellTest.testGetOffsetsByEarliestLocalSpec*": STORAGE_PLUGIN,
     "*.GetOffsetShellTest.testGetOffsetsByLatestTieredSpec*": STORAGE_PLUGIN,
@@ -70,10 +110,10 @@ LEFT_OUT = {
     "*.testBrokerApiVersionsCommandOutput[*": ALL_KEYS,
     "*.GroupsCommandTest.testGroupCommand[*": SHARE_GROUPS,
     "*.testDescribeQuorumStatusSuccessful[*": "Connects to one of Kafka's controllers.",
-    "*.testDeleteRecordsAfterCorruptRecords[*": "Edits one of Kafka's log files.",
+    "*.testDeleteRecordsAfterCorruptRecords[*": LOG_FILES,
     "*.testCreateTopicsReturnsConfigs[*": "Calls the controller in Kafka's process.",
     "*.testUpdateBrokerConfigNotAffectedByInvalidConfig[*": "Reads a config from the broker's memory.",
-    "*.ProduceRequestTest.testCorruptLz4*": "Reads a metric from the registry in Kafka's process.",
+    "*.ProduceRequestTest.testCorruptLz4*": METRIC,
     "*.FetchRequestTest.testEpochValidationWithinFetchSession*": FETCH_SESSIONS,
     "*.FetchRequestTest.testCreateIncrementalFetch*": FETCH_SESSIONS,
     "*.AddPartitionsToTxnRequestServerTest.test*": BETWEEN_BROKERS,

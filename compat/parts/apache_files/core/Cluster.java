@@ -52,10 +52,13 @@ public class Cluster {
         var settings = Settings.of(configs);
         settings.put("GROUP_ACL_STRICT", hasAuthorizer(config));
         settings.put("DEFAULT_USERS", initialUsers(config));
-        settings.put("KAFKA_SCRAM", config.getList("sasl.enabled.mechanisms").toString().contains("SCRAM"));
+        boolean hasScram = config.getList("sasl.enabled.mechanisms").toString().contains("SCRAM");
+        settings.put("KAFKA_SCRAM", hasScram);
         openListeners(member, config, settings);
         member.node.start(settings);
         if (hasMajority()) Node.awaitMembers(running());
+        // A user who is created with a SCRAM credential has no permissions.
+        if (hasScram && !hasAuthorizer(config)) Views.allowEveryone();
     }
 
     /** Kafka's shutdown returns once the cluster knows of it. */
@@ -119,7 +122,6 @@ public class Cluster {
         if (!List.of("", StandardAuthorizer.class.getName()).contains(config.getString("authorizer.class.name"))) {
             throw Run.needsInternals("authorizer plugin");
         }
-        if (!config.isNewGroupCoordinatorEnabled()) throw Run.needsInternals("old group coordinator");
         if (config.remoteLogManagerConfig().isRemoteStorageSystemEnabled()) {
             throw Run.needsInternals("remote storage plugin");
         }

@@ -18,6 +18,7 @@ import org.apache.kafka.common.metrics.KafkaMetric;
 import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.quota.*;
 import org.apache.kafka.common.requests.*;
+import org.apache.kafka.common.resource.*;
 import org.apache.kafka.controller.Controller;
 import org.apache.kafka.controller.ResultOrError;
 import org.apache.kafka.image.*;
@@ -119,6 +120,14 @@ public class Views {
             case "deleteAcls" -> deleteAcls((List<AclBindingFilter>) arguments[1]);
             default -> throw Run.needsInternals("Authorizer." + method.getName());
         }));
+    }
+
+    /** As Kafka does without an authorizer. */
+    static void allowEveryone() throws IOException {
+        var entry = new AccessControlEntry("User:*", "*", AclOperation.ALL, AclPermissionType.ALLOW);
+        for (var type : List.of(ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID)) {
+            createAcls(List.of(new AclBinding(new ResourcePattern(type, "*", PatternType.LITERAL), entry)));
+        }
     }
 
     private static List<AclBinding> acls(Node node, AclBindingFilter filter) throws IOException {
