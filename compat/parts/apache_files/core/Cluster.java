@@ -152,6 +152,11 @@ public class Cluster {
                     new Relay(port, () -> member.node.logIn(target, ensureUser(config, builder.build(context)))));
             }
             settings.put(ADVERTISED[index], "localhost:" + member.ports.get(name.value()));
+            for (EndPoint chosen : CollectionConverters.asJava(config.effectiveAdvertisedBrokerListeners())) {
+                if (chosen.listenerName().equals(name) && chosen.port() != listeners.get(index).port()) {
+                    settings.put(ADVERTISED[index], chosen.host() + ":" + chosen.port());
+                }
+            }
         }
         if (listeners.size() > 1) settings.put("KAFKA_INTERNAL_PORT", own[1]);
     }
