@@ -47,7 +47,8 @@ ANY_NODE = (
 FEATURE_LEVEL = "Lowers the feature `transaction.version`. Malachi always offers version 2, so Java uses it."
 CONSTANT_EPOCH = "Expects a new leader epoch after a failover. Malachi's stays the same."
 COMMITTED_EPOCH = (
-    "Commits a leader epoch that the partition never had, and expects it back. Malachi returns its own."
+    "Commits a leader epoch that the partition never had, and expects it back. Malachi returns its own, "
+    "because a consumer that resumed with a higher one would lose its position and ignore new leaders."
 )
 TELEMETRY = "Needs client telemetry (KIP-714), which Malachi does not offer."
 LOG_MANAGER = "Checks its result in the log manager of Kafka's process."
