@@ -53,6 +53,7 @@ COMMITTED_EPOCH = (
 TELEMETRY = "Needs client telemetry (KIP-714), which Malachi does not offer."
 LOG_MANAGER = "Checks its result in the log manager of Kafka's process."
 METRIC = "Reads a metric from the registry in Kafka's process."
+CONTROLLER_PROCESS = "Calls the controller in Kafka's process."
 LOG_FILES = "Edits Kafka's log files."
 
 # The other published classes that start a broker.
@@ -112,7 +113,15 @@ LEFT_OUT = {
     "*.GroupsCommandTest.testGroupCommand[*": SHARE_GROUPS,
     "*.testDescribeQuorumStatusSuccessful[*": "Connects to one of Kafka's controllers.",
     "*.testDeleteRecordsAfterCorruptRecords[*": LOG_FILES,
-    "*.testCreateTopicsReturnsConfigs[*": "Calls the controller in Kafka's process.",
+    "*.testCreateTopicsReturnsConfigs[*": CONTROLLER_PROCESS,
+    "*.testAuthorizerFailureFoundInControllerStartup[*": CONTROLLER_PROCESS,
+    "*.testCreateClusterAndRestartControllerNode[*": CONTROLLER_PROCESS,
+    "*.testRegisteredControllerEndpoints[*": CONTROLLER_PROCESS,
+    "*.testStartupWithNonDefaultKControllerDynamicConfiguration[*": CONTROLLER_PROCESS,
+    "*.testTimedOutHeartbeats[*": CONTROLLER_PROCESS,
+    "*.testOldBootstrapMetadataFile[*": "Writes a file for Kafka's controller.",
+    "*.testSnapshotCount[*": "Counts the files of Kafka's controller.",
+    "*.KRaftClusterTest.testUnregisterBroker[*": "Reads the fenced brokers from a broker's memory.",
     "*.testUpdateBrokerConfigNotAffectedByInvalidConfig[*": "Reads a config from the broker's memory.",
     "*.ProduceRequestTest.testCorruptLz4*": METRIC,
     "*.FetchRequestTest.testEpochValidationWithinFetchSession*": FETCH_SESSIONS,
@@ -125,6 +134,8 @@ LEFT_OUT = {
 
 MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has no separate controllers."
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
+KRAFT_FEATURES = "Expects the levels of `metadata.version` or `kraft.version`, which are Kafka's own formats."
+TRANSACTIONS_TOPIC = "Needs the topic `__transaction_state`, which Malachi does not have."
 KEYSTORES = "Sets a listener's Java keystore. Malachi refuses that, and has its own TLS settings."
 REGEX_AT_ONCE = "Expects no partitions in the first answer to a regex subscription. Malachi assigns at once."
 CONTROLLERS = "Expects separate controllers as the quorum's voters. In Malachi, the brokers vote."
@@ -162,9 +173,7 @@ EXCEPTIONS = {
     "*.PlaintextAdminIntegrationTest.testAclOperations[*": (
         "Expects `SECURITY_DISABLED`. Malachi's authorizer cannot be turned off."
     ),
-    "*.PlaintextAdminIntegrationTest.testDescribeTransactions[*": (
-        "Needs the topic `__transaction_state`, which Malachi does not have."
-    ),
+    "*.PlaintextAdminIntegrationTest.testDescribeTransactions[*": TRANSACTIONS_TOPIC,
     "*.PlaintextAdminIntegrationTest.testListTransactions[*": "Expects the first producer id to be 0.",
     "*.testListTopicsWithOptionListInternal[*": OFFSETS_TOPIC,
     "*.testLongTopicNames[*": (
@@ -175,8 +184,23 @@ EXCEPTIONS = {
     "*.testElectUncleanLeadersForManyPartitions[*": NO_UNCLEAN_ELECTION,
     "*.testElectUncleanLeadersForOnePartition[*": NO_UNCLEAN_ELECTION,
     "*.testElectUncleanLeadersWhenNoLiveBrokers[*": MAJORITY,
+    "*.testSetLog4jConfigurations[*": LOGGERS,
+    "*.KRaftClusterTest.testIncrementalAlterConfigs[*": (
+        "Changes `max.connections.per.ip` while the broker runs. Malachi's limit is set at its start."
+    ),
+    # Features.
+    "*.ApiVersionsResponseIntegrationTest.*": KRAFT_FEATURES,
+    "*.FeatureCommandTest.*": KRAFT_FEATURES,
+    "*.MetadataVersionIntegrationTest.*": KRAFT_FEATURES,
+    "*.testDescribeKRaftVersion[*": KRAFT_FEATURES,
+    "*.testUpdateMetadataVersion[*": KRAFT_FEATURES,
+    "*.EligibleLeaderReplicasIntegrationTest.*": "Needs eligible leader replicas (KIP-966). Malachi has no such list.",
     # Consumers.
-    "*.AdminClientRebootstrapTest.*": MAJORITY,
+    "*RebootstrapTest.*": MAJORITY,
+    "*.ConsoleConsumerTest.testTransactionLog*": TRANSACTIONS_TOPIC,
+    "*.ConsoleConsumerTest.testGroupMetadata*": OFFSETS_TOPIC,
+    "*.ConsoleConsumerTest.testOffsets*": OFFSETS_TOPIC,
+    "*.testRecreatingConsumerOffsetsTopic[*": OFFSETS_TOPIC,
     "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerTest.testListTopics[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerCommitTest.testCommitMetadata[*": COMMITTED_EPOCH,
@@ -190,6 +214,10 @@ EXCEPTIONS = {
         "Expects 4 as the newest version of ApiVersions. Malachi also has version 5, of Kafka 4.4."
     ),
     "*.testDescribeQuorum[*": CONTROLLERS,
+    "*.testDescribeQuorumRequestToBrokers[*": CONTROLLERS,
+    "*.testOffsetCommit*AndOldGroupCoordinator[*": (
+        "Expects an error code of Kafka's old group coordinator. Malachi gives that of the new one."
+    ),
     "*.testDescribeQuorumReplicationSuccessful[*": CONTROLLERS,
     "*.ClusterToolTest.testUnregister[*": (
         "Unregisters a broker. Removing a node is final in Malachi, so only its own tools do that."
@@ -225,6 +253,9 @@ EXCEPTIONS = {
         "debug build on an overloaded machine, made about 20.",
     ),
     "*.testMetadataVersionTooLow*": "Expects a `metadata.version` that is too old for SCRAM.",
+    "*.SaslApiVersionsRequestTest.*AfterSaslHandshakeRequest[*": (
+        "Expects PLAIN as the only mechanism. Malachi always offers SCRAM too."
+    ),
     # Streams.
     "*.PurgeRepartitionTopicIntegrationTest.*": "Sets `segment.bytes` to 2,000. Malachi's minimum is 1 MiB.",
     # Topics and placement.

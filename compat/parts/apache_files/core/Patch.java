@@ -99,7 +99,7 @@ public class Patch {
         new Patch(TEST_KIT + "KafkaClusterTestKit")
             .replace("format", "")
             .prepend("close", "Cluster.killAll();")
-            .internal("bootstrapControllers");
+            .internal("bootstrapControllers raftManagers");
         new Patch(TEST_KIT + "junit.RaftClusterInvocationContext$RaftClusterInstance")
             .internal("controllerSocketServers");
         new Patch(TEST_KIT + "ClusterInstance").replace("waitForTopic", "Views.awaitTopic($1, $2);");
