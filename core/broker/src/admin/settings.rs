@@ -87,7 +87,7 @@ fn checked_scope(meta: &Catalog, scope: &ConfigScope, changes: &Changes) -> Resu
             if conflict(meta, scope, changes).is_some() {
                 return Err(Reason::InvalidSetting);
             }
-            if changes.values().any(Option::is_some) && !meta.cluster().can_configure_group(&group) {
+            if !meta.cluster().can_configure_group(&group, changes) {
                 return Err(Reason::TooManyGroups);
             }
             Ok(cluster::Scope::Group(group))

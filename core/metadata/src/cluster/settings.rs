@@ -16,7 +16,7 @@ use super::{Cluster, PolicyName, Refusal, Reply};
 
 /// Limit on one encoded declaration.
 const BYTES_MAX: usize = 128 * 1024;
-/// The encoded size of all groups' settings from which no further group gets any.
+/// Limit on the encoded names and settings of all groups.
 const GROUPS_BYTES_MAX: usize = 512 * 1024;
 
 /// Whose settings a [`Command::Configure`](super::Command::Configure) changes. A topic's are in its vnode.
@@ -120,10 +120,18 @@ impl Cluster {
         &self.settings.groups
     }
 
-    /// Whether the group has settings already, or the table has room for them.
+    /// Whether the table has room for the result. That does not depend on the order of changes, so a full table
+    /// can be restored.
     #[must_use]
-    pub fn can_configure_group(&self, group: &GroupName) -> bool {
-        self.settings.groups.contains_key(group) || self.settings.groups.encoded_len() < GROUPS_BYTES_MAX
+    pub fn can_configure_group(&self, group: &GroupName, changes: &Changes) -> bool {
+        if changes.values().all(Option::is_none) {
+            return true;
+        }
+        let mut own = self.settings.groups.get(group).cloned().unwrap_or_default();
+        own.merge(changes.clone());
+        let others = self.settings.groups.iter().filter(|(name, _)| *name != group);
+        let other_bytes: usize = others.map(|(name, values)| name.encoded_len() + values.encoded_len()).sum();
+        other_bytes + group.encoded_len() + own.encoded_len() <= GROUPS_BYTES_MAX
     }
 
     pub(super) fn configure(&mut self, scope: &Scope, changes: Changes) -> Result<Reply, Refusal> {
@@ -139,7 +147,7 @@ impl Cluster {
                 configure_entry(&mut self.settings.brokers, node, settings::Scope::Broker, changes)
             }
             Scope::Group(group) => {
-                if changes.values().any(Option::is_some) && !self.can_configure_group(group) {
+                if !self.can_configure_group(group, &changes) {
                     return Err(Refusal::InvalidSettings);
                 }
                 configure_entry(&mut self.settings.groups, group, settings::Scope::Group, changes)

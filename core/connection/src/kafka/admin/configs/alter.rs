@@ -235,6 +235,8 @@ impl Alteration {
                 Failure::new(ErrorCode::PolicyViolation, &message)
             }
             Ok(Some(message)) => bad_value(scope.kind(), &message),
+            // The values are valid, so simultaneous changes have taken the last room.
+            Ok(None) if scope.kind() == Scope::Group => failure(*kind, Reason::TooManyGroups),
             _ => failure(*kind, reason),
         })
     }

@@ -304,3 +304,20 @@ fn repeated_cleanup_policy_reads_back_once() {
     client.set(TOPIC_T, "cleanup.policy=delete,delete");
     assert!(client.shown(TOPIC_T, "cleanup.policy").starts_with("1:delete "));
 }
+
+#[test]
+fn configs_of_groups_never_exceed_their_table() {
+    let mut client = Client::start();
+    let config = AlterableConfig::default()
+        .with_name(string("consumer.session.timeout.ms"))
+        .with_value(Some(string("50000")));
+    let group = AlterConfigsResource::default().with_resource_type(GROUP).with_configs(vec![config]);
+    // 17 such names fit in 512 KiB.
+    let groups = (10..29)
+        .map(|number: u8| group.clone().with_resource_name(string(number.to_string().repeat(15_000))));
+    let results =
+        client.call(1, IncrementalAlterConfigsRequest::default().with_resources(groups.collect())).responses;
+    let refusals = results.iter().map(|result| result.error_code).filter(|code| *code != 0);
+    assert_eq!(Vec::from_iter(refusals), [kafka::ErrorCode::PolicyViolation.code(); 2]);
+    client.set(GROUP_G, "consumer.session.timeout.ms=50000");
+}
