@@ -17,6 +17,7 @@ use types::collections::SortedMap;
 use wire::Reason;
 
 use super::Call;
+use super::admin::each;
 use super::scram::{ITERATIONS, Verifier};
 
 type Refusal = (ErrorCode, &'static str);
@@ -90,19 +91,17 @@ pub(super) async fn alter_user_scram_credentials(
         users.entry(upsertion.name.clone()).or_default().push((upsertion.mechanism, Some(upsertion)));
     }
     let permitted = cx.authorize(Operation::Alter, Resource::Cluster).await;
-    let mut results = Vec::new();
-    for (user, changes) in users {
+    let answer = |(user, changes): (StrBytes, Vec<Change>)| async move {
         let refused = match permitted {
             Ok(()) => alter(cx, &user, &changes).await.err(),
             Err(reason) => Some(refusal(reason)),
         };
-        results.push(
-            AlterUserScramCredentialsResult::default()
-                .with_user(user)
-                .with_error_code(refused.map_or(0, |it| it.0.code()))
-                .with_error_message(refused.map(|it| string(it.1))),
-        );
-    }
+        AlterUserScramCredentialsResult::default()
+            .with_user(user)
+            .with_error_code(refused.map_or(0, |it| it.0.code()))
+            .with_error_message(refused.map(|it| string(it.1)))
+    };
+    let results = each(Vec::from_iter(users), answer).await;
     AlterUserScramCredentialsResponse::default().with_results(results)
 }
 

@@ -116,7 +116,7 @@ fn status<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
 }
 
 /// Handles the items concurrently, and returns the results in their order.
-async fn each<T, F: Future>(items: Vec<T>, handle: impl Fn(T) -> F) -> Vec<F::Output> {
+pub(super) async fn each<T, F: Future>(items: Vec<T>, handle: impl Fn(T) -> F) -> Vec<F::Output> {
     let mut items = items.into_iter();
     let mut running = FuturesOrdered::new();
     let mut results = Vec::new();
