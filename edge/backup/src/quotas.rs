@@ -20,6 +20,7 @@ pub(crate) async fn restore(
 ) -> Result<Vec<String>> {
     let existing = list(cluster).await?;
     let mut warnings = Vec::new();
+    let mut requests = Vec::new();
     for (entity, rates) in wanted.iter() {
         let mut changes = Changes::new();
         for kind in Kind::ALL {
@@ -40,7 +41,15 @@ pub(crate) async fn restore(
             return Ok(vec!["the quotas are not restored: they would also apply to other topics".to_owned()]);
         }
         let entity = Box::new(entity.clone());
-        cluster.call(wire::Request::SetQuota { entity, rates: changes.into(), dry_run }).await?;
+        requests.push(wire::Request::SetQuota { entity, rates: changes.into(), dry_run });
     }
+    // Each waits for an fsync, and there can be thousands.
+    Box::pin(cluster.share(requests, async |cluster, requests| {
+        for request in requests {
+            cluster.call(request).await?;
+        }
+        Ok(())
+    }))
+    .await?;
     Ok(warnings)
 }
