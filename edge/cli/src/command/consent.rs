@@ -55,6 +55,7 @@ impl Consent {
                     Reason::InvalidSetting
                     | Reason::InvalidReplicationFactor
                     | Reason::TooFewNodes
+                    | Reason::TopicAssigned
                     | InvalidPolicy
                     | NoSuchPolicy
                     | NoSuchTopic
