@@ -41,6 +41,8 @@ public class Settings {
                 settings.put(RENAMED.get(name), "365d");
             } else if (RENAMED.containsKey(name)) {
                 settings.put(RENAMED.get(name), value);
+            } else if (name.equals("group.coordinator.rebalance.protocols")) {
+                shared.put(name, value.replace(",share", ""));
             } else if (name.equals("broker.rack")) {
                 settings.put("NODE_ATTRIBUTES", "rack=" + value);
                 settings.put("SPREAD_BY", "rack");

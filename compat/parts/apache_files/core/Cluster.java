@@ -6,6 +6,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import javax.security.auth.login.Configuration;
 import kafka.cluster.EndPoint;
 import kafka.server.*;
+import org.apache.kafka.common.metadata.FeatureLevelRecord;
 import org.apache.kafka.common.network.ListenerName;
 import org.apache.kafka.common.security.auth.*;
 import org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder;
@@ -31,7 +32,12 @@ public class Cluster {
         MEMBERS.clear();
         USERS.clear();
         founder = null;
-        controllerConfigs = controller.config().originals();
+        controllerConfigs = new HashMap<>(controller.config().originals());
+        // Kafka has two switches for the consumer protocol, and Malachi only the config.
+        var protocolOff = new FeatureLevelRecord().setName("group.version").setFeatureLevel((short) 0);
+        if (controller.bootstrapMetadata().records().stream().anyMatch(it -> it.message().equals(protocolOff))) {
+            controllerConfigs.put("group.coordinator.rebalance.protocols", "classic");
+        }
     }
 
     public static synchronized void start(KafkaBroker broker) throws Exception {
