@@ -101,7 +101,7 @@ def classes_section(name: str, part: Classes) -> list[str]:
     if results:
         header = ["class", "pass", "fail", "do not count", "no baseline", "methods not run"]
         blocks += summary(results, confirmed, f"{len(rows)} of {len(part.classes)}")
-        blocks += [suites_table(part, results), table(header, rows)]
+        blocks += [rate_without_kraft(part, results), suites_table(part, results), table(header, rows)]
         blocks += ["### Tests that fail", reasons_table(part, results, {"failed"})]
         blocks += ["### Tests that do not count", reasons_table(part, results, {"internals", "left out"})]
     left_out = [[", ".join(map(short, titles.split())), why] for why, titles in part.classes_left_out.items()]
@@ -136,6 +136,16 @@ def summary(results: list[Result], confirmed: set[str], classes: str) -> list[st
         "Kafka passed."
     )
     return [paragraph(rate), paragraph(baseline)]
+
+
+def rate_without_kraft(part: Classes, results: list[Result]) -> str:
+    others = [result for result in results if result.title.rpartition(".")[2] not in part.about_kraft]
+    passes, failures, _ = tally(others)
+    return paragraph(
+        "These figures include the classes about Kafka's own feature levels and controllers: "
+        f"{', '.join(map(short, part.about_kraft))}. Without them, {passes} of {passes + failures} tests "
+        f"pass ({passes / (passes + failures):.1%})."
+    )
 
 
 def suites_table(part: Classes, results: list[Result]) -> str:

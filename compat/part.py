@@ -117,6 +117,8 @@ class Classes:
     """Patterns of the tests that neither run nor count, each with its reason."""
     classes_left_out: dict[str, str]
     """For the page: each reason, with the names of the classes that it keeps out of `suites`."""
+    about_kraft: tuple[str, ...]
+    """For the page: the classes about Kafka's own feature levels and controllers."""
     exceptions: dict[str, str]
     """Patterns of the tests that are known to fail, each with its reason. They lower the pass rate."""
 

@@ -100,5 +100,6 @@ PART = Classes(
     quick=reasons.QUICK,
     left_out=reasons.LEFT_OUT,
     classes_left_out=reasons.CLASSES_LEFT_OUT,
+    about_kraft=reasons.ABOUT_KRAFT,
     exceptions=reasons.EXCEPTIONS,
 )

@@ -56,6 +56,14 @@ METRIC = "Reads a metric from the registry in Kafka's process."
 CONTROLLER_PROCESS = "Calls the controller in Kafka's process."
 LOG_FILES = "Edits Kafka's log files."
 
+# They count, but the page also gives the pass rate without them.
+ABOUT_KRAFT = (
+    "ApiVersionsResponseIntegrationTest",
+    "FeatureCommandTest",
+    "KRaftClusterTest",
+    "MetadataVersionIntegrationTest",
+)
+
 # The other published classes that start a broker.
 CLASSES_LEFT_OUT = {
     "Need Kerberos.": """
@@ -129,6 +137,9 @@ LEFT_OUT = {
     "*.AddPartitionsToTxnRequestServerTest.test*": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[5]": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[6]": BETWEEN_BROKERS,
+    "*.SslProducerSendTest.testCloseWithZeroTimeoutFromCallerThread[*": (
+        "Would pass without proving anything: it expects no records from a consumer that cannot connect."
+    ),
     "*ShareGroup*": SHARE_GROUPS,
 }
 
@@ -136,6 +147,7 @@ MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has n
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
 KRAFT_FEATURES = "Expects the levels of `metadata.version` or `kraft.version`, which are Kafka's own formats."
 TRANSACTIONS_TOPIC = "Needs the topic `__transaction_state`, which Malachi does not have."
+MIXED_LISTENERS = "Needs a port with TLS and one without. Malachi's TLS settings apply to both Kafka ports."
 KEYSTORES = "Sets a listener's Java keystore. Malachi refuses that, and has its own TLS settings."
 REGEX_AT_ONCE = "Expects no partitions in the first answer to a regex subscription. Malachi assigns at once."
 CONTROLLERS = "Expects separate controllers as the quorum's voters. In Malachi, the brokers vote."
@@ -246,6 +258,8 @@ EXCEPTIONS = {
         "Expects a part of a batch to fill the fetch up to its limit. Malachi sends whole batches only."
     ),
     "*.ProducerFailureHandlingTest.testCannotSendToInternalTopic*": OFFSETS_TOPIC,
+    "*.SslProducerSendTest.testSendToPartition[*": MIXED_LISTENERS,
+    "*.SslProducerSendTest.testCloseWithZeroTimeoutFromSenderThread[*": MIXED_LISTENERS,
     # Quotas and SCRAM.
     **dict.fromkeys(
         ["*QuotaTest.testThrottledProducerConsumer*", "*QuotaTest.testQuotaOverrideDelete*"],
