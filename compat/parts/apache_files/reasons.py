@@ -152,15 +152,10 @@ KEYSTORES = "Sets a listener's Java keystore. Malachi refuses that, and has its 
 REGEX_AT_ONCE = "Expects no partitions in the first answer to a regex subscription. Malachi assigns at once."
 CONTROLLERS = "Expects separate controllers as the quorum's voters. In Malachi, the brokers vote."
 HASH_ORDER = "Expects a list in the order of Kafka's hash table. Malachi sorts it."
-PROTOCOL_OFF = "Turns the consumer group protocol off. In Malachi, it is always on."
 LOGGERS = "Names the loggers of Kafka's Java classes. Malachi's only logger is `root`."
 NO_UNCLEAN_ELECTION = (
     "Expects a partition to need an unclean election. In Malachi, the replica that returns lacks no "
     "acknowledged record, and already leads."
-)
-EVEN_FOLLOWERS = (
-    "Expects exactly as many replicas on each broker. Malachi deals out the leaders evenly, and chooses the "
-    "followers of each segment by rack and hash."
 )
 
 EXCEPTIONS = {
@@ -169,9 +164,6 @@ EXCEPTIONS = {
     "*.testOffsetFetchMultipleGroupsAuthorization[*": COMMITTED_EPOCH,
     "*.testConsumerGroupHeartbeaWithRegex[*": REGEX_AT_ONCE,
     "*.testConsumerGroupHeartbeaWithRegexWithDifferentMemberAcls[*": REGEX_AT_ONCE,
-    "*.testOffsetsForLeaderEpochClusterPermission[*": (
-        "Expects `ClusterAction`, the permission of Kafka's replicas, to stand in for `Describe` on a topic."
-    ),
     # Configs and the admin client.
     "*.testDynamicBrokerConfigUpdateUsingKraft[*": KEYSTORES,
     "*.testUpdatePerBrokerConfigWithListenerName*": KEYSTORES,
@@ -216,10 +208,7 @@ EXCEPTIONS = {
     "*.testCoordinatorFailover[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerTest.testListTopics[*": OFFSETS_TOPIC,
     "*.PlaintextConsumerCommitTest.testCommitMetadata[*": COMMITTED_EPOCH,
-    "*.testAsyncConsumerWithOldGroupCoordinator[2]": PROTOCOL_OFF,
     # Groups and metadata.
-    "*WhenFeatureFlagNotEnabled[*": PROTOCOL_OFF,
-    "*.testConsumerGroupHeartbeatIsInaccessibleWhenDisabledByStaticConfig[*": PROTOCOL_OFF,
     "*.testConsumerGroupDescribeWithNewGroupCoordinator[*": HASH_ORDER,
     "*.testListGroupsWithNewConsumerGroupProtocolAndNewGroupCoordinator[*": HASH_ORDER,
     "*.testApiVersionsRequestWithUnsupportedVersion[*": (
@@ -235,9 +224,6 @@ EXCEPTIONS = {
         "Unregisters a broker. Removing a node is final in Malachi, so only its own tools do that."
     ),
     "*.testAutoCreateTopicWithInvalidReplicationFactor[*": MAJORITY,
-    "*.MetadataRequestTest.testAutoTopicCreation[*": (
-        "Expects an error from the Metadata request that creates a topic. Malachi answers with the new topic."
-    ),
     "*.OffsetFetchRequestTest.testGroupErrors[*": (
         "Expects no coordinator until `__consumer_offsets` is created. Malachi always has one."
     ),
@@ -273,12 +259,6 @@ EXCEPTIONS = {
     # Streams.
     "*.PurgeRepartitionTopicIntegrationTest.*": "Sets `segment.bytes` to 2,000. Malachi's minimum is 1 MiB.",
     # Topics and placement.
-    "*.DeleteTopicsRequestTest.test*DeleteTopic*": (
-        "Checks a deletion with a Metadata request that creates the topic again. Kafka answers that request "
-        "with an error, and Malachi with the new topic."
-    ),
-    "*.RackAwareAutoTopicCreationTest.*": EVEN_FOLLOWERS,
-    "*.TopicCommandTest.testCreateAlterTopicWithRackAware[*": EVEN_FOLLOWERS,
     "*.TopicCommandTest.testDescribeUnavailablePartitions[*": (
         "Expects a partition without records or an assignment to go offline with its broker. Malachi gives "
         "it to another."

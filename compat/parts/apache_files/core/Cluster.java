@@ -33,9 +33,10 @@ public class Cluster {
         USERS.clear();
         founder = null;
         controllerConfigs = new HashMap<>(controller.config().originals());
-        // Kafka has two switches for the consumer protocol, and Malachi only the config.
-        var protocolOff = new FeatureLevelRecord().setName("group.version").setFeatureLevel((short) 0);
-        if (controller.bootstrapMetadata().records().stream().anyMatch(it -> it.message().equals(protocolOff))) {
+        // Kafka has three switches for the consumer protocol, and Malachi only the config. Level 0 has no record.
+        boolean hasFeature = controller.bootstrapMetadata().records().stream().anyMatch(
+            it -> it.message() instanceof FeatureLevelRecord feature && feature.name().equals("group.version"));
+        if (!hasFeature || !controller.config().isNewGroupCoordinatorEnabled()) {
             controllerConfigs.put("group.coordinator.rebalance.protocols", "classic");
         }
     }
