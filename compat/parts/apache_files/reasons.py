@@ -192,6 +192,10 @@ EXCEPTIONS = {
     "*.KRaftClusterTest.testIncrementalAlterConfigs[*": (
         "Changes `max.connections.per.ip` while the broker runs. Malachi's limit is set at its start."
     ),
+    "*.testConsumerGroupsDeprecatedConsumerGroupState[1]": (
+        "Removes running consumers, which rejoin at their next heartbeat. That leaves one second for some "
+        "twenty requests, too little on a busy machine."
+    ),
     # Features.
     "*.ApiVersionsResponseIntegrationTest.*": KRAFT_FEATURES,
     "*.FeatureCommandTest.*": KRAFT_FEATURES,
@@ -247,11 +251,6 @@ EXCEPTIONS = {
     "*.SslProducerSendTest.testSendToPartition[*": MIXED_LISTENERS,
     "*.SslProducerSendTest.testCloseWithZeroTimeoutFromSenderThread[*": MIXED_LISTENERS,
     # Quotas and SCRAM.
-    **dict.fromkeys(
-        ["*QuotaTest.testThrottledProducerConsumer*", "*QuotaTest.testQuotaOverrideDelete*"],
-        "Reaches its quota only with about 60 writes a second, one after another. The recorded run, of a "
-        "debug build on an overloaded machine, made about 20.",
-    ),
     "*.testMetadataVersionTooLow*": "Expects a `metadata.version` that is too old for SCRAM.",
     "*.SaslApiVersionsRequestTest.*AfterSaslHandshakeRequest[*": (
         "Expects PLAIN as the only mechanism. Malachi always offers SCRAM too."

@@ -64,8 +64,8 @@ public class Cluster {
         openListeners(member, config, settings);
         member.node.start(settings);
         if (hasMajority()) Node.awaitMembers(running());
-        // A user who is created with a SCRAM credential has no permissions.
-        if (hasScram && !hasAuthorizer(config)) Views.allowEveryone();
+        // A user who only has a SCRAM credential or a certificate has no permissions.
+        if ((hasScram || settings.containsKey("MTLS_AUTH")) && !hasAuthorizer(config)) Views.allowEveryone();
     }
 
     /** Kafka's shutdown returns once the cluster knows of it. */

@@ -128,6 +128,8 @@ public class Views {
         for (var type : List.of(ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID)) {
             createAcls(List.of(new AclBinding(new ResourcePattern(type, "*", PatternType.LITERAL), entry)));
         }
+        var cluster = new ResourcePattern(ResourceType.CLUSTER, Resource.CLUSTER_NAME, PatternType.LITERAL);
+        createAcls(List.of(new AclBinding(cluster, entry)));
     }
 
     private static List<AclBinding> acls(Node node, AclBindingFilter filter) throws IOException {
