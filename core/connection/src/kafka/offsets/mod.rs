@@ -107,10 +107,9 @@ pub(super) async fn commit(
         topic_ids::forget(cx, topic.topic_id);
     }
     let partitions = topic.partitions.iter().map(|it| {
-        let error = if fits(it) {
-            partition_code(result, it.partition_index)
-        } else {
-            ErrorCode::OffsetMetadataTooLarge.code()
+        let error = match partition_code(result, it.partition_index) {
+            0 if !fits(it) => ErrorCode::OffsetMetadataTooLarge.code(),
+            other => other,
         };
         OffsetCommitResponsePartition::default()
             .with_partition_index(it.partition_index)

@@ -189,7 +189,7 @@ fn bad_partitions_fail_alone_and_metadata_is_within_the_budget() {
     let long = &"x".repeat(4097);
     assert_eq!([client.commit("g", "missing", 1), client.commit("g", "a/b", 1)], [unknown; 2]);
     assert!(client.groups().is_empty());
-    let commit = commit_of("g", "t", &[(2, 1, ""), (-1, 1, ""), (0, 1, long), (1, 1, &long[1..])]);
+    let commit = commit_of("g", "t", &[(2, 1, long.as_str()), (-1, 1, ""), (0, 1, long), (1, 1, &long[1..])]);
     assert_eq!(client.codes(9, commit), [unknown, unknown, ErrorCode::OffsetMetadataTooLarge.code(), 0]);
     let codes =
         [0, 1].map(|partition| client.codes(9, commit_of("g", "t", &[(partition, 2, &long[1..])]))[0]);

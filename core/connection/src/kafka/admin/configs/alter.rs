@@ -195,6 +195,11 @@ impl Alteration {
             Target::Group(_) => ConfigScope::Group(Some(bytes(name))),
             Target::ClientMetrics => return Err(invalid_request("Client metrics are not offered.")),
         };
+        let is_logger = matches!(target, Target::Logger(_));
+        // Kafka checks this before any value, and before it looks for the topic.
+        for edit in self.edits.iter().filter(|edit| edit.is_of_list() && !is_logger) {
+            edit.ensure_names_list(scope.kind())?;
+        }
         let (changes, reason) = loop {
             let current = match &target {
                 Target::Topic(topic) if self.edits.iter().any(Edit::needs_current_value) => {
@@ -202,7 +207,6 @@ impl Alteration {
                 }
                 _ => Vec::new(),
             };
-            let is_logger = matches!(target, Target::Logger(_));
             let changes = if is_logger { self.log_level()? } else { self.changes(scope.kind(), &current)? };
             let settings = changes.to_wire();
             let result = match &target {
@@ -276,10 +280,6 @@ impl Alteration {
     }
 
     fn changes(&self, scope: Scope, current: &[Setting]) -> Result<Changes, Failure> {
-        // Kafka checks this before any value, and for a broker the two faults have different codes.
-        for edit in self.edits.iter().filter(|edit| edit.is_of_list()) {
-            edit.ensure_names_list(scope)?;
-        }
         let mut changes = Changes::default();
         for definition in settings::of_scope(scope) {
             // Kafka's tools expect this request to leave alone what is static there, such as `delete.topic.enable`.
