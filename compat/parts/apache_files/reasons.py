@@ -90,6 +90,7 @@ CLASSES_LEFT_OUT = {
     "Are about Kafka's separate controllers.": """
         AllocateProducerIdsRequestTest BootstrapControllersIntegrationTest BrokerRegistrationRequestTest
         ReconfigurableQuorumIntegrationTest""",
+    "Kafka has disabled them.": "ConsumerRebootstrapTest ProducerRebootstrapTest",
     "Need helpers that are not published. The same tests of Streams 3.9.2 run instead.": """
         tools.ResetIntegrationTest tools.ResetIntegrationWithSslTest""",
 }
@@ -192,10 +193,6 @@ EXCEPTIONS = {
     "*.KRaftClusterTest.testIncrementalAlterConfigs[*": (
         "Changes `max.connections.per.ip` while the broker runs. Malachi's limit is set at its start."
     ),
-    "*.testConsumerGroupsDeprecatedConsumerGroupState[1]": (
-        "Removes running consumers, which rejoin at their next heartbeat. That leaves one second for some "
-        "twenty requests, too little on a busy machine."
-    ),
     # Features.
     "*.ApiVersionsResponseIntegrationTest.*": KRAFT_FEATURES,
     "*.FeatureCommandTest.*": KRAFT_FEATURES,
@@ -204,7 +201,7 @@ EXCEPTIONS = {
     "*.testUpdateMetadataVersion[*": KRAFT_FEATURES,
     "*.EligibleLeaderReplicasIntegrationTest.*": "Needs eligible leader replicas (KIP-966). Malachi has no such list.",
     # Consumers.
-    "*RebootstrapTest.*": MAJORITY,
+    "*.AdminClientRebootstrapTest.*": MAJORITY,
     "*.ConsoleConsumerTest.testTransactionLog*": TRANSACTIONS_TOPIC,
     "*.ConsoleConsumerTest.testGroupMetadata*": OFFSETS_TOPIC,
     "*.ConsoleConsumerTest.testOffsets*": OFFSETS_TOPIC,
