@@ -138,8 +138,8 @@ fn operator() {
 
 #[test]
 fn tiering() {
-    // The test of determinism runs the first two.
-    let total = run("tiering", 2..7);
+    // The test of determinism runs the first two. These have each workload once, and two of them compact.
+    let total = run("tiering", 2..13);
     exceeds(&total, &[("evictions", 100), ("folds", 5), ("remote_reads", 300), ("objects_deleted", 300)]);
     exceeds(&total, &[("records_restored", 10_000), ("store_faults", 20), ("replacements", 20)]);
 }
