@@ -59,16 +59,12 @@ class Client(contextlib.ExitStack):
     def send(self, request: Request) -> dict:
         if isinstance(request.to, int):
             return self.call(request.to, request.api, request.version, **request.body)
-        return wait_for(
-            "a coordinator", partial(self.send_to_coordinator, request), 60, 0.1
-        )
+        return wait_for("a coordinator", partial(self.send_to_coordinator, request), 60, 0.1)
 
     def send_to_coordinator(self, request: Request) -> dict | None:
         answer = self.call(BROKERS[0], "FindCoordinator", 3, Key=request.to)
         if answer.get("ErrorCode") == 0:
-            answer = self.call(
-                answer["NodeId"], request.api, request.version, **request.body
-            )
+            answer = self.call(answer["NodeId"], request.api, request.version, **request.body)
         return None if COORDINATOR_MOVES.search(str(answer)) else answer
 
     def send_all(self, requests: list[Request]) -> list[dict]:
@@ -82,10 +78,7 @@ def rounds(subject: str) -> Iterator[tuple[int, Round]]:
 
 
 def transcript(installed: Path, requests: Round) -> Path:
-    return (
-        installed
-        / f"{brokers.KAFKA_VERSION}-{hashlib.sha256(repr(requests).encode()).hexdigest()}.json"
-    )
+    return installed / f"{brokers.KAFKA_VERSION}-{hashlib.sha256(repr(requests).encode()).hexdigest()}.json"
 
 
 def install(installed: Path) -> None:
@@ -95,20 +88,14 @@ def install(installed: Path) -> None:
     everything = [requests for subject in subjects for _, requests in rounds(subject)]
     if matches(DELIBERATE, patterns):
         everything.append(deliberate.ROUND)
-    missing = [
-        requests
-        for requests in everything
-        if not transcript(installed, requests).exists()
-    ]
+    missing = [requests for requests in everything if not transcript(installed, requests).exists()]
     if missing:
         with (
             brokers.kafka(installed / "kafka.log", nodes=3) as env,
             Client(env) as kafka,
         ):
             for requests in missing:
-                transcript(installed, requests).write_text(
-                    json.dumps(record(kafka, requests))
-                )
+                transcript(installed, requests).write_text(json.dumps(record(kafka, requests)))
 
 
 def record(kafka: Client, requests: Round) -> list[dict]:
@@ -136,35 +123,25 @@ def settle(kafka: Client) -> None:
     resource = {"ResourceType": CLIENT_METRICS, "ResourceName": "mark"}
 
     def shows(broker: int, mark: str) -> bool:
-        return repr(mark) in str(
-            kafka.call(broker, "DescribeConfigs", 1, Resources=[resource])
-        )
+        return repr(mark) in str(kafka.call(broker, "DescribeConfigs", 1, Resources=[resource]))
 
     # A broker can show the first mark while it still applies the rest of the same batch.
     for mark in map(str, itertools.islice(MARKS, 2)):
         change = resource | {"Configs": [{"Name": "interval.ms", "Value": mark}]}
         kafka.call(BROKERS[0], "IncrementalAlterConfigs", 1, Resources=[change])
         for broker in BROKERS:
-            wait_for(
-                "Kafka's brokers to catch up", partial(shows, broker, mark), 120, 0.02
-            )
+            wait_for("Kafka's brokers to catch up", partial(shows, broker, mark), 120, 0.02)
 
 
-def differences(
-    subject: str, requests: list[Request], theirs: list[dict], ours: list[dict]
-) -> str:
+def differences(subject: str, requests: list[Request], theirs: list[dict], ours: list[dict]) -> str:
     sides = []
     for answers in (theirs, ours):
-        essences = [
-            essence(subject, *pair) for pair in zip(requests, answers, strict=True)
-        ]
+        essences = [essence(subject, *pair) for pair in zip(requests, answers, strict=True)]
         sides.append(json.dumps(essences, indent=1).splitlines())
     return "\n".join(difflib.unified_diff(*sides, "Kafka", "Malachi", lineterm=""))
 
 
-def replay(
-    malachi: Client, subject: str, requests: Round, expected: list[dict]
-) -> Iterator[str]:
+def replay(malachi: Client, subject: str, requests: Round, expected: list[dict]) -> Iterator[str]:
     """Yields the differences. Once the states differ, the rest of the round would mean nothing."""
     malachi.send_all(requests.setup)
     for number, (step, kafka) in enumerate(zip(requests.steps, expected, strict=True)):
@@ -173,9 +150,7 @@ def replay(
         if found := differences(subject, [step], [kafka["answer"]], [answer]):
             yield f"{context}\nThe answers differ:\n{found}"
         deadline = time.monotonic() + SETTLE_SECONDS
-        while found := differences(
-            subject, requests.reads, kafka["state"], malachi.send_all(requests.reads)
-        ):
+        while found := differences(subject, requests.reads, kafka["state"], malachi.send_all(requests.reads)):
             if time.monotonic() > deadline:
                 yield f"{context}\nThe states differ:\n{found}"
                 return
@@ -210,9 +185,7 @@ def run_deliberate(installed: Path, logs: Path) -> None:
         for difference, kafka in zip(deliberate.DIFFERENCES, recorded, strict=True):
             step = difference.request
             answers = [kafka["answer"], malachi.call(step.api, step.version, step.body)]
-            codes = [
-                int(code) for code in re.findall(r"'ErrorCode': (-?\d+)", str(answers))
-            ]
+            codes = [int(code) for code in re.findall(r"'ErrorCode': (-?\d+)", str(answers))]
             require(
                 codes == [difference.kafka, difference.malachi],
                 f"{difference} got {answers}",
@@ -224,10 +197,10 @@ PART = Scenarios(
     about=f"Each subject sends the same {ROUNDS * STEPS} random requests to both clusters, in random "
     "versions and with odd and invalid values. The answers and the state that reads back must agree, apart "
     "from what [the comparison](../../compat/parts/differential_files/comparison.py) leaves out. The "
-    f"{len(deliberate.DIFFERENCES)} [deliberate differences](../../compat/parts/differential_files/deliberate.py) "
+    f"{len(deliberate.DIFFERENCES)} "
+    "[deliberate differences](../../compat/parts/differential_files/deliberate.py) "
     "are tested one by one.",
     install=install,
-    tests={subject: partial(run, subject) for subject in SUBJECTS}
-    | {DELIBERATE: run_deliberate},
+    tests={subject: partial(run, subject) for subject in SUBJECTS} | {DELIBERATE: run_deliberate},
     is_slow=False,
 )

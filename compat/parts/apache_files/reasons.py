@@ -199,7 +199,9 @@ EXCEPTIONS = {
     "*.MetadataVersionIntegrationTest.*": KRAFT_FEATURES,
     "*.testDescribeKRaftVersion[*": KRAFT_FEATURES,
     "*.testUpdateMetadataVersion[*": KRAFT_FEATURES,
-    "*.EligibleLeaderReplicasIntegrationTest.*": "Needs eligible leader replicas (KIP-966). Malachi has no such list.",
+    "*.EligibleLeaderReplicasIntegrationTest.*": (
+        "Needs eligible leader replicas (KIP-966). Malachi has no such list."
+    ),
     # Consumers.
     "*.AdminClientRebootstrapTest.*": MAJORITY,
     "*.ConsoleConsumerTest.testTransactionLog*": TRANSACTIONS_TOPIC,

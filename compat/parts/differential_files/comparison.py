@@ -39,16 +39,9 @@ def essence(subject: str, request: Request, answer: dict) -> dict:
     def reduce(name: str, value):
         if isinstance(value, dict):
             fields = without_choices(subject, value)
-            return {
-                key: reduce(key, fields[key])
-                for key in fields
-                if key not in INCIDENTAL | EPOCHS
-            }
+            return {key: reduce(key, fields[key]) for key in fields if key not in INCIDENTAL | EPOCHS}
         if isinstance(value, list):
-            items = [
-                reduce(name, item)
-                for item in (merged(value) if request.api in MERGING else value)
-            ]
+            items = [reduce(name, item) for item in (merged(value) if request.api in MERGING else value)]
             items = [item for item in items if not says_nothing(request, item)]
             return items if is_ordered(request, name) else sorted(items, key=repr)
         return value
@@ -75,9 +68,7 @@ def says_nothing(request: Request, item) -> bool:
     if not request.api.startswith("Offset") or not isinstance(item, dict):
         return False
     is_unasked = request.body.get("Topics", []) is None
-    return item.get("Partitions") == [] or (
-        is_unasked and NO_OFFSET.items() <= item.items()
-    )
+    return item.get("Partitions") == [] or (is_unasked and NO_OFFSET.items() <= item.items())
 
 
 def is_ordered(request: Request, name: str) -> bool:
@@ -93,11 +84,7 @@ def without_choices(subject: str, fields: dict) -> dict:
     if "ConfigSource" in fields and is_default(fields["Name"], fields["ConfigSource"]):
         return {"Name": fields["Name"]}
     if "Synonyms" in fields:
-        declared = [
-            other
-            for other in fields["Synonyms"]
-            if not is_default(other["Name"], other["Source"])
-        ]
+        declared = [other for other in fields["Synonyms"] if not is_default(other["Name"], other["Source"])]
         return fields | {"Synonyms": declared}
     if "ReplicaNodes" in fields and subject == "topics":
         return fields | {

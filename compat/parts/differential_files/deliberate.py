@@ -43,9 +43,7 @@ def create(name: str, dry_run: bool = True) -> Request:
     )
 
 
-def config(
-    kind: int, key: str, value: str, api: str = "IncrementalAlterConfigs"
-) -> Request:
+def config(kind: int, key: str, value: str, api: str = "IncrementalAlterConfigs") -> Request:
     name = EXISTING if kind == TOPIC else ""
     resource = {
         "ResourceType": kind,
@@ -64,9 +62,7 @@ def quota(kind: str, name: str, rate: float = 5) -> Request:
     return request("AlterClientQuotas", 1, Entries=[entry], ValidateOnly=True)
 
 
-def credential(
-    user: str = "deliberate", salt: str = "aa", password: str = "aa"
-) -> Request:
+def credential(user: str = "deliberate", salt: str = "aa", password: str = "aa") -> Request:
     new = {
         "Name": user,
         "Mechanism": 1,
@@ -118,9 +114,7 @@ DIFFERENCES = [
     Difference(config(BROKER, "num.partitions", "7"), INVALID_REQUEST, OK),
     Difference(config(BROKER, "num.io.threads", "100"), INVALID_REQUEST, OK),
     # Replacing the cluster's configs would remove the `min.insync.replicas` that Kafka has set by itself.
-    Difference(
-        config(BROKER, "log.roll.ms", "3600000", "AlterConfigs"), INVALID_CONFIG, OK
-    ),
+    Difference(config(BROKER, "log.roll.ms", "3600000", "AlterConfigs"), INVALID_CONFIG, OK),
 ]
 ROUND = Round(
     setup=[create(EXISTING, dry_run=False)],

@@ -55,9 +55,7 @@ class Dice(random.Random):
     def name(self) -> str:
         return f"n{self.getrandbits(40):010x}"
 
-    def request(
-        self, api: str, lowest: int, highest: int, to: int | str | None = None, **body
-    ) -> Request:
+    def request(self, api: str, lowest: int, highest: int, to: int | str | None = None, **body) -> Request:
         return Request(
             api,
             self.randint(lowest, highest),
@@ -67,9 +65,7 @@ class Dice(random.Random):
 
 
 def create(dice: Dice, topics: list[dict], dry_run: bool = False) -> Request:
-    return dice.request(
-        "CreateTopics", 2, 7, Topics=topics, timeoutMs=TIMEOUT_MS, validateOnly=dry_run
-    )
+    return dice.request("CreateTopics", 2, 7, Topics=topics, timeoutMs=TIMEOUT_MS, validateOnly=dry_run)
 
 
 def new_topic(name: str, partitions: int = 1, factor: int = 1, **more) -> dict:
@@ -90,9 +86,7 @@ def grow(dice: Dice, topics: list[dict]) -> Request:
 
 def delete(dice: Dice, names: list[str]) -> Request:
     topics = [{"Name": name} for name in names]
-    return dice.request(
-        "DeleteTopics", 1, 6, Topics=topics, TopicNames=names, TimeoutMs=TIMEOUT_MS
-    )
+    return dice.request("DeleteTopics", 1, 6, Topics=topics, TopicNames=names, TimeoutMs=TIMEOUT_MS)
 
 
 def metadata(dice: Dice, names: list[str]) -> Request:
@@ -117,9 +111,7 @@ def topics(dice: Dice) -> Round:
 
     def topic() -> dict:
         partitions = dice.usually([1, 2, -1], [0, -2, 10_001, INT_MAX])
-        return new_topic(
-            name(), partitions, dice.usually([1, 2, 3, -1], [0, -2, 4, 32767])
-        )
+        return new_topic(name(), partitions, dice.usually([1, 2, 3, -1], [0, -2, 4, 32767]))
 
     def growth() -> dict:
         count = dice.usually([2, 3, 4, 5], [-1, 0, 1, 10_010, INT_MAX])
@@ -143,16 +135,11 @@ def assignments(dice: Dice) -> Round:
     factor = dice.randint(1, 3)
 
     def replicas(count: int) -> list[int]:
-        return dice.usually(
-            [dice.sample(BROKERS, count)], [[], [1, 1], [9], [-1], [2, 0], [3, 1]]
-        )
+        return dice.usually([dice.sample(BROKERS, count)], [[], [1, 1], [9], [-1], [2, 0], [3, 1]])
 
     def topic() -> dict:
         indexes = dice.usually([[0], [0, 1], [1, 0]], [[1], [0, 0], [0, 2], [-1]])
-        rows = [
-            {"PartitionIndex": index, "BrokerIds": replicas(factor)}
-            for index in indexes
-        ]
+        rows = [{"PartitionIndex": index, "BrokerIds": replicas(factor)} for index in indexes]
         return new_topic(
             names[1],
             dice.usually([-1], [1]),
@@ -182,15 +169,11 @@ def assignments(dice: Dice) -> Round:
         name = dice.usually(names[:1], [names[1], "a b"])
         moves = dice.repeated([{"Name": name, "Partitions": dice.repeated(rows)}])
         options = {"AllowReplicationFactorChange": dice.chance(0.7)}
-        return dice.request(
-            "AlterPartitionReassignments", 0, 1, Topics=moves, **options
-        )
+        return dice.request("AlterPartitionReassignments", 0, 1, Topics=moves, **options)
 
     def elect() -> Request:
         name = dice.usually(names[:1], [names[1], ""])
-        chosen = dice.usually(
-            [dice.some(lambda: {"Topic": name, "Partitions": partitions()})], [None]
-        )
+        chosen = dice.usually([dice.some(lambda: {"Topic": name, "Partitions": partitions()})], [None])
         return dice.request(
             "ElectLeaders",
             0,
@@ -206,10 +189,7 @@ def assignments(dice: Dice) -> Round:
         reassign,
         elect,
     )
-    rows = [
-        {"PartitionIndex": index, "BrokerIds": dice.sample(BROKERS, factor)}
-        for index in range(2)
-    ]
+    rows = [{"PartitionIndex": index, "BrokerIds": dice.sample(BROKERS, factor)} for index in range(2)]
     setup = [create(dice, [new_topic(names[0], -1, -1, Assignments=rows)])]
     reads = [metadata(dice, names), dice.request("ListPartitionReassignments", 0, 0)]
     return Round(steps, reads, [delete(dice, names)], setup)
@@ -301,9 +281,7 @@ GROUP_CONFIGS = {
 }
 
 
-def configs(
-    dice: Dice, kind: int, names: list[str], known: dict, odd_values: list
-) -> Round:
+def configs(dice: Dice, kind: int, names: list[str], known: dict, odd_values: list) -> Round:
     keys = dice.sample(sorted(known), min(5, len(known)))
 
     def entry() -> dict:
@@ -314,11 +292,7 @@ def configs(
         change = entry()
         is_list = change["Name"].endswith((".policy", ".replicas"))
         # Set, delete, append and subtract.
-        return change | {
-            "ConfigOperation": dice.usually(
-                [0, 1, 2, 3] if is_list else [0, 0, 0, 1], [2, 3]
-            )
-        }
+        return change | {"ConfigOperation": dice.usually([0, 1, 2, 3] if is_list else [0, 0, 0, 1], [2, 3])}
 
     def resource(name: str, **more) -> dict:
         return dict(ResourceType=kind, ResourceName=name, **more)
@@ -328,24 +302,16 @@ def configs(
         repeats = 1 if api == "AlterConfigs" else 2
         chosen = dice.usually([names[:1]], [names, names[-1:], names[:1] * repeats])
         resources = [resource(name, Configs=dice.some(make)) for name in chosen]
-        return dice.request(
-            api, 0, highest, Resources=resources, ValidateOnly=dice.chance(0.15)
-        )
+        return dice.request(api, 0, highest, Resources=resources, ValidateOnly=dice.chance(0.15))
 
     kinds = [lambda: alter("IncrementalAlterConfigs", 1, operation)] * 4
     # Kafka refuses to replace the cluster's configs, which always include `min.insync.replicas`.
     if kind != BROKER:
         kinds.append(lambda: alter("AlterConfigs", 2, entry))
     if kind == TOPIC:
-        kinds.append(
-            lambda: create(
-                dice, [new_topic(names[1], Configs=dice.some(entry))], dice.chance(0.7)
-            )
-        )
+        kinds.append(lambda: create(dice, [new_topic(names[1], Configs=dice.some(entry))], dice.chance(0.7)))
     selections = dice.choice([[keys], [keys[:2], keys[1:]]])
-    described = [
-        resource(name, ConfigurationKeys=some) for name in names for some in selections
-    ]
+    described = [resource(name, ConfigurationKeys=some) for name in names for some in selections]
     reads = [
         dice.request(
             "DescribeConfigs",
@@ -362,14 +328,8 @@ def configs(
             [delete(dice, names)],
             [create(dice, [new_topic(names[0])])],
         )
-    removals = [
-        resource(names[0], Configs=[{"Name": key, "ConfigOperation": 1}])
-        for key in keys
-    ]
-    cleanup = [
-        dice.request("IncrementalAlterConfigs", 1, 1, Resources=[removal])
-        for removal in removals
-    ]
+    removals = [resource(names[0], Configs=[{"Name": key, "ConfigOperation": 1}]) for key in keys]
+    cleanup = [dice.request("IncrementalAlterConfigs", 1, 1, Resources=[removal]) for removal in removals]
     return Round(dice.steps(*kinds), reads, cleanup)
 
 
@@ -383,9 +343,7 @@ def broker_configs(dice: Dice) -> Round:
 
 
 def group_configs(dice: Dice) -> Round:
-    return configs(
-        dice, GROUP, [group_name(dice), ""], GROUP_CONFIGS, ["", "0", "-1", "x", None]
-    )
+    return configs(dice, GROUP, [group_name(dice), ""], GROUP_CONFIGS, ["", "0", "-1", "x", None])
 
 
 ODD_HOSTS = [
@@ -420,9 +378,7 @@ def acls(dice: Dice) -> Round:
         kind = dice.choice(kinds)
         return {
             "ResourceType": kind,
-            "ResourceName": dice.usually(
-                ["kafka-cluster"] if kind == 4 else names, ["", "*"]
-            ),
+            "ResourceName": dice.usually(["kafka-cluster"] if kind == 4 else names, ["", "*"]),
             "ResourcePatternType": dice.choice([3, 4]),
             "Principal": dice.usually(principals, ["bob", "", "user:bob"]),
             "Host": dice.choice(hosts),
@@ -445,17 +401,13 @@ def acls(dice: Dice) -> Round:
         }
 
     steps = dice.steps(
-        lambda: dice.request(
-            "CreateAcls", 1, 3, Creations=dice.some(rule) * dice.randint(1, 2)
-        ),
+        lambda: dice.request("CreateAcls", 1, 3, Creations=dice.some(rule) * dice.randint(1, 2)),
         lambda: dice.request("CreateAcls", 1, 3, Creations=[rule() for _ in range(5)]),
         lambda: dice.request("DeleteAcls", 1, 3, Filters=dice.some(selection)),
         lambda: dice.request("DescribeAcls", 1, 3, **selection()),
     )
     reads = [dice.request("DescribeAcls", 1, 3, **selection(0))]
-    return Round(
-        steps, reads, [dice.request("DeleteAcls", 1, 3, Filters=[selection(0)])]
-    )
+    return Round(steps, reads, [dice.request("DeleteAcls", 1, 3, Filters=[selection(0)])])
 
 
 def quotas(dice: Dice) -> Round:
@@ -489,9 +441,7 @@ def quotas(dice: Dice) -> Round:
 
     def name(kind: str) -> str | None:
         if kind == "ip":
-            return dice.usually(
-                addresses, ["not an address", "[10.0.0.1]", "[::2", "10.0.0.0/8", ""]
-            )
+            return dice.usually(addresses, ["not an address", "[10.0.0.1]", "[::2", "10.0.0.0/8", ""])
         return dice.usually(names, [""])
 
     def entry() -> dict:
@@ -523,22 +473,15 @@ def quotas(dice: Dice) -> Round:
     def alter() -> Request:
         dry_run = dice.chance(0.15)
         entries = dice.some(entry)
-        entities = [
-            {part["EntityType"]: part["EntityName"] for part in it["Entity"]}
-            for it in entries
-        ]
+        entities = [{part["EntityType"]: part["EntityName"] for part in it["Entity"]} for it in entries]
         # Kafka refuses an entity that is named twice, and still applies its first entry.
         if any(entities.count(entity) > 1 for entity in entities):
             dry_run = True
-        return dice.request(
-            "AlterClientQuotas", 0, 1, Entries=entries, ValidateOnly=dry_run
-        )
+        return dice.request("AlterClientQuotas", 0, 1, Entries=entries, ValidateOnly=dry_run)
 
     def describe() -> Request:
         components = [component(kind) for kind in kinds()]
-        return dice.request(
-            "DescribeClientQuotas", 0, 1, Components=components, Strict=dice.chance(0.5)
-        )
+        return dice.request("DescribeClientQuotas", 0, 1, Components=components, Strict=dice.chance(0.5))
 
     return Round(
         dice.steps(alter, alter, describe),
@@ -564,9 +507,7 @@ def credentials(dice: Dice) -> Round:
         return chosen | {
             "Iterations": dice.usually([4096, 8192, 16384], [-1, 0, 4095, 16385]),
             "Salt": dice.randbytes(dice.choice([1, 16, 64, 128])).hex(),
-            "SaltedPassword": dice.randbytes(
-                32 if chosen["Mechanism"] == 1 else 64
-            ).hex(),
+            "SaltedPassword": dice.randbytes(32 if chosen["Mechanism"] == 1 else 64).hex(),
         }
 
     def alter(deletions: list, upsertions: list) -> Request:
@@ -593,10 +534,7 @@ def credentials(dice: Dice) -> Round:
         lambda: alter([deletion()], [upsertion()]),
         lambda: describe(dice.choices([*names, ""], k=2)),
     )
-    cleanup = [
-        alter([{"Name": name, "Mechanism": kind} for name in names], [])
-        for kind in (1, 2)
-    ]
+    cleanup = [alter([{"Name": name, "Mechanism": kind} for name in names], []) for kind in (1, 2)]
     return Round(steps, [describe(names)], cleanup)
 
 
@@ -614,9 +552,7 @@ def offsets(dice: Dice) -> Round:
     def offset() -> dict:
         return partition() | {
             "CommittedOffset": dice.usually([0, 1, 1000], [-1, -7, 2**63 - 1]),
-            "CommittedMetadata": dice.usually(
-                ["", None, "é\n"], ["x" * 4096, "x" * 4097, "é" * 4096]
-            ),
+            "CommittedMetadata": dice.usually(["", None, "é\n"], ["x" * 4096, "x" * 4097, "é" * 4096]),
         }
 
     def of_topics(make: Callable) -> list[dict]:
@@ -627,20 +563,13 @@ def offsets(dice: Dice) -> Round:
         return [{"Name": name, "Partitions": dice.some(make)} for name in chosen]
 
     def commit() -> Request:
-        member = dice.usually(
-            [{}], [{"GenerationIdOrMemberEpoch": 1, "MemberId": "m"}, {"MemberId": "m"}]
-        )
+        member = dice.usually([{}], [{"GenerationIdOrMemberEpoch": 1, "MemberId": "m"}, {"MemberId": "m"}])
         chosen = of_topics(offset)
         for topic in chosen:
             # If Kafka refuses all offsets for their size, it creates a group that only some requests see.
-            if any(
-                len(row["CommittedMetadata"] or "") > 4096
-                for row in topic["Partitions"]
-            ):
+            if any(len(row["CommittedMetadata"] or "") > 4096 for row in topic["Partitions"]):
                 topic["Partitions"].append({"PartitionIndex": 1, "CommittedOffset": 5})
-        return dice.request(
-            "OffsetCommit", 2, 9, group, GroupId=group, Topics=chosen, **member
-        )
+        return dice.request("OffsetCommit", 2, 9, group, GroupId=group, Topics=chosen, **member)
 
     def fetch(chosen: list[dict] | None) -> Request:
         body = {"GroupId": group, "Topics": chosen}
@@ -658,18 +587,14 @@ def offsets(dice: Dice) -> Round:
         return dice.request("OffsetFetch", 8, 9, group, Groups=groups)
 
     def delete_group() -> Request:
-        return dice.request(
-            "DeleteGroups", 0, 2, group, GroupsNames=dice.repeated([group])
-        )
+        return dice.request("DeleteGroups", 0, 2, group, GroupsNames=dice.repeated([group]))
 
     steps = dice.steps(
         commit,
         commit,
         commit,
         delete_group,
-        lambda: dice.request(
-            "OffsetDelete", 0, 0, group, GroupId=group, Topics=of_topics(partition)
-        ),
+        lambda: dice.request("OffsetDelete", 0, 0, group, GroupId=group, Topics=of_topics(partition)),
         lambda: fetch(dice.some(selection)),
         fetch_twice,
     )
