@@ -114,7 +114,7 @@ impl Node {
             reader: Reader::new(&config),
             consumers: Consumers::new(),
             id_requests: produce::IdRequests::default(),
-            kafka: Kafka::default(),
+            kafka: Kafka::new(&config),
             health: Health::new(&config),
             groups: Groups::new(&config),
             maintenance: Maintenance::default(),

@@ -69,8 +69,15 @@ fn start(
             // Without a wait, the reply would be empty until the records are downloaded.
             let wait =
                 Duration::from_secs(if deps.ctx.meta.cluster().tier().location().is_some() { 8 } else { 0 });
-            let read =
-                Fetch { partitions, wait, bytes_min: 1, bytes_max, accepts_zstd: true, is_committed: false };
+            let read = Fetch {
+                partitions,
+                idle: fetch::Idle::default(),
+                wait,
+                bytes_min: 1,
+                bytes_max,
+                accepts_zstd: true,
+                is_committed: false,
+            };
             fetches.on_request(deps, id, session, fetch::Request::Fetch(read));
         }
         Op::Step(Step::Trim { starts }) if can_trim => {

@@ -8,6 +8,7 @@ pub(crate) mod kinds;
 pub(crate) mod ledgers;
 pub(crate) mod produce;
 
+use crate::api::config::Config;
 use crate::context::Context;
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
@@ -20,7 +21,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) reader: &'a mut Reader,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Kafka {
     pub(crate) produces: produce::Produces,
     pub(crate) fetches: fetch::Fetches,
@@ -28,6 +29,14 @@ pub(crate) struct Kafka {
 }
 
 impl Kafka {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            produces: produce::Produces::default(),
+            fetches: fetch::Fetches::new(&config.budget),
+            ledgers: ledgers::Ledgers::default(),
+        }
+    }
+
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
         self.produces.on_event(deps, event);
         self.fetches.on_event(deps, event);

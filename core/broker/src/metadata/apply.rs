@@ -160,6 +160,12 @@ impl Applier<'_> {
         if !is_replay {
             self.meta.update_routes(self.rt, group, command, &reply);
         }
+        // Many commands can move a partition's start or end, and not all of them have an event.
+        match &audience {
+            Some(Audience::Topic(topic, _)) => self.rt.changes.on_topic_changed(*topic),
+            Some(Audience::All | Audience::Reload) => self.rt.changes.on_all_changed(),
+            None => {}
+        }
         let pending = self.proposals.take_pending(group, origin);
         // The proposer audits the change even if it has stopped waiting, because a retry changes nothing.
         if let Reply::TopicFixed { topic, user } = &reply
@@ -234,6 +240,7 @@ impl Applier<'_> {
     }
 
     fn on_vnode_state_replaced(&mut self, vnode: VnodeId, before: &Vnode) {
+        self.rt.changes.on_all_changed();
         self.end_view_if_complete(vnode);
         self.service.feeds.restart(vnode, self.meta.vnode_state(vnode).applied());
         self.meta.on_snapshot_installed(self.rt, vnode, before);

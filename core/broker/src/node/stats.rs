@@ -26,6 +26,8 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         transaction_scans: node.kafka.ledgers.scans.backlog(),
         streams: node.groups.stream_count(),
         groups: node.groups.coordinator().count(),
+        fetch_sessions: node.kafka.fetches.session_stats(),
+        fetched_partitions: node.kafka.fetches.fetched_partitions(),
         kafka_groups: node.kafka_groups.stats(),
         kafka_transactions: node.transactions.stats(),
         table_refusals: rt.table_refusals(),

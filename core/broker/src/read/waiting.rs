@@ -7,6 +7,7 @@ use super::high_watermark::{Release, WatermarkWaiter};
 use super::range_reader::Answer;
 use super::{Keys, Reader, complete};
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::runtime::tags::read::{ReadOutcome, ReadTag, ReadTimer, Refresh, Wake};
 use crate::write::Writer;
@@ -42,6 +43,11 @@ impl Reader {
         wake.keys.filter(|_| wake.number == self.wakes)
     }
 
+    /// Whether the range's next records will cause a wake-up, even if nobody reads it again before.
+    pub(crate) fn will_wake(&self, meta: &Catalog, range: RangeId) -> bool {
+        !meta.has_remote_primary(range) || self.ranges.watermarks.is_polling(range)
+    }
+
     /// The tags that wait on a topic.
     pub(crate) fn waiting_on(&self, topic: &[u8]) -> Vec<ReadTag> {
         self.long_polls.of_topic(topic)
@@ -57,6 +63,7 @@ impl Reader {
     /// Wakes the peers and the callers that wait on `range`.
     pub(super) fn wake_range(&mut self, ctx: &mut Context, writer: &Writer, range: RangeId) {
         self.wakes += 1;
+        ctx.rt.changes.on_range_changed(range);
         self.publisher.publish_watermark(ctx, writer, range);
         if self.long_polls.len() == 0 {
             return;
@@ -80,6 +87,7 @@ impl Reader {
     }
 
     pub(super) fn wake_topic(&mut self, ctx: &mut Context, topic: TopicId) {
+        ctx.rt.changes.on_topic_changed(topic);
         if let Some(name) = ctx.meta.topic_name(topic) {
             self.wake_readers(ctx, &name);
         }
@@ -90,6 +98,7 @@ impl Reader {
     pub(super) fn wake_all_readers(&mut self, ctx: &mut Context, vnode: Option<VnodeId>) {
         // A caller whose wake-up is queued is not among the long polls.
         self.wakes += 1;
+        ctx.rt.changes.on_all_changed();
         for name in self.long_polls.topics() {
             if ctx.meta.topic(&name).is_some_and(|topic| vnode.is_none() || ctx.meta.owner_of(topic) == vnode)
             {

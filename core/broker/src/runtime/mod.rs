@@ -4,6 +4,7 @@
 //! Nothing here calls an owner. One that waits for something leaves a [tag](tags), and `node` returns it
 //! together with the result.
 
+pub(crate) mod changes;
 pub(crate) mod concurrency;
 mod event;
 mod full_tables;
@@ -61,6 +62,7 @@ pub(crate) struct Runtime {
     pub(crate) phase: Phase,
     pub(crate) liveness: liveness::Liveness,
     pub(crate) space: space::Space,
+    pub(crate) changes: changes::Changes,
     pub(crate) kafka_readers: kafka_readers::KafkaReaders,
     pub(crate) tier_stats: crate::api::tier::TierStats,
     /// The topics that a backup keeps from being compacted, and until when.
@@ -93,6 +95,7 @@ impl Runtime {
             phase: Phase::Recovering { replicas: None, metadata: false },
             liveness: liveness::Liveness::new(config.node),
             space: space::Space::default(),
+            changes: changes::Changes::default(),
             kafka_readers: kafka_readers::KafkaReaders::default(),
             tier_stats: crate::api::tier::TierStats::default(),
             compaction_pauses: SortedMap::new(),

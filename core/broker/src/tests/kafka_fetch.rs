@@ -16,6 +16,7 @@ pub(super) fn kafka_fetch(partitions: &[PartitionFetch], wait_ms: u64) -> api::R
     let wait = Duration::from_millis(wait_ms);
     api::Request::Fetch(api::Fetch {
         partitions,
+        idle: api::Idle::default(),
         wait,
         bytes_min: 1,
         bytes_max: usize::MAX,

@@ -39,7 +39,7 @@ pub(super) struct State {
     pub(super) permitted_topics: SortedMap<TopicName, Routes>,
     /// The names that the node has given for topic ids.
     pub(super) topic_names: SortedMap<TopicId, super::topic_ids::Answer>,
-    pub(super) fetches: super::fetch::Progress,
+    pub(super) fetches: super::fetch::Fetches,
     pub(super) unacknowledged: super::produce::Unacknowledged,
     pub(super) redirects: super::redirects::Redirects,
     /// Whether ApiVersions has named librdkafka, or a client that is built on it.

@@ -42,6 +42,9 @@ pub struct Gauges {
     pub streams: usize,
     /// Number of consumer groups with members, and total number of members.
     pub groups: (usize, usize),
+    pub fetch_sessions: super::kafka::fetch::SessionStats,
+    /// The partitions that Kafka fetches have read since startup, once per fetch.
+    pub fetched_partitions: u64,
     pub kafka_groups: super::kafka::groups::Stats,
     pub kafka_transactions: super::kafka::transactions::Stats,
     /// Number of idempotent producers and of their requests in the deduplication tables.

@@ -37,6 +37,8 @@ pub struct Limits {
     pub producer_requests: usize,
     /// Kafka producers that are remembered, counted once per partition.
     pub kafka_producers: usize,
+    /// The partitions of Kafka's fetch sessions, and those that connections keep between full fetches.
+    pub fetch_session_bytes: usize,
     pub consume_rates: ByteRates,
 }
 
@@ -51,6 +53,7 @@ impl Default for Limits {
             topics: UNLIMITED,
             producer_requests: limits::PRODUCER_REQUESTS_PER_NODE_MAX,
             kafka_producers: limits::KAFKA_PRODUCERS_PER_NODE_MAX,
+            fetch_session_bytes: 512 * 1024 * 1024,
             consume_rates: ByteRates::default(),
         }
     }

@@ -77,6 +77,9 @@ impl Definition {
             "max.decompressed.message.bytes" => {
                 "The largest record of a compressed batch, once it is decompressed."
             }
+            "max.incremental.fetch.session.cache.slots" => {
+                "The fetch sessions that a broker keeps. 0 turns them off."
+            }
             "max.message.bytes" => "The largest batch of a Kafka producer, as compressed.",
             "message.timestamp.after.max.ms" => "How far a Kafka record's timestamp may lie in the future.",
             "message.timestamp.before.max.ms" => "How far a Kafka record's timestamp may lie in the past.",

@@ -88,6 +88,8 @@ pub const AUTO_LEADER_REBALANCE: &str = "auto.leader.rebalance.enable";
 pub const AUTO_CREATE: &str = "auto.create.topics.enable";
 /// The size of a response to Kafka's Fetch, which its first batch may exceed.
 pub const FETCH_BYTES: &str = "fetch.max.bytes";
+/// The fetch sessions that a broker keeps.
+pub const FETCH_SESSIONS: &str = "max.incremental.fetch.session.cache.slots";
 /// Whether topics can be deleted.
 pub const TOPIC_DELETION: &str = "delete.topic.enable";
 /// The session timeout in a group of Kafka's `consumer` protocol.
@@ -224,6 +226,7 @@ pub static ALL: &[Definition] = &[
     kafka("max.decompressed.message.bytes", Kind::Int(1, 2_147_483_639), "2147483639")
         .broker_name("max.decompressed.message.bytes")
         .for_brokers(),
+    broker(FETCH_SESSIONS, NATURAL, "1000").for_brokers(),
     kafka(MESSAGE_BYTES, Kind::Int(0, i32::MAX), "1048588").broker_name("message.max.bytes").for_brokers(),
     kafka(TIMESTAMP_AFTER_MS, Kind::Long(0), NEVER)
         .broker_name("log.message.timestamp.after.max.ms")

@@ -71,6 +71,7 @@ impl MemoryLimit {
         budget.read_cache_bytes = budget.read_cache_bytes.min(self.0 / 64);
         budget.remote_cache_bytes = budget.remote_cache_bytes.min(self.0 / 16);
         budget.replica_bytes = budget.replica_bytes.min(self.request_bytes());
+        budget.fetch_session_bytes = budget.fetch_session_bytes.min(self.0 / 32);
         budget.topics = self.0 / (32 * KIB);
         budget.consumers = budget.consumers.min(self.0 / (64 * KIB));
         // About a tenth of the limit, if all of them are both in a table and in a snapshot.

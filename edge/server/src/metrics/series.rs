@@ -26,6 +26,7 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
         .counter("malachi_consume_throttled_total", "Fetches and pushes delayed by a byte-rate quota");
     all.push((throttled, |s| s.gauges.reads.throttled));
     all.extend(TIER_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
+    all.extend(FETCH_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
     let labelled: [(_, _, &[_]); 6] = [
         (TABLE_REFUSALS, "table", &REFUSING_TABLES),
         (("malachi_tier_requests_total", "Requests to the object store"), "operation", &TIER_REQUESTS),
@@ -59,6 +60,13 @@ const TIER: &[Series] = &[
     ("malachi_tier_missing_objects", "Objects that a kept backup needs and the last sweep did not find", |s| s.tier.cluster.missing_objects),
     ("malachi_tier_cache_bytes", "Memory in use for remote reads", |s| s.tier.stats.cache_bytes),
     ("malachi_log_volume_full_in_seconds", "Time until the log volume is full at its recent growth, up to 30 days", |s| s.tier.node.full_in_ms.map_or(30 * 86_400, |ms| ms / 1000)),
+];
+
+#[rustfmt::skip]
+const FETCH_COUNTERS: &[Series] = &[
+    ("malachi_kafka_fetch_sessions_evicted_total", "Fetch sessions that were abandoned or had to make room", |s| s.gauges.fetch_sessions.evicted),
+    ("malachi_kafka_fetch_sessions_declined_total", "Fetches that asked for a session and were served without one, for lack of room", |s| s.gauges.fetch_sessions.declined),
+    ("malachi_kafka_fetch_partitions_total", "Partitions that Kafka fetches have examined. Those passed over as unchanged do not count", |s| s.gauges.fetched_partitions),
 ];
 
 #[rustfmt::skip]
@@ -110,6 +118,9 @@ const CORE: &[Series] = &[
     ("malachi_streams", "Open push streams", |s| count(s.gauges.streams)),
     ("malachi_consumer_groups", "Consumer groups with at least one member", |s| count(s.gauges.groups.0)),
     ("malachi_consumer_group_members", "Members of consumer groups", |s| count(s.gauges.groups.1)),
+    ("malachi_kafka_fetch_sessions", "Fetch sessions of Kafka consumers", |s| count(s.gauges.fetch_sessions.count)),
+    ("malachi_kafka_fetch_session_bytes", "Estimated memory of the fetch sessions, and of the partitions kept between full fetches", |s| count(s.gauges.fetch_sessions.memory.used)),
+    ("malachi_kafka_fetch_session_limit_bytes", "Size of the pool for fetch sessions", |s| count(s.gauges.fetch_sessions.memory.capacity)),
     ("malachi_kafka_groups", "Kafka groups that this node coordinates, including empty ones", |s| count(s.gauges.kafka_groups.groups)),
     ("malachi_kafka_groups_rebalancing", "Kafka groups that are in a rebalance", |s| count(s.gauges.kafka_groups.rebalancing)),
     ("malachi_kafka_transactional_ids", "Transactional ids that this node coordinates", |s| count(s.gauges.kafka_transactions.ids)),

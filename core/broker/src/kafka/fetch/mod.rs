@@ -1,8 +1,10 @@
 //! Serves Kafka's Fetch, ListOffsets and DeleteRecords, by mapping partitions to the ranges that `read` knows.
 
+mod idle;
 mod lookup;
 mod partition;
 mod request;
+mod sessions;
 mod time_search;
 
 use metadata::vnode::{Chain, Link, Live};
@@ -12,10 +14,12 @@ use wire::Reason;
 
 use self::lookup::{Change, Lookup};
 use self::request::ActiveFetch;
+use self::sessions::Sessions;
 use super::Deps;
 use crate::api::event::{RequestId, requests_of};
-use crate::api::kafka::fetch::{Error, Reply, Request, Target};
+use crate::api::kafka::fetch::{Error, Reply, Request, SessionStats, Target};
 use crate::api::session::Session;
+use crate::budget::Limits;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::payload::Projection;
@@ -23,16 +27,37 @@ use crate::runtime::tags::read::{KafkaRead, ReadError, ReadOutcome};
 use crate::runtime::{InternalEvent, VnodeResult};
 use crate::skips::SkipTracker;
 
-/// The requests in progress.
-#[derive(Debug, Default)]
+/// The requests in progress, and the fetch sessions.
+#[derive(Debug)]
 pub(crate) struct Fetches {
     fetches: SortedMap<RequestId, Box<ActiveFetch>>,
     lookups: SortedMap<RequestId, Box<Lookup>>,
     searches: time_search::Cache,
     skips: SkipTracker,
+    sessions: Sessions,
+    fetched_partitions: u64,
 }
 
 impl Fetches {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            fetches: SortedMap::new(),
+            lookups: SortedMap::new(),
+            searches: time_search::Cache::default(),
+            skips: SkipTracker::default(),
+            sessions: Sessions::new(limits.fetch_session_bytes),
+            fetched_partitions: 0,
+        }
+    }
+
+    pub(crate) fn session_stats(&self) -> SessionStats {
+        self.sessions.stats()
+    }
+
+    pub(crate) fn fetched_partitions(&self) -> u64 {
+        self.fetched_partitions
+    }
+
     pub(crate) fn on_request(
         &mut self,
         deps: &mut Deps<'_>,
@@ -41,7 +66,12 @@ impl Fetches {
         request: Request,
     ) {
         let lookup = match request {
+            Request::Session(request) => {
+                let reply = self.sessions.on_request(deps.ctx, id.connection, session, request);
+                return deps.ctx.reply(id, Reply::Session(reply));
+            }
             Request::Fetch(fetch) => {
+                self.sessions.on_fetch(deps.ctx, id.connection);
                 self.fetches.insert(id, Box::new(ActiveFetch::new(deps, id, session, &fetch)));
                 return self.advance_fetch(deps, id, |_, _| {});
             }
@@ -130,12 +160,17 @@ impl Fetches {
         match *event {
             InternalEvent::ClientDisconnected(closed) => {
                 deps.ctx.rt.kafka_readers.forget(closed);
+                self.sessions.on_disconnected(closed);
                 let fetches = self.fetches.range(requests_of(closed)).map(|(id, _)| *id);
                 let lookups = self.lookups.range(requests_of(closed)).map(|(id, _)| *id);
                 for id in fetches.chain(lookups).collect::<Vec<_>>() {
                     self.fetches.remove(&id).into_iter().for_each(|fetch| fetch.cancel(deps));
                     self.lookups.remove(&id).into_iter().for_each(|lookup| lookup.cancel(deps));
                 }
+            }
+            // A partial view can lose a topic without an entry, and its journal must not stay behind.
+            InternalEvent::TopicDeleted { topic, .. } | InternalEvent::TopicEvicted(topic) => {
+                deps.ctx.rt.changes.on_topic_changed(topic);
             }
             InternalEvent::AccessChanged => {
                 for id in self.fetches.keys().copied().collect::<Vec<_>>() {
@@ -156,6 +191,7 @@ impl Fetches {
         let Some(fetch) = self.fetches.get_mut(&id) else { return };
         update(fetch, deps);
         if fetch.advance(deps, &mut self.skips).is_ready() {
+            self.fetched_partitions += fetch.partition_count() as u64;
             self.fetches.remove(&id).expect("looked up above").reply(deps);
         }
     }

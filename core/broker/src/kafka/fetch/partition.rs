@@ -12,7 +12,7 @@ use metadata::vnode::Link;
 use storage::format::batch::Batch;
 use types::cursor::SpanPosition;
 use types::settings::{Defaults, FETCH_BYTES};
-use types::{KeySpan, Offset, RangeId, limits};
+use types::{KeySpan, Offset, RangeId, RangeSeq, limits};
 
 use super::{projection, start_of};
 use crate::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch};
@@ -46,6 +46,8 @@ pub(super) struct Partition {
     frames: Frames,
     /// Whether another partition has needed the room of its frames.
     is_discarded: bool,
+    /// The range at whose end the last visit stopped, if a wake-up will follow its next records.
+    idle_in: Option<RangeSeq>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,6 +163,7 @@ impl Partition {
             next: asked.offset,
             frames,
             is_discarded: false,
+            idle_in: None,
         }
     }
 
@@ -181,6 +184,7 @@ impl Partition {
     }
 
     pub(super) fn into_result(self) -> Result<PartitionData, Error> {
+        let idle_in = self.idle_in.filter(|_| self.next == self.asked.offset && !self.awaits_fsync());
         let Self { bounds, asked, .. } = self;
         match self.state {
             State::Failed(error @ (Error::Unresolved | Error::Split)) => return Err(error),
@@ -198,7 +202,7 @@ impl Partition {
         // After a seal, only a lower bound is known until the ledger follows.
         let floor = if self.caller.reads_uncommitted || next == asked.offset { bounds.start } else { next };
         let stable = self.stable.map_or(bounds.end, |stable| stable.max(floor).min(bounds.end));
-        Ok(PartitionData { bounds, stable, span, frames, next })
+        Ok(PartitionData { bounds, stable, span, frames, next, idle_in })
     }
 
     /// Reads until it has to wait or stop. `is_confirmed` describes the metadata of the topic, or has its error.
@@ -209,6 +213,7 @@ impl Partition {
         skips: &mut SkipTracker,
         is_confirmed: Result<bool, Error>,
     ) {
+        self.idle_in = None;
         let mut resumed = None;
         if let State::Reading(read) = self.state {
             totals.reads -= usize::from(read.bytes > 0);
@@ -351,7 +356,10 @@ impl Partition {
                 self.next = place.link.partition_offset(gap.next);
                 return ControlFlow::Continue(());
             }
-            Ok(Found::End) => State::Idle,
+            Ok(Found::End) => {
+                self.idle_in = deps.reader.will_wake(&deps.ctx.meta, range).then_some(range.seq);
+                State::Idle
+            }
             Err(ReadError::Downloading) => State::Downloading,
             Err(error @ (ReadError::ObjectStoreUnavailable | ReadError::ObjectUnreadable)) => {
                 State::Failed(error.into())

@@ -3,23 +3,28 @@
 //! Partitions are read concurrently, so that an unavailable one holds up no other for long. Each topic has one
 //! wait, and a wake-up revisits only the partitions of its keys. A fetch that ends without records first confirms
 //! all its ends.
+//!
+//! A partition that the connection has declared idle joins the fetch only when its range or its topic changes, or for
+//! that confirmation. Every topic is still resolved and authorized in every fetch.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{KeySpan, TopicId, limits};
 
+use super::idle::IdlePartitions;
 use super::partition::{Partition, State, Totals};
 use crate::api::event::RequestId;
-use crate::api::kafka::fetch::{Error, Fetch, Fetched, Reply};
+use crate::api::kafka::fetch::{Error, Fetch, Fetched, Idle, PartitionFetch, Reply, Woken, keys_of};
 use crate::api::session::Session;
 use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
 use crate::kafka::Deps;
+use crate::probe::probe;
 use crate::read::{Caller, Keys};
 use crate::runtime::tags::read::{FetchTimer, KafkaRead, ReadOutcome, ReadTag};
 use crate::skips::SkipTracker;
@@ -35,7 +40,12 @@ pub(super) struct ActiveFetch {
     session: Session,
     ticket: u64,
     topics: Vec<Topic>,
+    /// Those that the request lists, and then those of `woken`.
     partitions: Vec<Partition>,
+    woken: Vec<Woken>,
+    /// As of the start, so that the next fetch looks at whatever changes during this one.
+    last_change: u64,
+    is_committed: bool,
     totals: Totals,
     /// The partitions to visit.
     due: VecDeque<usize>,
@@ -63,7 +73,9 @@ enum Phase {
 struct Topic {
     id: TopicId,
     name: Bytes,
-    partitions: Range<usize>,
+    /// Indexes into the partitions of the fetch.
+    partitions: Vec<usize>,
+    idle: Option<IdlePartitions>,
     view: View,
     is_watched: bool,
     /// Set by the first wait.
@@ -83,42 +95,86 @@ enum View {
 
 impl ActiveFetch {
     pub(super) fn new(deps: &mut Deps<'_>, id: RequestId, session: &Session, request: &Fetch) -> Self {
-        let ticket = deps.reader.next_ticket();
-        let count = request.partitions.len();
-        let mut topics = Vec::new();
-        let mut partitions = Vec::with_capacity(count);
-        for of_topic in request.partitions.chunk_by(|a, b| a.topic == b.topic) {
-            let first = partitions.len();
-            partitions.extend((first..).zip(of_topic).map(|(index, asked)| {
-                let tag = ReadTag::Kafka(id, KafkaRead::Partition(index));
-                let mut caller = Caller::new(tag, session.client(), usize::MAX);
-                caller.ticket = ticket;
-                caller.reads_uncommitted = !request.is_committed;
-                Partition::new(*asked, topics.len(), caller)
-            }));
-            topics.push(Topic::new(deps.ctx, of_topic[0].topic, first..partitions.len()));
-        }
-        // A counter could stay in step with a client that rotates its partitions too.
-        let first = (deps.ctx.rt.random() % count.max(1) as u128) as usize;
-        let wait = request.wait.min(Duration::from_millis(limits::FETCH_WAIT_MS_MAX.into()));
-        deps.ctx.rt.after(wait, FetchTimer(id));
-        let waits = !wait.is_zero() && request.bytes_min > 0 && topics.iter().all(|it| it.error.is_none());
         let mut fetch = Self {
             id,
             session: session.clone(),
-            ticket,
-            topics,
-            partitions,
+            ticket: deps.reader.next_ticket(),
+            topics: Vec::new(),
+            partitions: Vec::with_capacity(request.partitions.len()),
+            woken: Vec::new(),
+            last_change: deps.ctx.rt.changes.last(),
+            is_committed: request.is_committed,
             totals: Totals::new(request, deps.ctx.meta.defaults()),
-            due: (first..count).chain(0..first).collect(),
+            due: VecDeque::with_capacity(request.partitions.len()),
             queued: VecDeque::new(),
             unwatched: Vec::new(),
             awaited: 0,
-            phase: if waits { Phase::Collecting } else { Phase::Due },
+            phase: Phase::Collecting,
         };
+        for of_topic in request.partitions.chunk_by(|a, b| a.topic == b.topic) {
+            let topic = fetch.add_topic(deps.ctx, of_topic[0].topic);
+            for asked in of_topic {
+                fetch.add_partition(topic, *asked);
+            }
+        }
+        fetch.add_idle(deps.ctx, &request.idle);
+        // A counter could stay in step with a client that rotates its partitions too.
+        let first = (deps.ctx.rt.random() % fetch.due.len().max(1) as u128) as usize;
+        fetch.due.rotate_left(first);
+        let wait = request.wait.min(Duration::from_millis(limits::FETCH_WAIT_MS_MAX.into()));
+        deps.ctx.rt.after(wait, FetchTimer(id));
+        if wait.is_zero() || request.bytes_min == 0 || fetch.topics.iter().any(|it| it.error.is_some()) {
+            fetch.phase = Phase::Due;
+        }
         // A denial needs a read barrier, unless the permission is withdrawn during the fetch.
         fetch.check_access(deps.ctx, Error::Unresolved);
         fetch
+    }
+
+    fn add_topic(&mut self, ctx: &mut Context, id: TopicId) -> usize {
+        self.topics.push(Topic::new(ctx, id));
+        self.topics.len() - 1
+    }
+
+    fn add_partition(&mut self, topic: usize, asked: PartitionFetch) {
+        let index = self.partitions.len();
+        let tag = ReadTag::Kafka(self.id, KafkaRead::Partition(index));
+        let mut caller = Caller::new(tag, self.session.client(), usize::MAX);
+        caller.ticket = self.ticket;
+        caller.reads_uncommitted = !self.is_committed;
+        self.partitions.push(Partition::new(asked, topic, caller));
+        self.topics[topic].partitions.push(index);
+        self.due.push_back(index);
+    }
+
+    fn add_idle(&mut self, ctx: &mut Context, idle: &Idle) {
+        if idle.topics.is_empty() {
+            return;
+        }
+        let mut listed: SortedMap<TopicId, usize> =
+            self.topics.iter().enumerate().map(|(index, topic)| (topic.id, index)).collect();
+        for (index, shared) in idle.topics.iter().enumerate() {
+            let topic = listed.remove(&shared.id).unwrap_or_else(|| self.add_topic(ctx, shared.id));
+            self.topics[topic].idle = Some(IdlePartitions::new(index, shared.clone(), idle.last_change));
+            self.wake_idle(topic, |partitions| partitions.take_changed(&ctx.rt.changes));
+            self.unwatched.push(topic);
+        }
+        probe!("kafka: an idle partition changes between two fetches", !self.woken.is_empty());
+    }
+
+    /// Adds the idle partitions that `take` selects.
+    fn wake_idle(&mut self, topic: usize, take: impl FnOnce(&mut IdlePartitions) -> Vec<PartitionFetch>) {
+        let Some(idle) = &mut self.topics[topic].idle else { return };
+        let topic_index = idle.index;
+        for asked in take(idle) {
+            self.woken.push(Woken { topic_index, partition: asked.partition });
+            self.add_partition(topic, asked);
+        }
+    }
+
+    /// Without those that have stayed idle.
+    pub(super) fn partition_count(&self) -> usize {
+        self.partitions.len()
     }
 
     /// Fails the topics that the session may not consume.
@@ -151,6 +207,7 @@ impl ActiveFetch {
                 let keys = deps.reader.woken_keys(wake);
                 let overlap = |(a, b): (KeySpan, KeySpan)| a.covers(b) || b.covers(a);
                 self.revisit(topic, |it| it.state.waits() && keys.zip(it.span).is_none_or(overlap));
+                self.wake_idle(topic, |idle| idle.take_changed(&deps.ctx.rt.changes));
             }
             (KafkaRead::Wait(topic), ReadOutcome::CutOff) => {
                 self.topics[topic].error.get_or_insert(Error::Unavailable);
@@ -161,8 +218,8 @@ impl ActiveFetch {
     }
 
     fn revisit(&mut self, topic: usize, is_due: impl Fn(&Partition) -> bool) {
-        self.due
-            .extend(self.topics[topic].partitions.clone().filter(|index| is_due(&self.partitions[*index])));
+        let indexes = self.topics[topic].partitions.iter().copied();
+        self.due.extend(indexes.filter(|index| is_due(&self.partitions[*index])));
     }
 
     /// Reads what can be read. After `Ready`, the owner calls [`Self::reply`].
@@ -171,7 +228,10 @@ impl ActiveFetch {
         if self.phase == Phase::Due && self.totals.is_empty() {
             self.phase = Phase::Confirming;
             deps.ctx.rt.after(CONFIRM_WAIT, FetchTimer(self.id));
-            (0..self.topics.len()).for_each(|topic| self.revisit(topic, |it| it.state.waits()));
+            for topic in 0..self.topics.len() {
+                self.revisit(topic, |it| it.state.waits());
+                self.wake_idle(topic, IdlePartitions::take_all);
+            }
             self.visit_due(deps, skips);
         }
         let has_enough = !self.totals.is_empty() && (self.phase > Phase::Collecting || self.totals.suffice());
@@ -229,7 +289,8 @@ impl ActiveFetch {
         }
         let live = meta.resolve(topic.id).ok();
         let tail = |it: &Partition| Some(live?.chain(it.asked.partition)?.tail().range.seq);
-        let tails: Vec<_> = self.partitions[topic.partitions.clone()].iter().filter_map(tail).collect();
+        let tails: Vec<_> =
+            topic.partitions.iter().map(|at| &self.partitions[*at]).filter_map(tail).collect();
         (topic.view, self.awaited) = (View::Confirming, self.awaited + 1);
         let tag = ReadTag::Kafka(self.id, KafkaRead::End(index));
         deps.reader.confirm_end(deps.ctx, topic.id, tails, self.ticket, tag);
@@ -245,12 +306,7 @@ impl ActiveFetch {
                 continue;
             }
             if topic.keys.is_none() {
-                let spans = self.partitions[topic.partitions.clone()].iter().map(|partition| partition.span);
-                let mut spans: Vec<_> = spans.collect::<Option<_>>().unwrap_or_default();
-                spans.sort_unstable_by_key(|span| span.start());
-                // A span from before a split overlaps that of the new partition.
-                let are_disjoint = spans.is_sorted_by(|low, high| low.end() <= high.start());
-                topic.keys = (are_disjoint && !spans.is_empty()).then(|| spans.into());
+                topic.keys = topic.find_keys(&self.partitions);
             }
             topic.is_watched = true;
             let tag = ReadTag::Kafka(self.id, KafkaRead::Wait(index));
@@ -269,24 +325,54 @@ impl ActiveFetch {
         self.cancel(deps);
         // The state may be ahead of its events.
         self.check_access(deps.ctx, Error::Denied);
+        for topic in 0..self.topics.len() {
+            if self.topics[topic].error.is_some() {
+                self.wake_idle(topic, IdlePartitions::take_all);
+            }
+        }
         let account = self.partitions.iter().find_map(|it| it.caller.allowance.memory.account());
         let memory = account.map_or_else(Charge::default, |account| account.take(self.totals.memory));
         let result = |it: Partition| self.topics[it.topic].error.map_or_else(|| it.into_result(), Err);
         let partitions = self.partitions.into_iter().map(result).collect();
         let throttle = deps.reader.throttle(deps.ctx, &self.session.client());
-        deps.ctx.reply(self.id, Reply::Fetched(Fetched { partitions, memory, throttle }));
+        let fetched =
+            Fetched { partitions, woken: self.woken, last_change: self.last_change, memory, throttle };
+        deps.ctx.reply(self.id, Reply::Fetched(fetched));
     }
 }
 
 impl Topic {
-    fn new(ctx: &mut Context, id: TopicId, partitions: Range<usize>) -> Self {
+    fn new(ctx: &mut Context, id: TopicId) -> Self {
         let is_served = ctx.serves_topic(id) && ctx.meta.resolve_for_kafka(id).is_ok();
         let name = ctx.meta.topic_name(id).filter(|name| is_served && ctx.meta.topic(name) == Some(id));
         if name.is_some() && ctx.follower.tracks_interest() {
             ctx.follower.want_topic(&ctx.meta, id);
         }
+        if name.is_some() {
+            ctx.rt.changes.track(id);
+        }
         let error = name.is_none().then_some(Error::Unresolved);
         let name = name.unwrap_or_default();
-        Self { id, name, partitions, view: View::Unconfirmed, is_watched: false, keys: None, error }
+        Self {
+            id,
+            name,
+            partitions: Vec::new(),
+            idle: None,
+            view: View::Unconfirmed,
+            is_watched: false,
+            keys: None,
+            error,
+        }
+    }
+
+    /// The keys of all its partitions, given those of the fetch.
+    fn find_keys(&self, partitions: &[Partition]) -> Keys {
+        let spans = self.partitions.iter().map(|index| partitions[*index].span);
+        let mut spans = spans.collect::<Option<Vec<KeySpan>>>()?;
+        if let Some(idle) = &self.idle {
+            return idle.keys_with(&spans);
+        }
+        spans.sort_unstable_by_key(|span| span.start());
+        keys_of(spans)
     }
 }

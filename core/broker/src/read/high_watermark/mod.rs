@@ -232,6 +232,10 @@ impl Watermarks {
         self.ranges.get(&range).is_some_and(|watermark| watermark.query.is_some())
     }
 
+    pub(super) fn is_polling(&self, range: RangeId) -> bool {
+        self.ranges.get(&range).is_some_and(|watermark| watermark.poll.is_some())
+    }
+
     pub(super) fn is_backing_off(&self, range: RangeId) -> bool {
         self.unavailable.contains_key(&range)
     }

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka::ErrorCode;
-use kafka::messages::fetch_request::FetchTopic;
 
-use super::TOPIC_ID_VERSION;
+use super::progress::Key;
 use crate::kafka::dispatch;
 
 const LOG_START_VERSION: i16 = 5;
@@ -28,7 +27,8 @@ pub(super) struct Body {
 }
 
 impl Body {
-    pub(super) fn new(version: i16, throttle: Duration, error: Option<ErrorCode>, topics: usize) -> Self {
+    /// [`Self::start_topics`] follows.
+    pub(super) fn new(version: i16, throttle: Duration, error: Option<ErrorCode>, session_id: i32) -> Self {
         let mut body = Self {
             version,
             parts: Vec::new(),
@@ -38,21 +38,24 @@ impl Body {
         body.fields.put_i32(throttle.as_millis().try_into().unwrap_or(i32::MAX));
         if version >= SESSION_VERSION {
             body.fields.put_i16(error.map_or(0, |error| error.code()));
-            body.fields.put_i32(0); // No session.
+            body.fields.put_i32(session_id);
         }
-        body.put_length::<4>(topics);
         body
     }
 
+    pub(super) fn start_topics(&mut self, count: usize) {
+        self.put_length::<4>(count);
+    }
+
     /// Its partitions follow, and then [`Self::end_struct`].
-    pub(super) fn start_topic(&mut self, topic: &FetchTopic) {
-        if self.version >= TOPIC_ID_VERSION {
-            self.fields.put_slice(topic.topic_id.as_bytes());
+    pub(super) fn start_topic(&mut self, topic: &Key, partition_count: usize) {
+        if let Key::Id(id) = topic {
+            self.fields.put_u128(id.0);
         } else {
-            self.put_length::<2>(topic.topic.len());
-            self.fields.put_slice(topic.topic.as_bytes());
+            self.put_length::<2>(topic.name().len());
+            self.fields.put_slice(topic.name().as_bytes());
         }
-        self.put_length::<4>(topic.partitions.len());
+        self.put_length::<4>(partition_count);
     }
 
     pub(super) fn put_partition(&mut self, partition: i32, result: Partition) {

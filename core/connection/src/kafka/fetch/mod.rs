@@ -4,30 +4,33 @@
 
 mod encode;
 mod lookups;
+mod partitions;
 mod producers;
 mod progress;
+mod session;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Ordering;
 use std::time::Duration;
 
-use interface::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch, Reply, Request};
+use interface::api::kafka::fetch::{
+    Error, Fetch, Idle, PartitionData, PartitionFetch, Reply, Request, Woken,
+};
 use interface::payload::Served;
 use kafka::ErrorCode;
 use kafka::messages::FetchRequest;
-use kafka::messages::fetch_request::FetchPartition;
 use types::acl::{Operation, Resource};
-use types::collections::SortedSet;
 use wire::Reason;
 
 use self::encode::Body;
-use self::progress::{Key, Topic};
+use self::partitions::{Asked, Partitions, TopicPartitions};
+use self::progress::{Key, Progress, Topic};
+use self::session::{NO_SESSION, OPENING_EPOCH, SESSIONLESS_EPOCH};
 use super::{Call, dispatch, redirects};
 
 pub(super) use lookups::{begin_replays, delete_records, list_offsets, offset_for_leader_epoch};
 pub(super) use producers::describe_producers;
-pub(super) use progress::Progress;
 
 /// The first version of Fetch whose clients know `KAFKA_STORAGE_ERROR`.
 const STORAGE_ERROR_VERSION: i16 = 6;
@@ -37,71 +40,190 @@ const GAP_MARKER_VERSION: i16 = 11;
 const TOPIC_ID_VERSION: i16 = 13;
 const READ_COMMITTED: i8 = 1;
 
+/// What a connection remembers between its fetches.
+#[derive(Default)]
+pub(super) struct Fetches {
+    progress: Progress,
+    cache: session::Cache,
+}
+
 /// Returns the body of the response in parts, which share the buffers that the records were read into.
 pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Body {
-    // No session is ever created, so every fetch must be a full one.
-    if !matches!(request.session_epoch, -1 | 0) {
-        return Body::new(cx.version, Duration::ZERO, Some(ErrorCode::FetchSessionIdNotFound), 0).finish();
-    }
-    let deadline = cx.now().plus(Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0)));
-    let keys: Vec<_> = request.topics.iter().map(|topic| Key::of(cx.version, topic)).collect();
-    let mut listed = SortedSet::new();
-    for (key, topic) in keys.iter().zip(&mut request.topics).filter(|(key, _)| **key != Key::Invalid) {
-        topic.partitions.retain(|it| listed.insert((key, it.partition)));
-    }
-    // A client that calls itself a replica is served like any other, but needs a replica's permission too.
-    let is_replica = request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0;
-    let permitted =
-        if is_replica { cx.authorize(Operation::ClusterAction, Resource::Cluster).await } else { Ok(()) };
     // A connection runs one fetch at a time.
-    let mut progress = cx.state(|state| std::mem::take(&mut state.fetches));
-    let errors = progress.resolve(cx, &keys, &request.topics).await;
-    redirects::refresh(cx).await;
-    let mut plans = Vec::with_capacity(listed.len());
-    let mut has_redirect = false;
-    for ((key, topic), error) in keys.iter().zip(&request.topics).zip(errors) {
-        let known = progress.get(key);
-        for asked in &topic.partitions {
-            let planned = permitted.map_err(code_of_reason).and(plan(known.as_deref(), error, asked));
-            if let (Some(known), Ok(fetch)) = (known.as_deref(), planned)
-                && is_redirected(cx, known, fetch.partition)
-            {
-                has_redirect = true;
-                plans.push(Err(ErrorCode::NotLeaderOrFollower));
-            } else {
-                plans.push(planned);
-            }
-        }
+    let mut fetches = cx.state(|state| std::mem::take(&mut state.fetches));
+    let body = if matches!(request.session_epoch, OPENING_EPOCH | SESSIONLESS_EPOCH) {
+        fetch_full(cx, &mut fetches, &mut request).await
+    } else {
+        fetch_incremental(cx, &mut fetches, &mut request).await
+    };
+    cx.state(|state| state.fetches = fetches);
+    body.finish()
+}
+
+async fn fetch_full(cx: &Call, fetches: &mut Fetches, request: &mut FetchRequest) -> Body {
+    session::close(cx, request.session_id).await;
+    let mut partitions = fetches.cache.take_sessionless();
+    partitions.replace(cx.version, request);
+    let throttle = run(cx, request, &mut fetches.progress, &mut partitions).await;
+    let wants_session = request.session_epoch == OPENING_EPOCH && !partitions.topics.is_empty();
+    if wants_session && let Some(mut session) = fetches.cache.open(cx, &mut partitions).await {
+        let mut body = start_body(cx, throttle, None, session.id);
+        session.partitions().put_all(&mut body, request);
+        session.put_back();
+        return body;
     }
-    let may_wait = |plan: &Result<_, _>| matches!(plan, Ok(_) | Err(ErrorCode::NotLeaderOrFollower));
-    let waits = !has_redirect && !plans.is_empty() && plans.iter().all(may_wait);
-    let fetch = Fetch {
-        partitions: plans.iter().flatten().copied().collect(),
-        wait: if waits { deadline.since(cx.now()) } else { Duration::ZERO },
+    let mut body = start_body(cx, throttle, None, NO_SESSION);
+    partitions.put_all(&mut body, request);
+    fetches.cache.keep_sessionless(cx, partitions).await;
+    body
+}
+
+async fn fetch_incremental(cx: &Call, fetches: &mut Fetches, request: &mut FetchRequest) -> Body {
+    let mut session = match fetches.cache.resume(cx, request).await {
+        Ok(session) => session,
+        Err(error) => return empty_body(cx, Some(error)),
+    };
+    session.partitions().edit(cx.version, request);
+    if session.partitions().topics.is_empty() {
+        session::close(cx, session.id).await;
+        return empty_body(cx, None);
+    }
+    if !session.try_charge() {
+        session::close(cx, session.id).await;
+        return empty_body(cx, Some(ErrorCode::FetchSessionIdNotFound));
+    }
+    let throttle = run(cx, request, &mut fetches.progress, session.partitions()).await;
+    let mut body = start_body(cx, throttle, None, session.id);
+    session.partitions().put_news(&mut body);
+    session.put_back();
+    body
+}
+
+fn start_body(cx: &Call, throttle: Duration, error: Option<ErrorCode>, session_id: i32) -> Body {
+    let throttle = throttle.min(super::call::THROTTLE_MAX).max(cx.throttled_until.since(cx.now()));
+    Body::new(cx.version, throttle, error, session_id)
+}
+
+/// A response without a session, after which the client sends a full fetch.
+fn empty_body(cx: &Call, error: Option<ErrorCode>) -> Body {
+    let mut body = start_body(cx, Duration::ZERO, error, NO_SESSION);
+    body.start_topics(0);
+    body
+}
+
+/// Reads `partitions`, and leaves the results there. Returns how far the user is ahead of their consume quota.
+async fn run(
+    cx: &Call,
+    request: &FetchRequest,
+    progress: &mut Progress,
+    partitions: &mut Partitions,
+) -> Duration {
+    let deadline = cx.now().plus(Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0)));
+    partitions.sweep_if_due(cx.now(), cx.version, request.isolation_level);
+    let plans = plan_due(cx, request, progress, partitions).await;
+    let mut fetch = Fetch {
+        partitions: Vec::with_capacity(plans.len()),
+        idle: Idle { topics: Vec::new(), last_change: partitions.last_change },
+        wait: Duration::ZERO,
         bytes_min: request.min_bytes.try_into().unwrap_or(0),
         bytes_max: request.max_bytes.try_into().unwrap_or(0),
         accepts_zstd: cx.version >= ZSTD_VERSION,
         is_committed: request.isolation_level == READ_COMMITTED,
     };
-    let (results, throttle) = read(cx, fetch).await;
-    let throttle =
-        throttle.min(super::call::THROTTLE_MAX).max(cx.throttled_until.max(cx.now()).since(cx.now()));
-    let mut plans = plans.into_iter();
-    let mut results = results.into_iter();
-    let mut body = Body::new(cx.version, throttle, None, request.topics.len());
-    for (key, topic) in keys.iter().zip(&request.topics) {
-        body.start_topic(topic);
-        for (asked, plan) in topic.partitions.iter().zip(&mut plans) {
-            let result = plan.and_then(|_| {
-                let known = progress.get(key).expect("a planned partition has a known topic");
-                deliver(cx, known, asked, results.next().unwrap_or(Err(Error::Unavailable)))
-            });
-            body.put_partition(asked.partition, result);
-        }
-        body.end_struct();
+    if !partitions.topics.is_empty() && plans.iter().all(Plan::may_wait) {
+        fetch.wait = deadline.since(cx.now());
     }
-    cx.state(|state| state.fetches = progress);
-    body.finish()
+    let mut topics: Vec<(&Key, &mut TopicPartitions)> = partitions.topics.iter_mut().collect();
+    // The partition of each result that the node returns.
+    let mut places = Vec::with_capacity(plans.len());
+    for Plan { place, outcome, .. } in plans {
+        match outcome {
+            Ok(planned) => {
+                fetch.partitions.push(planned);
+                places.push(place);
+            }
+            Err(error) => topics[place.topic_index].1.report(place.partition, Err(error)),
+        }
+    }
+    let mut idle_indexes = Vec::new();
+    for (topic_index, (_, topic)) in topics.iter_mut().enumerate() {
+        if let Some(idle) = topic.share_idle() {
+            fetch.idle.topics.push(idle);
+            idle_indexes.push(topic_index);
+        }
+    }
+    let Some(answer) = read(cx, fetch).await else {
+        for (_, topic) in topics {
+            topic.fail_remaining(code_of(Error::Unavailable));
+        }
+        return Duration::ZERO;
+    };
+    for Woken { topic_index, partition } in answer.woken {
+        places.push(Place { topic_index: idle_indexes[topic_index], partition: partition.cast_signed() });
+    }
+    for (place, result) in places.into_iter().zip(answer.results) {
+        let (key, topic) = &mut topics[place.topic_index];
+        let known = progress.get(key).expect("a planned or idle partition has a known topic");
+        on_result(cx, known, topic, place.partition, result);
+    }
+    partitions.last_change = answer.last_change;
+    answer.throttle
+}
+
+/// One of the [`Partitions`].
+#[derive(Clone, Copy)]
+struct Place {
+    topic_index: usize,
+    partition: i32,
+}
+
+/// What a fetch does about a due partition.
+struct Plan {
+    place: Place,
+    outcome: Result<PartitionFetch, ErrorCode>,
+    is_redirected: bool,
+}
+
+impl Plan {
+    fn may_wait(&self) -> bool {
+        !self.is_redirected && matches!(self.outcome, Ok(_) | Err(ErrorCode::NotLeaderOrFollower))
+    }
+}
+
+async fn plan_due(
+    cx: &Call,
+    request: &FetchRequest,
+    progress: &mut Progress,
+    partitions: &mut Partitions,
+) -> Vec<Plan> {
+    // A client that calls itself a replica is served like any other, but needs a replica's permission too.
+    let is_replica = request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0;
+    let permitted =
+        if is_replica { cx.authorize(Operation::ClusterAction, Resource::Cluster).await } else { Ok(()) };
+    if permitted.is_err() {
+        partitions.sweep();
+    }
+    let errors = progress.resolve(cx, &partitions.needed()).await;
+    redirects::refresh(cx).await;
+    let mut plans = Vec::new();
+    for (topic_index, (key, topic)) in partitions.topics.iter_mut().enumerate() {
+        let known = progress.get(key);
+        let known = known.as_deref();
+        topic.check_identity(known);
+        for asked in topic.due() {
+            let planned = permitted.map_err(code_of_reason).and(plan(known, errors[topic_index], asked));
+            let is_redirected = match (known, planned) {
+                (Some(known), Ok(fetch)) => is_redirected(cx, known, fetch.partition),
+                _ => false,
+            };
+            plans.push(Plan {
+                place: Place { topic_index, partition: asked.partition },
+                outcome: if is_redirected { Err(ErrorCode::NotLeaderOrFollower) } else { planned },
+                is_redirected,
+            });
+        }
+    }
+    plans
 }
 
 fn is_redirected(cx: &Call, topic: &Topic, partition: u32) -> bool {
@@ -110,24 +232,28 @@ fn is_redirected(cx: &Call, topic: &Topic, partition: u32) -> bool {
 }
 
 /// `unknown` is the error for a partition that is not known.
-fn plan(
-    topic: Option<&Topic>,
-    unknown: ErrorCode,
-    asked: &FetchPartition,
-) -> Result<PartitionFetch, ErrorCode> {
+fn plan(topic: Option<&Topic>, unknown: ErrorCode, asked: Asked) -> Result<PartitionFetch, ErrorCode> {
     let found = topic.zip(u32::try_from(asked.partition).ok());
     let (topic, partition) = found.filter(|(topic, partition)| topic.has(*partition)).ok_or(unknown)?;
-    check_epoch(asked.current_leader_epoch, topic.leader_epoch)?;
-    let offset = u64::try_from(asked.fetch_offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
-    Ok(topic.plan(partition, offset, asked.partition_max_bytes.try_into().unwrap_or(0)))
+    check_epoch(asked.leader_epoch, topic.leader_epoch)?;
+    let offset = u64::try_from(asked.offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
+    Ok(topic.plan(partition, offset, asked.bytes_max.try_into().unwrap_or(0)))
 }
 
 type Converted = Result<(PartitionData, Served), Error>;
 
-/// Returns no results if the node refuses the whole fetch.
-async fn read(cx: &Call, fetch: Fetch) -> (Vec<Converted>, Duration) {
+/// The node's reply to a fetch, with the batches in Kafka's encoding.
+struct Answer {
+    results: Vec<Converted>,
+    woken: Vec<Woken>,
+    last_change: u64,
+    throttle: Duration,
+}
+
+/// Returns `None` if the node refuses the whole fetch.
+async fn read(cx: &Call, fetch: Fetch) -> Option<Answer> {
     let zstd = fetch.accepts_zstd;
-    let Ok(Reply::Fetched(fetched)) = cx.send(Request::Fetch(fetch)).await else { return Default::default() };
+    let Ok(Reply::Fetched(fetched)) = cx.send(Request::Fetch(fetch)).await else { return None };
     cx.hold(fetched.memory);
     cx.throttle(fetched.throttle);
     let partitions = fetched.partitions;
@@ -137,11 +263,36 @@ async fn read(cx: &Call, fetch: Fetch) -> (Vec<Converted>, Duration) {
             |data: PartitionData| data.frames.serve(zstd).map(|it| (data, it)).map_err(|_| Error::Storage);
         partitions.into_iter().map(|result| result.and_then(serve)).collect()
     };
-    (if bytes == 0 { convert() } else { cx.compute(bytes, convert).await }, fetched.throttle)
+    let results = if bytes == 0 { convert() } else { cx.compute(bytes, convert).await };
+    Some(Answer {
+        results,
+        woken: fetched.woken,
+        last_change: fetched.last_change,
+        throttle: fetched.throttle,
+    })
+}
+
+fn on_result(cx: &Call, known: &mut Topic, topic: &mut TopicPartitions, partition: i32, result: Converted) {
+    let asked = topic.asked(partition);
+    let mut idle_in = None;
+    if let Ok((data, _)) = &result {
+        topic.note_span(data.span);
+        idle_in = data.idle_in;
+    }
+    let delivered = deliver(cx, known, asked, result);
+    // A client that repeats its offset must get a gap marker again.
+    let is_empty = delivered.as_ref().is_ok_and(|(_, _, records)| records.is_empty());
+    topic.report(partition, delivered);
+    if is_empty
+        && let Some(range) = idle_in
+        && let Ok(next) = plan(Some(&*known), ErrorCode::NotLeaderOrFollower, asked)
+    {
+        topic.make_idle(range, next);
+    }
 }
 
 /// Notes where the client will continue.
-fn deliver(cx: &Call, topic: &mut Topic, asked: &FetchPartition, result: Converted) -> encode::Partition {
+fn deliver(cx: &Call, topic: &mut Topic, asked: Asked, result: Converted) -> encode::Partition {
     let partition = asked.partition.cast_unsigned();
     let (data, Served { mut parts, count, end }) = result.map_err(|error| {
         topic.on_error(partition, error);
@@ -156,7 +307,7 @@ fn deliver(cx: &Call, topic: &mut Topic, asked: &FetchPartition, result: Convert
     if count > 0 {
         cx.count_consumed(&topic.name, count, parts.iter().map(|part| part.len() as u64).sum());
     }
-    let mut position = end.unwrap_or(asked.fetch_offset.cast_unsigned());
+    let mut position = end.unwrap_or(asked.offset.cast_unsigned());
     // Without a marker, a client never reaches an end that follows lost records, or another partition's.
     if position < data.next && cx.version >= GAP_MARKER_VERSION {
         // When librdkafka closes, it drops the records that it has prefetched, but commits the offset of a

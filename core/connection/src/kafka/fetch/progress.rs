@@ -9,8 +9,8 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use interface::api::kafka::admin;
 use interface::api::kafka::fetch::{Error, PartitionData, PartitionFetch, Reply, Request};
-use kafka::ErrorCode;
 use kafka::messages::fetch_request::FetchTopic;
+use kafka::{ErrorCode, Uuid};
 use types::collections::SortedMap;
 use types::{KeySpan, TopicId, TopicName};
 use wire::Reason;
@@ -24,14 +24,21 @@ const RESOLVING_MAX: usize = 64;
 const RESOLVE_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
-pub(in crate::kafka) struct Progress(SortedMap<Key, Topic>);
+pub(super) struct Progress(SortedMap<Key, Topic>);
 
 /// How a fetch names a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     Name(TopicName),
     Id(TopicId),
-    Invalid,
+    Invalid(Box<str>),
+}
+
+/// A topic of a fetch, with the highest partition and the highest leader epoch that are asked for.
+pub(super) struct Needed<'a> {
+    pub(super) key: &'a Key,
+    pub(super) highest: u32,
+    pub(super) leader_epoch: i32,
 }
 
 #[derive(Debug)]
@@ -54,11 +61,24 @@ struct Delivered {
 }
 
 impl Key {
-    pub(super) fn of(version: i16, topic: &FetchTopic) -> Self {
+    pub(super) fn new(version: i16, name: &str, id: Uuid) -> Self {
         if version >= TOPIC_ID_VERSION {
-            Self::Id(TopicId(topic.topic_id.as_u128()))
+            Self::Id(TopicId(id.as_u128()))
         } else {
-            TopicName::new(topic.topic.as_bytes()).map_or(Self::Invalid, Self::Name)
+            TopicName::new(name.as_bytes()).map_or_else(|_| Self::Invalid(name.into()), Self::Name)
+        }
+    }
+
+    pub(super) fn of(version: i16, topic: &FetchTopic) -> Self {
+        Self::new(version, topic.topic.as_str(), topic.topic_id)
+    }
+
+    /// Empty for an id.
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Self::Name(name) => name.as_str(),
+            Self::Id(_) => "",
+            Self::Invalid(name) => name,
         }
     }
 }
@@ -70,33 +90,30 @@ impl Progress {
 
     /// Has the node resolve the topics and partitions that are new. Returns, for each topic, the error of the
     /// partitions that are still unknown.
-    pub(super) async fn resolve(&mut self, cx: &Call, keys: &[Key], topics: &[FetchTopic]) -> Vec<ErrorCode> {
+    pub(super) async fn resolve(&mut self, cx: &Call, topics: &[Needed<'_>]) -> Vec<ErrorCode> {
         if self.0.values().map(|topic| 1 + topic.delivered.len()).sum::<usize>() > ENTRIES_MAX {
-            self.0 = keys.iter().filter_map(|key| self.0.remove_entry(key)).collect();
+            self.0 = topics.iter().filter_map(|topic| self.0.remove_entry(topic.key)).collect();
         }
-        let mut errors = vec![ErrorCode::UnknownTopicOrPartition; keys.len()];
+        let mut errors = vec![ErrorCode::UnknownTopicOrPartition; topics.len()];
         let mut new = Vec::new();
         for (index, topic) in topics.iter().enumerate() {
-            let highest = topic.partitions.iter().map(|it| u32::try_from(it.partition).unwrap_or(0)).max();
             // Another epoch may mean that the name has passed on since this connection resolved it.
-            let epoch = topic.partitions.iter().map(|asked| asked.current_leader_epoch).max();
-            let known = self
-                .0
-                .get(&keys[index])
-                .filter(|known| epoch == Some(-1) || epoch == Some(known.leader_epoch));
-            if let Some(highest) = highest.filter(|highest| known.is_none_or(|known| !known.has(*highest))) {
+            let epoch = topic.leader_epoch;
+            let known = self.0.get(topic.key).filter(|known| epoch == -1 || epoch == known.leader_epoch);
+            if known.is_none_or(|known| !known.has(topic.highest)) {
                 errors[index] = ErrorCode::NotLeaderOrFollower;
-                new.push((index, highest));
+                new.push((index, topic.highest));
             }
         }
-        let mut has_known = new.len() < keys.len();
+        let mut has_known = new.len() < topics.len();
         let mut pending = FuturesUnordered::new();
         let deadline = cx.now().plus(RESOLVE_WAIT);
         while !new.is_empty() || !pending.is_empty() {
             while pending.len() < RESOLVING_MAX
                 && let Some((index, highest)) = new.pop()
             {
-                pending.push(async move { (index, resolve(cx, &keys[index], highest).await) });
+                let key = topics[index].key;
+                pending.push(async move { (index, resolve(cx, key, highest).await) });
             }
             let timeout = async move {
                 if has_known { cx.sleep_until(deadline).await } else { std::future::pending().await }
@@ -105,7 +122,7 @@ impl Progress {
                 break;
             };
             has_known |= result.is_ok();
-            errors[index] = self.on_resolved(&keys[index], result);
+            errors[index] = self.on_resolved(topics[index].key, result);
         }
         errors
     }
@@ -133,7 +150,7 @@ async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> 
             let admin::Reply::TopicNames(mut names) = reply else { return Err(Reason::InternalError) };
             TopicName::new(&names.pop().ok_or(Reason::InternalError)??).map_err(|_| Reason::NoSuchTopic)?
         }
-        Key::Invalid => return Err(Reason::NoSuchTopic),
+        Key::Invalid(_) => return Err(Reason::NoSuchTopic),
     };
     match cx.send(Request::Resolve { topic: name.clone(), partition }).await? {
         // The topic was recreated, and this node may know only the earlier one.
@@ -154,6 +171,11 @@ async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> 
 impl Topic {
     pub(super) fn has(&self, partition: u32) -> bool {
         (partition as usize) < self.partition_count
+    }
+
+    /// Its id and leader epoch, unless it must be resolved again.
+    pub(super) fn identity(&self) -> Option<(TopicId, i32)> {
+        self.has(0).then_some((self.id, self.leader_epoch))
     }
 
     pub(super) fn plan(&self, partition: u32, offset: u64, bytes_max: usize) -> PartitionFetch {

@@ -2,14 +2,17 @@
 //!
 //! All offsets are those of partitions. Each reply lists its results in the order of its request.
 
+use std::any::Any;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use types::{KeySpan, ProducerEpoch, ProducerId, TopicId, TopicName, WallTime};
+use types::collections::SortedMap;
+use types::{KeySpan, ProducerEpoch, ProducerId, RangeSeq, TopicId, TopicName, WallTime};
 
 use super::{Access, Needs};
 use crate::api::session::Operation;
-use crate::budget::Charge;
+use crate::budget::{Charge, Usage};
 use crate::payload::Frames;
 
 #[derive(Clone, Debug)]
@@ -18,6 +21,8 @@ pub enum Request {
     Resolve { topic: TopicName, partition: u32 },
     /// Covers all topics of a client's request, because they share its deadline and byte limits.
     Fetch(Fetch),
+    /// Uses the table of fetch sessions. A session grants no access: each fetch is authorized.
+    Session(SessionRequest),
     /// The results cover every record that was acknowledged before the request. With `is_committed`, a partition
     /// ends at its last stable offset.
     ListOffsets { topic: TopicName, partitions: Vec<(u32, Target)>, is_committed: bool },
@@ -41,7 +46,7 @@ impl Request {
                 partition: partitions.iter().max().copied(),
                 ..Needs::topic(topic, Access::Topic(Operation::Read))
             },
-            Self::Fetch(_) => Needs::default(),
+            Self::Fetch(_) | Self::Session(_) => Needs::default(),
             // These pass a read barrier of their own, which also shows new partitions.
             Self::ListOffsets { topic, partitions, .. } => {
                 let is_for_epochs = !partitions.is_empty()
@@ -68,6 +73,7 @@ pub enum Reply {
         leader_epoch: u32,
     },
     Fetched(Fetched),
+    Session(SessionReply),
     Offsets {
         /// `None` if no record has such a timestamp.
         results: Vec<Result<Option<Listed>, Error>>,
@@ -92,6 +98,7 @@ pub struct ActiveProducer {
 pub struct Fetch {
     /// Those of one topic should be adjacent.
     pub partitions: Vec<PartitionFetch>,
+    pub idle: Idle,
     /// How long to wait for `bytes_min`.
     pub wait: Duration,
     pub bytes_min: usize,
@@ -101,6 +108,40 @@ pub struct Fetch {
     pub accepts_zstd: bool,
     /// Whether it stops at the last stable offset, and leaves out aborted batches.
     pub is_committed: bool,
+}
+
+/// Further partitions of a fetch, which earlier fetches left at their ends. The node reads those that may have changed,
+/// and all of them before it replies without records. The earlier results of the others still hold.
+#[derive(Clone, Debug, Default)]
+pub struct Idle {
+    pub topics: Vec<Arc<IdleTopic>>,
+    /// [`Fetched::last_change`] of the previous fetch, which must have included all these partitions.
+    pub last_change: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct IdleTopic {
+    pub id: TopicId,
+    /// By [`PartitionData::idle_in`] and partition.
+    pub partitions: SortedMap<(RangeSeq, u32), PartitionFetch>,
+    /// [`keys_of`] at least these partitions. Unless it also has the fetch's other ones, any append wakes the fetch.
+    pub keys: Option<Arc<[KeySpan]>>,
+}
+
+/// The keys that a fetch waits on, given the sorted spans of its partitions. `None` stands for all keys.
+#[must_use]
+pub fn keys_of(spans: Vec<KeySpan>) -> Option<Arc<[KeySpan]>> {
+    // A span from before a split overlaps that of the new partition.
+    let are_disjoint = spans.is_sorted_by(|low, high| low.end() <= high.start());
+    (are_disjoint && !spans.is_empty()).then(|| spans.into())
+}
+
+/// An idle partition that has a new result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Woken {
+    /// Its topic's place in [`Idle::topics`].
+    pub topic_index: usize,
+    pub partition: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -117,7 +158,11 @@ pub struct PartitionFetch {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
+    /// The results of [`Fetch::partitions`], and then those of `woken`.
     pub partitions: Vec<Result<PartitionData, Error>>,
+    pub woken: Vec<Woken>,
+    /// The number of the last change that the node had seen when the fetch began.
+    pub last_change: u64,
     /// Pays for the frames and their conversion. Keep it until they are sent.
     pub memory: Charge,
     /// How far the user is ahead of their consume quota.
@@ -134,6 +179,56 @@ pub struct PartitionData {
     /// All of the partition's records from the requested offset up to `next`.
     pub frames: Frames,
     pub next: u64,
+    /// Set if the partition may be [`Idle`] in the next fetch: the range at whose end it waits.
+    pub idle_in: Option<RangeSeq>,
+}
+
+#[derive(Clone, Debug)]
+pub enum SessionRequest {
+    /// Adds a session that takes `bytes`, in place of the connection's earlier one.
+    Open { state: SessionState, bytes: usize },
+    /// Moves the user's session with this id to the connection, in place of its earlier one.
+    Resume(i32),
+    /// Removes the user's session with this id.
+    Close(i32),
+    /// Asks for the account that pays for what a connection keeps of its fetches outside a session.
+    Account,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionReply {
+    Opened {
+        id: i32,
+        memory: Charge,
+    },
+    Resumed(SessionState),
+    /// An empty charge.
+    Account(Charge),
+    /// The user has no such session, or there is no room for it.
+    Absent,
+}
+
+/// The content of a fetch session, which only connections understand.
+#[derive(Clone, Debug)]
+pub struct SessionState(pub Arc<dyn Any + Send + Sync>);
+
+impl PartialEq for SessionState {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for SessionState {}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SessionStats {
+    pub count: usize,
+    /// See [`Limits::fetch_session_bytes`](crate::budget::Limits::fetch_session_bytes).
+    pub memory: Usage,
+    /// Sessions that the node has ended since startup, without a request of their clients.
+    pub evicted: u64,
+    /// Requests for a session that have found no room since startup.
+    pub declined: u64,
 }
 
 /// The offset to list.
