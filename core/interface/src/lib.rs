@@ -33,6 +33,6 @@ pub use api::settings::OverriddenSetting;
 pub use api::stats::{
     ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StateHash, StorageFailures, TopicStats,
 };
-pub use api::task::{Task, TaskOutput};
+pub use api::task::{Priority, Task, TaskOutput};
 pub use api::tier::{TierConfig, TierGauges, TierLog, TierStats};
 pub use api::trace::{Requester, TraceEvent};

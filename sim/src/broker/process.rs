@@ -1,7 +1,7 @@
 //! The process lifecycle: boots the node, feeds it events, performs its actions and crashes it.
 
 use broker::test_hooks::TestHooks;
-use broker::{Action, Actions, Event, LogEvent, Node, Reply, Volume};
+use broker::{Action, Actions, Event, LogEvent, Node, Priority, Reply, Volume};
 use rand::Rng;
 use storage::disk::{Completion, Disk};
 use types::cursor::Cursor;
@@ -39,6 +39,8 @@ pub(super) struct Process {
     busy: [bool; 2],
     /// Number of disk completions not yet delivered to the node.
     completions: usize,
+    /// Number of unfinished tasks that readers wait for.
+    read_tasks: usize,
     /// Events were handled since the last flush.
     batching: bool,
 }
@@ -74,6 +76,7 @@ impl World {
             wake_at: None,
             busy: [false; 2],
             completions: 0,
+            read_tasks: 0,
             batching: false,
         });
         self.step(Event::Start)
@@ -195,9 +198,12 @@ impl World {
                     resources::jobs(self.disks[volume].outstanding(), jobs_max)?;
                 }
             }
-            Action::Compute(task) => {
-                let micros = 1 << self.rng.random_range(0..19);
-                self.clock.schedule_in(micros, SimEvent::Compute(self.model.boot_id, task));
+            Action::Compute { task, priority } => {
+                // Each task has its own delay, so they finish in any order. One page may need many.
+                let is_read = priority == Priority::Read;
+                process.read_tasks += usize::from(is_read);
+                let micros = 1 << self.rng.random_range(0..if is_read { 12 } else { 19 });
+                self.clock.schedule_in(micros, SimEvent::Compute(self.model.boot_id, task, priority));
             }
             Action::WakeAt(at) => {
                 let at = at.0.saturating_sub(process.clock_offset).max(self.clock.now);
@@ -292,10 +298,17 @@ impl World {
         if self.rng.random_bool(0.01) { self.step(Event::Timer) } else { Ok(()) }
     }
 
-    pub(super) fn compute(&mut self, boot_id: BootId, task: broker::Task) -> Result<(), Violation> {
-        if self.process.is_none() || self.model.boot_id != boot_id {
+    pub(super) fn compute(
+        &mut self,
+        boot_id: BootId,
+        task: broker::Task,
+        priority: Priority,
+    ) -> Result<(), Violation> {
+        let Some(process) = &mut self.process else { return Ok(()) };
+        if self.model.boot_id != boot_id {
             return Ok(());
         }
+        process.read_tasks -= usize::from(priority == Priority::Read);
         self.step(Event::Computed(task.run()))
     }
 
@@ -312,6 +325,7 @@ impl World {
     fn check_idle(&self) -> Result<(), Violation> {
         let Some(process) = &self.process else { return Ok(()) };
         let is_idle = process.completions == 0
+            && process.read_tasks == 0
             && !process.batching
             && self.disks.iter().all(|disk| disk.outstanding() == 0);
         if !is_idle || process.stopped || !process.ready {
@@ -357,7 +371,7 @@ fn causes_first(mut actions: Actions) -> Actions {
         Action::Log(event) => matches!(event, LogEvent::GroupRebalanced { .. }),
         _ => matches!(
             action,
-            Action::StreamEnded { .. } | Action::Push { .. } | Action::Disk(..) | Action::Compute(_)
+            Action::StreamEnded { .. } | Action::Push { .. } | Action::Disk(..) | Action::Compute { .. }
         ),
     };
     for at in 0..actions.len() {

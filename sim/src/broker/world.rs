@@ -38,7 +38,7 @@ pub(super) enum SimEvent {
     /// A job's completion reaches the node.
     DiskDone(usize, BootId, Completion),
     /// A task of the node finishes.
-    Compute(BootId, broker::Task),
+    Compute(BootId, broker::Task, broker::Priority),
     /// The current event batch ends.
     Flush(BootId),
     /// The node's timer fires.
@@ -169,7 +169,7 @@ impl World {
             SimEvent::DiskDone(volume, boot_id, completion) => {
                 self.on_disk_completion(volume, boot_id, completion)?
             }
-            SimEvent::Compute(boot_id, task) => self.compute(boot_id, task)?,
+            SimEvent::Compute(boot_id, task, priority) => self.compute(boot_id, task, priority)?,
             SimEvent::Flush(boot_id) => {
                 self.flush_if_current(boot_id)?;
                 self.sometimes_crash_if(151, |node| node.gauges().rolling_segments > 0);

@@ -357,9 +357,11 @@ impl World {
                     self.clock.schedule_in(1, SimEvent::DiskStep(process_id, volume));
                 }
             }
-            Action::Compute(task) => {
-                // Every tiny block takes a task, so a remote read would otherwise take seconds.
-                let is_quick = self.options.is_tiered && self.rng.random_bool(0.9);
+            Action::Compute { task, priority } => {
+                // Each task has its own delay, so they finish in any order. Every tiny block or filtered segment
+                // takes one, so most of those are quick, or a read would take seconds.
+                let is_frequent = self.options.is_tiered || priority == broker::Priority::Read;
+                let is_quick = is_frequent && self.rng.random_bool(0.9);
                 let micros = 1 << self.rng.random_range(0..if is_quick { 12 } else { 19 });
                 self.clock.schedule_in(micros, SimEvent::Compute(process_id, task));
             }

@@ -376,7 +376,7 @@ impl World {
                 }
                 Action::Disk(Volume::Raft, job) => self.disks[1].submit(job),
                 Action::Reply { id, reply } => drop(self.replies.insert(id, reply)),
-                Action::Compute(task) => tasks.push(task),
+                Action::Compute { task, .. } => tasks.push(task),
                 Action::WakeAt(at) => {
                     self.wake_at = Some(at.0.saturating_sub(self.clock_offset).max(self.clock.now))
                 }
@@ -392,7 +392,11 @@ impl World {
                 other => return Err(Violation::new("REPLY", format!("unexpected action {other:?}"))),
             }
         }
-        tasks.into_iter().try_for_each(|task| self.step(Event::Computed(task.run())))
+        // Tasks may finish in any order.
+        for task in tasks.into_iter().rev() {
+            self.step(Event::Computed(task.run()))?;
+        }
+        Ok(())
     }
 
     fn on_log_event(&mut self, log_event: &LogEvent) -> Result<(), Violation> {

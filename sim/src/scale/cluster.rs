@@ -205,7 +205,7 @@ impl Process {
             Action::Disk(Volume::Raft, job) => self.raft_disk.submit(job),
             Action::WakeAt(at) => self.wake_at = Some(at),
             Action::Ready => self.is_ready = true,
-            Action::Compute(task) => self.events.push(Event::Computed(task.run())),
+            Action::Compute { task, .. } => self.events.push(Event::Computed(task.run())),
             Action::Send { to, message } => {
                 if let Some(end) = self.count_on_link(to, &message) {
                     end.link.send(&message).expect("the message fits");

@@ -28,7 +28,7 @@ use super::version_mismatch::on_restore_failed;
 use super::{CLUSTER, group_name};
 use crate::api::action::LogEvent;
 use crate::api::event::RpcId;
-use crate::api::task::Output;
+use crate::api::task::{Output, Priority};
 use crate::runtime::{Completion, InternalEvent, ProposalError, Runtime};
 
 /// Borrows the catalog and the owners that must learn of its changes.
@@ -298,7 +298,7 @@ impl Applier<'_> {
             }
             Some(Update::Snapshot(index, bytes)) => {
                 let supported = self.supported;
-                self.rt.compute(move || {
+                self.rt.compute(Priority::Snapshot(group), move || {
                     let state = Vnode::decode_snapshot_up_to(supported, bytes.clone()).ok().map(Box::new);
                     Output::Observed { vnode: group, snapshot: (index, bytes.clone()), state }
                 });

@@ -14,7 +14,7 @@ use super::raft_groups::{BULK_ENVELOPE_BYTES_MAX, Env};
 use super::rpc_handlers::{Caller, ENTRIES_BYTES_MAX, InboundRpcs, SNAPSHOT_CHUNK_BYTES};
 use super::snapshots::{encode_snapshot, saved_state};
 use crate::api::event::CallId;
-use crate::api::task::Output;
+use crate::api::task::{Output, Priority};
 use crate::runtime::Runtime;
 
 /// Wire overhead per entry: its term and length.
@@ -166,7 +166,7 @@ impl PeerService {
             return self.on_encoded_for_observers(env, group, snapshot);
         }
         match saved_state(env.meta, group).filter(|state| !state.is_partial()) {
-            Some(state) => env.rt.compute(move || Output::EncodedForObservers {
+            Some(state) => env.rt.compute(Priority::Snapshot(group), move || Output::EncodedForObservers {
                 vnode: group,
                 snapshot: (state.applied().max(applied), state.encode_snapshot()),
             }),

@@ -11,12 +11,12 @@ use types::{RaftIndex, VnodeId};
 use super::CLUSTER;
 use super::catalog::Catalog;
 use super::raft_groups::Env;
-use crate::api::task::Output;
+use crate::api::task::{Output, Priority};
 use crate::runtime::Runtime;
 
 pub(super) fn take_snapshot(env: &mut Env<'_>, group: VnodeId, request: SnapshotRequest) {
     if let Some(state) = saved_state(env.meta, group) {
-        return env.rt.compute(move || Output::Encoded {
+        return env.rt.compute(Priority::Snapshot(group), move || Output::Encoded {
             vnode: group,
             mark: request.mark,
             image: request.image(&state.encode_snapshot()),
@@ -46,7 +46,7 @@ pub(super) fn decode_snapshot(env: &mut Env<'_>, group: VnodeId, incarnation: u6
         return;
     }
     let supported = env.rt.config.build.version();
-    env.rt.compute(move || {
+    env.rt.compute(Priority::Snapshot(group), move || {
         let state = Vnode::decode_snapshot_up_to(supported, bytes.clone()).ok().map(Box::new);
         Output::Decoded { vnode: group, incarnation, bytes: bytes.clone(), state }
     });

@@ -28,7 +28,7 @@ use crate::api::config::Config;
 use crate::api::event::{CallId, RequestId, RpcId};
 use crate::api::maintenance_config;
 use crate::api::reply::Reply;
-use crate::api::task::{Output, Task};
+use crate::api::task::{Output, Priority, Task};
 use crate::api::trace::TraceEvent;
 use crate::budget::Table;
 use crate::cluster_clock::{ClockStatus, FUTURE_MS};
@@ -259,14 +259,18 @@ impl Runtime {
     }
 
     /// Runs `work` off the core thread.
-    pub(crate) fn compute(&mut self, work: impl FnOnce() -> Output + Clone + Send + Sync + 'static) {
-        self.out.push(Action::Compute(Task::new(work)));
+    pub(crate) fn compute(
+        &mut self,
+        priority: Priority,
+        work: impl FnOnce() -> Output + Clone + Send + Sync + 'static,
+    ) {
+        self.out.push(Action::Compute { task: Task::new(work), priority });
     }
 
     /// Frees a large value off the core thread, after this step.
     pub(crate) fn discard(&mut self, value: impl Send + Sync + 'static) {
         let value = std::sync::Arc::new(value);
-        self.compute(move || {
+        self.compute(Priority::Background, move || {
             let _owned = &value;
             Output::Nothing
         });

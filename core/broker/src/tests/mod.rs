@@ -228,7 +228,7 @@ impl TestBroker {
                 Action::Reply { id, reply } => self.replies.push((id, reply)),
                 Action::Disk(Volume::Log, job) => self.log.jobs.push_back(job),
                 Action::Disk(Volume::Raft, job) => self.raft.jobs.push_back(job),
-                Action::Compute(task) => self.tasks.push(task),
+                Action::Compute { task, .. } => self.tasks.push(task),
                 Action::Object { id, request, .. } => self.objects.push_back((id, request)),
                 Action::WakeAt(at) => self.wake_at = Some(at),
                 Action::Ready => self.ready = true,
@@ -253,7 +253,10 @@ impl TestBroker {
         while !self.holds_tasks
             && let Some(task) = self.tasks.pop()
         {
+            // This loop runs the tasks that follow too. A long chain of them would otherwise overflow the stack.
+            self.holds_tasks = true;
             self.step(Event::Computed(task.run()));
+            self.holds_tasks = false;
         }
     }
 

@@ -22,7 +22,7 @@ use types::collections::SortedMap;
 use types::{SegmentId, VnodeId};
 
 use super::Env;
-use crate::api::task::Output;
+use crate::api::task::{Output, Priority};
 use crate::context::Context;
 use crate::replica::{Attempts, Source};
 use crate::runtime::tags::{Barrier, JobTag};
@@ -188,8 +188,11 @@ impl JobContext {
         &self,
         work: impl FnOnce() -> T + Clone + Send + Sync + 'static,
     ) -> T {
-        let output: Arc<dyn Any + Send + Sync> =
-            self.wait(|env, tag| env.ctx.rt.compute(move || Output::Job(tag.0, Arc::new(work())))).await;
+        let output: Arc<dyn Any + Send + Sync> = self
+            .wait(|env, tag| {
+                env.ctx.rt.compute(Priority::Background, move || Output::Job(tag.0, Arc::new(work())))
+            })
+            .await;
         output.downcast().ok().and_then(Arc::into_inner).expect("the driver keeps no copy of an output")
     }
 

@@ -269,7 +269,7 @@ impl Broker {
                 revoked.for_each(|(connection, _)| connection.on_event(ClientEvent::SessionRevoked));
             }
             Action::Disk(_, job) => self.raft.jobs.push_back(job),
-            Action::Compute(task) => self.events.push_back(Event::Computed(task.run())),
+            Action::Compute { task, .. } => self.events.push_back(Event::Computed(task.run())),
             Action::WakeAt(at) => self.wake_at = Some(at),
             Action::Stop(reason) => panic!("{reason}"),
             _ => {}

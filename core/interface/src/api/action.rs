@@ -70,7 +70,7 @@ pub enum Action {
     /// Run a disk job and deliver its completion as an event.
     Disk(Volume, DiskJob),
     /// Run a task off the core thread and deliver its output as [`Event::Computed`](crate::Event::Computed).
-    Compute(super::task::Task),
+    Compute { task: super::task::Task, priority: super::task::Priority },
     /// Send a request to a directory or bucket. Results in exactly one [`Event::Object`](crate::Event::Object),
     /// within a bounded time.
     Object { id: u64, location: Arc<str>, request: archive::Request },

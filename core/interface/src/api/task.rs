@@ -1,4 +1,4 @@
-//! Computations whose time grows with the metadata or with compacted records. The driver runs them off the core thread.
+//! Computations whose time grows with the metadata or with records. The driver runs them off the core thread.
 //!
 //! A task owns its input and has no effects, so tasks may finish late and in any order.
 
@@ -13,6 +13,17 @@ use types::VnodeId;
 /// See [`Action::Compute`](crate::Action::Compute).
 #[derive(Clone)]
 pub struct Task(Arc<dyn Work>);
+
+/// Who waits for a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// A reader. These tasks go first.
+    Read,
+    /// A vnode. Its tasks run one at a time and in order, because each holds a copy of all its state.
+    Snapshot(VnodeId),
+    /// Compaction, tiered storage, or nobody.
+    Background,
+}
 
 trait Work: Send + Sync {
     fn run(self: Arc<Self>) -> Output;

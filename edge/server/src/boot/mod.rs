@@ -96,6 +96,7 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
         ));
     }
     let options = disk::Options {
+        readers: crate::budget::Cpus::available().disk_readers(),
         direct_io: storage.direct_io,
         backlog_read_percent: storage.backlog_read_percent,
         headroom_bytes: types::limits::HEADROOM_BYTES,

@@ -3,6 +3,7 @@
 //! `broker::budget` has the rules. The core applies them to replies, consumers and the consume quota.
 
 pub(crate) mod cgroup;
+mod cpus;
 mod memory;
 mod quotas;
 mod share;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use broker::budget::{Account, Pool};
 use connection::ORDINARY_REQUEST_BYTES_MAX;
 
+pub(crate) use self::cpus::Cpus;
 pub(crate) use self::memory::MemoryLimit;
 pub(crate) use self::quotas::{ClientQuotas, NodeQuotas, Stopwatch};
 pub(crate) use self::share::Share;

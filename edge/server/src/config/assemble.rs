@@ -116,7 +116,7 @@ fn connection_threads(values: &Values) -> usize {
     if let Some(count) = values.optional_number("CONNECTION_THREADS") {
         return usize::try_from(count).unwrap_or(usize::MAX);
     }
-    std::thread::available_parallelism().map_or(0, |count| if count.get() > 2 { count.get() } else { 0 })
+    crate::budget::Cpus::available().connection_threads()
 }
 
 fn connections(values: &Values, memory: crate::budget::MemoryLimit) -> Connections {

@@ -44,10 +44,9 @@ impl Queue {
             state.jobs.extend(jobs);
             state.sleeping
         };
-        match count.min(sleeping) {
-            0 => {}
-            1 => self.changed.notify_one(),
-            _ => self.changed.notify_all(),
+        // A large machine has many readers, and most of them would wake for nothing.
+        for _ in 0..count.min(sleeping) {
+            self.changed.notify_one();
         }
     }
 

@@ -37,6 +37,7 @@ pub(crate) use self::objects::Objects;
 use self::reporter::Reporter;
 use self::tasks::Tasks;
 use crate::boot::clock_steps::ClockSteps;
+use crate::budget::Cpus;
 use crate::clock::Clock;
 use crate::cluster::PeerRouter;
 use crate::disk::RealDisk;
@@ -264,7 +265,7 @@ pub(crate) fn start(
         actions: Actions::new(),
         logger: EventLogger::new(),
         log_jobs: Vec::new(),
-        tasks: Tasks::default(),
+        tasks: Tasks::new(Cpus::available().compute_threads()),
         connections: HashMap::new(),
         queue_depths: (0, 0),
         wake_at: None,
@@ -342,8 +343,8 @@ impl Driver {
             // This only ends the wait. Whichever branch does, the batch serves every queue and due timer.
             tokio::select! {
                 biased;
-                Some(output) = self.tasks.next_output() => finished = Some(Event::Computed(output)),
                 Some(event) = self.deps.objects.next_completion() => finished = Some(event),
+                Some(output) = self.tasks.next_output() => finished = Some(Event::Computed(output)),
                 is_open = intake.wait() => if !is_open {
                     break;
                 },
@@ -360,6 +361,9 @@ impl Driver {
             }
             if let Some(event) = finished {
                 self.step_all([event]);
+            }
+            for output in self.tasks.ready_outputs() {
+                self.step_all([Event::Computed(output)]);
             }
             if !completed.is_empty() {
                 self.step_all(
@@ -448,6 +452,7 @@ impl Driver {
             peers_relayed: self.deps.peer_router.relayed_count(),
             requests_waiting,
             completions_waiting,
+            tasks_waiting: self.tasks.waiting(),
             log: self.disks.log.counters(),
             raft: self.disks.raft.counters(),
             unusable: [Volume::Log, Volume::Raft].map(|volume| {
@@ -526,7 +531,7 @@ impl Driver {
         match action {
             Action::Disk(Volume::Log, job) => self.log_jobs.push(job),
             Action::Disk(Volume::Raft, job) => self.disks.raft.submit(job),
-            Action::Compute(task) => self.tasks.submit(task),
+            Action::Compute { task, priority } => self.tasks.submit(task, priority),
             Action::Object { id, location, request } => {
                 self.deps.objects.submit(id, location, request, self.node.tier_location());
             }

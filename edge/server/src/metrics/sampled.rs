@@ -31,6 +31,8 @@ pub struct CoreStats {
     pub(crate) requests_waiting: usize,
     /// Length of the core's disk completion queue.
     pub(crate) completions_waiting: usize,
+    /// Length of the compute pool's queues.
+    pub(crate) tasks_waiting: usize,
     pub(crate) peers_relayed: usize,
     pub(crate) log: Snapshot,
     pub(crate) raft: Snapshot,
@@ -251,6 +253,7 @@ mod tests {
             peers_relayed: 0,
             requests_waiting: 9,
             completions_waiting: 0,
+            tasks_waiting: 0,
             log,
             raft: Snapshot::default(),
         };

@@ -96,6 +96,7 @@ const CORE: &[Series] = &[
     ("malachi_read_cache_bytes", "Bytes of readahead and of partly delivered batches", |s| count(s.gauges.reads.cached_bytes)),
     ("malachi_core_requests_waiting", "Client requests queued for the core thread", |s| count(s.requests_waiting)),
     ("malachi_core_completions_waiting", "Disk completions queued for the core thread", |s| count(s.completions_waiting)),
+    ("malachi_core_tasks_waiting", "Tasks queued for the compute pool, such as key filtering, compaction and metadata snapshots", |s| count(s.tasks_waiting)),
     ("malachi_topics", "Topics in the cluster metadata", |s| count(s.gauges.topics)),
     ("malachi_trash_bytes", "Bytes of this node's sealed replicas that belong to deleted topics in the trash", |s| count(s.gauges.trash_bytes as usize)),
     ("malachi_ranges", "Ranges that this node writes to or must seal a segment of", |s| count(s.gauges.ranges)),

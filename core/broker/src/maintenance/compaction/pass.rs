@@ -434,7 +434,7 @@ impl Pass {
             seed: Seed::of(self.staged().unwrap_or(segment)),
         };
         let mut work = self.work.take().expect("no task is running");
-        ctx.rt.compute(move || {
+        ctx.rt.compute(task::Priority::Background, move || {
             work.step(rules);
             task::Output::Compaction(Arc::new(work))
         });

@@ -9,7 +9,7 @@ use std::task::Poll;
 
 use super::batches::Batches;
 use super::{Answer, Found, RangeReader, ReadResult};
-use crate::api::task::Output;
+use crate::api::task::{Output, Priority};
 use crate::context::Context;
 use crate::read::{Caller, Reader};
 use crate::runtime::tags::read::ReadTag;
@@ -45,7 +45,7 @@ impl RangeReader {
         }
         self.decoding += 1;
         let tag = caller.tag;
-        ctx.rt.compute(move || {
+        ctx.rt.compute(Priority::Read, move || {
             if needs_slices {
                 batches.decode_ahead();
             }

@@ -16,7 +16,7 @@ use types::collections::SortedMap;
 use types::{Backoff, Instant, Rng, TopicId};
 
 use super::cache::{Cache, Item, Key};
-use crate::api::task::Output;
+use crate::api::task::{Output, Priority};
 use crate::metadata::{Barriers, Catalog};
 use crate::runtime::Runtime;
 use crate::runtime::tags::{Barrier, Object};
@@ -203,7 +203,7 @@ impl Downloads {
         match result {
             Ok(Reply::Data(data)) => {
                 let target = download.target.clone();
-                rt.compute(move || Output::Download(number, Arc::new(target.decode(data))));
+                rt.compute(Priority::Read, move || Output::Download(number, Arc::new(target.decode(data))));
             }
             Err(StoreError { kind: ErrorKind::NotFound, .. }) => {
                 download.state = State::Confirming;
