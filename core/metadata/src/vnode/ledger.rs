@@ -12,7 +12,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use types::codec::{self, Codec, Reader, Writer};
 use types::transaction::{Aborted, OpenTransaction};
 use types::{Offset, ProducerId, RangeId, RangeSeq, TopicId, WallTime};
@@ -37,9 +37,14 @@ pub struct Ledger {
 /// Owns the unscanned offsets in [`Aborts`], which thus expire like aborts. It is Kafka's -1, for "no producer".
 const UNKNOWN_PRODUCER: ProducerId = ProducerId(u64::MAX);
 
-/// Aborted transactions: the first offset of each, by producer and marker. Cheap to clone.
+/// Aborted transactions. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Aborts(OrdMap<(ProducerId, Offset), Offset>);
+pub struct Aborts {
+    /// The first offset of each, by producer and marker.
+    by_producer: OrdMap<(ProducerId, Offset), Offset>,
+    /// Derived from `by_producer`, so that an expiry visits only the aborts that it removes.
+    by_marker: OrdSet<(Offset, ProducerId)>,
+}
 
 /// The ledgers of a topic's ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,13 +74,29 @@ impl Ledger {
 
 impl Aborts {
     pub fn insert(&mut self, Aborted { producer, first, marker }: Aborted) {
-        self.0.insert((producer, marker), first);
+        self.by_producer.insert((producer, marker), first);
+        self.by_marker.insert((marker, producer));
+    }
+
+    /// The aborts whose markers are at these offsets, oldest first.
+    pub fn ended_in(&self, offsets: std::ops::Range<Offset>) -> impl Iterator<Item = Aborted> {
+        let end = offsets.end;
+        let later = self.by_marker.range((offsets.start, ProducerId(0))..).copied();
+        later.take_while(move |(marker, _)| *marker < end).map(move |(marker, producer)| {
+            let first = *self.by_producer.get(&(producer, marker)).expect("both indexes have every abort");
+            Aborted { producer, first, marker }
+        })
+    }
+
+    fn remove(&mut self, Aborted { producer, marker, .. }: Aborted) {
+        self.by_producer.remove(&(producer, marker));
+        self.by_marker.remove(&(marker, producer));
     }
 
     /// Whether a transactional batch of `producer` at `offset` is aborted.
     #[must_use]
     pub fn covers(&self, producer: ProducerId, offset: Offset) -> bool {
-        let next = self.0.get_next(&(producer, offset.plus(1)));
+        let next = self.by_producer.get_next(&(producer, offset.plus(1)));
         next.is_some_and(|((owner, _), first)| *owner == producer && *first <= offset)
     }
 
@@ -91,12 +112,12 @@ impl Aborts {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Aborted> {
-        self.0.iter().map(|(&(producer, marker), &first)| Aborted { producer, first, marker })
+        self.by_producer.iter().map(|(&(producer, marker), &first)| Aborted { producer, first, marker })
     }
 
     #[must_use]
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.by_producer.len()
     }
 }
 
@@ -239,8 +260,8 @@ impl Tables {
     pub(super) fn forget_aborts(&mut self, range: RangeId, below: Offset) {
         let Some(before) = self.ledger(range) else { return };
         let mut ledger = before.clone();
-        for aborted in before.aborts.iter().filter(|it| it.marker < below) {
-            ledger.aborts.0.remove(&(aborted.producer, aborted.marker));
+        for aborted in before.aborts.ended_in(Offset::ZERO..below) {
+            ledger.aborts.remove(aborted);
         }
         self.set_ledger(range, ledger);
     }
@@ -273,7 +294,7 @@ impl Codec for Aborts {
     const BYTES_MIN: usize = u32::BYTES_MIN;
 
     fn encode_to(&self, out: &mut impl Writer) {
-        out.put_rows(self.0.len(), self.0.iter().map(|(key, first)| (*key, first)));
+        out.put_rows(self.by_producer.len(), self.by_producer.iter().map(|(key, first)| (*key, first)));
     }
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {

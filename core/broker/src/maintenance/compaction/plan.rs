@@ -63,8 +63,8 @@ impl Backlog {
         let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
         if !settings.is_compacted() {
             let Ledger { through, aborts, .. } = vnode.ledger(id).filter(|_| has_many_aborts)?;
-            let is_due =
-                aborts.iter().any(|it| it.marker < *through) && !vnode.awaits_producers(id, *through);
+            let is_due = aborts.ended_in(Offset::ZERO..*through).next().is_some()
+                && !vnode.awaits_producers(id, *through);
             return is_due.then(|| Self {
                 dirty: *through..*through,
                 only_aborts: true,

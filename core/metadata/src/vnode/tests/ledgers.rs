@@ -51,6 +51,29 @@ fn segment_stays_until_the_ledger_has_passed_it_and_takes_its_aborts_along() {
 }
 
 #[test]
+fn aborts_are_found_and_expire_by_their_markers() {
+    let aborted =
+        |producer, marker| Aborted { producer: ProducerId(producer), marker: Offset(marker), ..ABORTED };
+    let all = [aborted(9, 2), aborted(8, 4), aborted(7, 5)];
+    let mut to = Ledger { through: Offset(5), ..Ledger::default() };
+    for abort in all {
+        to.aborts.insert(abort);
+    }
+    assert_eq!(Vec::from_iter(to.aborts.ended_in(Offset(2)..Offset(5))), [all[0], all[1]]);
+    assert_eq!(Vec::from_iter(to.aborts.ended_in(Offset(3)..Offset(9))), [all[1], all[2]]);
+
+    let mut vnode = with_ledger();
+    run(&mut vnode, &Command::AdvanceLedger(AdvanceLedger { range: ROOT, from: Offset(0), to }));
+    run(&mut vnode, &Command::DeleteSegment { segment: segment(0) });
+    assert_eq!(Vec::from_iter(vnode.ledger(ROOT).unwrap().aborts.iter()), [all[2]]);
+    assert_eq!(
+        Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(),
+        vnode,
+        "decoding rebuilds the index"
+    );
+}
+
+#[test]
 fn restore_keeps_the_aborts_or_has_a_shortened_range_scanned() {
     let mut vnode = with_ledger();
     run(&mut vnode, &advance(0, 5));
