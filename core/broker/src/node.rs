@@ -235,7 +235,9 @@ impl Node {
                 }
             }
             Event::Computed(output) => match *output.0 {
-                crate::api::task::Output::Compaction(work) => self.maintenance.on_computed(ctx, work),
+                crate::api::task::Output::Compaction(pass, work) => {
+                    self.maintenance.on_computed(ctx, pass, work)
+                }
                 crate::api::task::Output::Batches(batches) => self.reader.on_decoded(ctx, batches),
                 crate::api::task::Output::Download(number, output) => {
                     ctx.replicas.remote.on_decoded(&mut ctx.rt, &ctx.meta, number, output);

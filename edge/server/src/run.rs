@@ -484,6 +484,7 @@ fn start_core(
     node.store.interval = config.storage.flush_interval;
     node.records_in_flight_max = config.storage.in_flight_records_max;
     node.budget.remote_cache_bytes = config.storage.maintenance.remote_cache_bytes;
+    node.compaction.passes_max = crate::budget::Cpus::available().compaction_passes();
     config.memory.apply_to(&mut node);
     node.budget.consume_rates = config.consume_rates.clone();
     node.frame_bytes_max = config.connections.frame_bytes_max;

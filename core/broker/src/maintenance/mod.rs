@@ -153,7 +153,7 @@ impl Maintenance {
             MaintenanceTimer::RangeRemoval => self.range_removal.step(ctx),
             MaintenanceTimer::RetentionStep => self.retention.step(ctx),
             MaintenanceTimer::CompactionScan => self.compactor.scan(ctx),
-            MaintenanceTimer::CompactionStep => self.compactor.advance(ctx, None, Input::Timer),
+            MaintenanceTimer::CompactionStep(pass) => self.compactor.advance(ctx, pass, Input::Timer),
             MaintenanceTimer::ScrubPass => self.scrubber.start_pass(ctx),
             MaintenanceTimer::ScrubRead => self.scrubber.verify_next(ctx),
             MaintenanceTimer::OrphanScan => self.orphans.step(ctx),
@@ -178,7 +178,7 @@ impl Maintenance {
         use ReplicaResponse::Store;
         match (tag, response) {
             (Compaction(pass), response) => {
-                self.compactor.advance(deps.ctx, Some(pass), Input::Replica(source, response))
+                self.compactor.advance(deps.ctx, pass, Input::Replica(source, response))
             }
             (Repair(tag), response) => self.repair.on_replica(deps, source, tag, response),
             (Scrub(id), Store(Reply::Verified(report))) => {
@@ -201,7 +201,9 @@ impl Maintenance {
         let Deps { ctx, writer, .. } = deps;
         match tag {
             MaintenanceProposal::Expire(id) => self.retention.on_expired(ctx, id, result),
-            MaintenanceProposal::Compaction => self.compactor.advance(ctx, None, Input::Proposal(result)),
+            MaintenanceProposal::Compaction(pass) => {
+                self.compactor.advance(ctx, pass, Input::Proposal(result))
+            }
             MaintenanceProposal::DeleteTopic(topic) => self.closer.on_proposal(ctx, topic, result),
             MaintenanceProposal::Purge(topic) => self.trash.on_proposal(ctx, topic, result.is_ok()),
             MaintenanceProposal::Testimony(segment, end) => {
@@ -232,9 +234,10 @@ impl Maintenance {
     pub(crate) fn on_computed(
         &mut self,
         ctx: &mut Context,
+        pass: u64,
         work: std::sync::Arc<dyn std::any::Any + Send + Sync>,
     ) {
-        self.compactor.advance(ctx, None, Input::Computed(work));
+        self.compactor.advance(ctx, pass, Input::Computed(work));
     }
 
     pub(crate) fn on_load_report(&mut self, ctx: &Context, loads: Vec<Load>) {

@@ -139,7 +139,7 @@ impl Dispatcher<'_> {
     pub(crate) fn on_computed(&mut self, output: Output) {
         match output {
             Output::Nothing
-            | Output::Compaction(_)
+            | Output::Compaction(..)
             | Output::Batches(_)
             | Output::Job(..)
             | Output::Download(..) => return,

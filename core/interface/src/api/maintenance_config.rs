@@ -35,16 +35,18 @@ pub struct RetentionConfig {
     pub erase_rewrite: Duration,
 }
 
-/// Limits on log compaction, which runs one pass at a time on each node.
+/// Limits on the log compaction of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompactionConfig {
     /// Time between searches for work.
     pub interval: Duration,
-    /// Size of the key map. More keys take more passes.
+    /// Passes that run at once. At least 1.
+    pub passes_max: usize,
+    /// Size of each pass's key map. More keys take more passes.
     pub map_bytes_max: usize,
     /// From this many aborted transactions on, passes remove them from a topic, whether it is compacted or not.
     pub aborts_max: usize,
-    /// Limit on the rate at which records are decoded. At least 1.
+    /// Limit on the rate at which all passes together decode records. At least 1.
     pub bytes_per_second: u64,
 }
 
@@ -53,6 +55,7 @@ impl Default for CompactionConfig {
         Self {
             interval: Duration::from_secs(5),
             aborts_max: types::limits::ABORTS_PER_TOPIC_MAX / 2,
+            passes_max: 1,
             map_bytes_max: 128 * 1024 * 1024,
             bytes_per_second: 64 * 1024 * 1024,
         }

@@ -43,8 +43,8 @@ pub struct TaskOutput(pub Box<Output>);
 #[derive(Clone)]
 pub enum Output {
     Nothing,
-    /// The state of a compaction pass, whose type this layer cannot name.
-    Compaction(Arc<dyn std::any::Any + Send + Sync>),
+    /// The number of a compaction pass and its state, whose type this layer cannot name.
+    Compaction(u64, Arc<dyn std::any::Any + Send + Sync>),
     /// The same for a suspended read and its decoded batches.
     Batches(Arc<dyn std::any::Any + Send + Sync>),
     /// The same for a job of tiered storage, with its tag.

@@ -23,6 +23,11 @@ impl Cpus {
     pub(crate) fn disk_readers(self) -> usize {
         self.0.clamp(4, 32)
     }
+
+    /// The memory limit may allow fewer.
+    pub(crate) fn compaction_passes(self) -> usize {
+        (self.0 / 4).clamp(1, 8)
+    }
 }
 
 #[cfg(test)]
@@ -35,5 +40,6 @@ mod tests {
         assert_eq!(machines.map(Cpus::connection_threads), [0, 0, 4, 16, 256]);
         assert_eq!(machines.map(Cpus::compute_threads), [2, 2, 3, 15, 32]);
         assert_eq!(machines.map(Cpus::disk_readers), [4, 4, 4, 16, 32]);
+        assert_eq!(machines.map(Cpus::compaction_passes), [1, 1, 1, 4, 8]);
     }
 }

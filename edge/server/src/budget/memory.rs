@@ -61,7 +61,11 @@ impl MemoryLimit {
     /// Sizes the core's pools, caches and tables.
     pub(crate) fn apply_to(self, node: &mut broker::Config) {
         node.position_bytes_max = self.0 / 16;
-        node.compaction.map_bytes_max = node.compaction.map_bytes_max.min(self.0 / 16);
+        // A smaller key map would mean more rewrites, so a small limit takes away passes first.
+        let key_map_bytes = self.0 / 16;
+        let compaction = &mut node.compaction;
+        compaction.map_bytes_max = compaction.map_bytes_max.min(key_map_bytes);
+        compaction.passes_max = compaction.passes_max.min(key_map_bytes / compaction.map_bytes_max);
         node.store.tail_cache_bytes = limits::TAIL_CACHE_BYTES_DEFAULT.min(self.0 / 32);
         // Journaled frames stay in memory until they are written back.
         node.store.journal_growth_max =
@@ -79,5 +83,20 @@ impl MemoryLimit {
         budget.producer_requests = budget.producer_requests.min(self.0 / (2 * KIB));
         // Streams and connections have fair shares, and each waits for one thing, so this table cannot fill.
         node.long_polls_max = node.long_polls_max.max(budget.consumers + self.connections());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_maps_of_all_passes_fit_their_share() {
+        for (limit_mib, passes) in [(128, 1), (4095, 1), (4096, 2), (65_536, 4)] {
+            let mut node = broker::Config::new(types::NodeId(1), 0);
+            node.compaction.passes_max = 4;
+            MemoryLimit(limit_mib * MIB).apply_to(&mut node);
+            assert_eq!(node.compaction.passes_max, passes, "{limit_mib} MiB");
+        }
     }
 }

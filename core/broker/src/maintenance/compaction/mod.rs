@@ -1,9 +1,10 @@
 //! Log compaction: removes the records that a later one with the same key supersedes.
 //!
-//! The leader of each vnode scans its ranges, and runs one *pass* at a time. As in repair, it reads from any
+//! The leader of each vnode scans its ranges, and runs a few *passes* at a time. As in repair, it reads from any
 //! replica and writes to all new ones. All progress is in the metadata, so another leader can take over.
 //!
 //! Invariants:
+//! - Passes that run at once share no range, not even an ancestor, because a range has one staged segment.
 //! - A retained record goes only for a later one in a sealed segment, so each swap is valid by itself.
 //! - A swap follows the seal and the verification of all its replicas, and precedes the deletion of the old ones.
 //! - A range's clean offset advances only after a pass that left out no segment of it or its ancestors.
@@ -45,9 +46,11 @@ pub(crate) struct Compactor {
     /// The due ranges take turns, starting after this one.
     last: Option<RangeId>,
     retries: SortedMap<RangeId, Retry>,
-    pass: Option<Box<Pass>>,
-    /// The number of the current pass. Replies to earlier ones are dropped.
-    passes: u64,
+    /// The running passes by their numbers. Replies to earlier ones are dropped.
+    passes: SortedMap<u64, Box<Pass>>,
+    last_number: u64,
+    /// When the rate limit allows the next step.
+    paced_until: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -63,16 +66,21 @@ impl Compactor {
         self.gauges
     }
 
+    #[cfg(test)]
+    pub(crate) fn pass_count(&self) -> usize {
+        self.passes.len()
+    }
+
     /// Starts or continues the search for work.
     pub(super) fn scan(&mut self, ctx: &mut Context) {
         let mut budget = ctx.rt.config.scan_batch_max;
         let mut abandoned = Vec::new();
         ctx.rt.compaction_pauses.retain(|_, until| *until > ctx.rt.now);
-        let in_use = self.pass.as_ref().and_then(|pass| pass.staged());
+        let in_use = Vec::from_iter(self.passes.values().filter_map(|pass| pass.staged()));
         let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = self.scan.step(&mut budget, ranges, |(_, range), row| {
             let staged = row.compaction().staged.map(|seq| SegmentId { range, seq });
-            abandoned.extend(staged.filter(|_| staged != in_use));
+            abandoned.extend(staged.filter(|segment| !in_use.contains(segment)));
             let Some(backlog) = Backlog::of(ctx, range) else { return Visit::Cost(1) };
             self.counted.stalled_ranges += usize::from(row.compaction().stall.is_some());
             if backlog.is_due() {
@@ -98,27 +106,39 @@ impl Compactor {
     }
 
     fn start_next(&mut self, ctx: &mut Context) {
-        while self.pass.is_none() {
+        while self.passes.len() < ctx.rt.config.compaction.passes_max {
             let later = self.last.and_then(|last| self.due.range(last..).find(|range| **range != last));
             let Some(&range) = later.or(self.due.first()) else { return };
+            if self.is_backing_off(ctx, range) || self.passes.values().any(|pass| pass.range == range) {
+                self.due.remove(&range);
+                continue;
+            }
+            // The range keeps its turn. If others overtook it, a busy sibling could keep it waiting for ever.
+            let lineage = plan::lineage(ctx.meta.state_for(range.topic), range);
+            if self.passes.values().any(|pass| !pass.lineage.is_disjoint(&lineage)) {
+                return;
+            }
             self.due.remove(&range);
-            let stall = ctx.meta.state_for(range.topic).range(range).and_then(|row| row.compaction().stall);
-            let is_resolved = matches!(stall, Some(Stall::Damaged { segment, .. }) if plan::is_loss_accepted(&ctx.meta, segment));
-            if is_resolved || self.retries.get(&range).is_none_or(|retry| retry.at <= ctx.rt.now) {
-                (self.last, self.passes) = (Some(range), self.passes + 1);
-                let resume = self.retries.get_mut(&range).and_then(|retry| retry.resume.take());
-                self.pass = Pass::start(ctx, self.passes, range, resume).map(Box::new);
+            self.last = Some(range);
+            self.last_number += 1;
+            let resume = self.retries.get_mut(&range).and_then(|retry| retry.resume.take());
+            if let Some(pass) = Pass::start(ctx, self.last_number, range, resume) {
+                self.passes.insert(self.last_number, Box::new(pass));
+                self.paced_until = self.paced_until.max(ctx.rt.now);
             }
         }
     }
 
-    /// `number` is `None` for the inputs that a pass always outlives.
-    pub(crate) fn advance(&mut self, ctx: &mut Context, number: Option<u64>, input: Input) {
-        let Some(pass) = self.pass.as_mut().filter(|_| number.is_none_or(|it| it == self.passes)) else {
-            return;
-        };
+    fn is_backing_off(&self, ctx: &Context, range: RangeId) -> bool {
+        let stall = ctx.meta.state_for(range.topic).range(range).and_then(|row| row.compaction().stall);
+        let is_resolved = matches!(stall, Some(Stall::Damaged { segment, .. }) if plan::is_loss_accepted(&ctx.meta, segment));
+        !is_resolved && self.retries.get(&range).is_some_and(|retry| retry.at > ctx.rt.now)
+    }
+
+    pub(crate) fn advance(&mut self, ctx: &mut Context, number: u64, input: Input) {
+        let Some(pass) = self.passes.get_mut(&number) else { return };
         let range = pass.range;
-        let progress = pass.advance(ctx, input);
+        let progress = pass.advance(ctx, input, &mut self.paced_until);
         let topic = || ctx.meta.topic_display_name(range.topic);
         match progress {
             Progress::Waiting => return,
@@ -147,7 +167,7 @@ impl Compactor {
             (retry.at, retry.resume) = (ctx.rt.now, Some(at));
         }
         // The key map may be large.
-        ctx.rt.discard(self.pass.take());
+        ctx.rt.discard(self.passes.remove(&number));
         self.start_next(ctx);
     }
 }

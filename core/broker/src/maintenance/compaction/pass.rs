@@ -75,6 +75,8 @@ enum State {
 pub(super) struct Pass {
     number: u64,
     pub(super) range: RangeId,
+    /// See [`plan::lineage`].
+    pub(super) lineage: SortedSet<RangeId>,
     basis: Basis,
     state: State,
     backlog: std::ops::Range<Offset>,
@@ -98,8 +100,6 @@ pub(super) struct Pass {
     stall: Option<Stall>,
     suspect: Option<NodeId>,
     freed_bytes: u64,
-    /// When the rate limit allows the next step.
-    paced_until: Instant,
 }
 
 /// The leadership, and the digest of the topic's settings.
@@ -151,10 +151,11 @@ impl Pass {
             last_step: Step::default(),
         };
         let suspect = vnode.range(range)?.compaction().stall.and_then(super::failed_node);
-        ctx.rt.timers.set(MaintenanceTimer::CompactionStep, ctx.rt.now);
+        ctx.rt.timers.set(MaintenanceTimer::CompactionStep(number), ctx.rt.now);
         Some(Self {
             number,
             range,
+            lineage: plan::lineage(vnode, range),
             basis,
             state: State::Reading,
             backlog,
@@ -172,7 +173,6 @@ impl Pass {
             stall: None,
             suspect,
             freed_bytes: 0,
-            paced_until: ctx.rt.now,
         })
     }
 
@@ -191,14 +191,15 @@ impl Pass {
         self.output.as_ref().map(|output| output.segment)
     }
 
-    pub(super) fn advance(&mut self, ctx: &mut Context, input: Input) -> Progress {
+    /// `paced_until` is when the node's rate limit allows the next step of any pass.
+    pub(super) fn advance(&mut self, ctx: &mut Context, input: Input, paced_until: &mut Instant) -> Progress {
         match input {
             Input::Computed(work) => {
                 let work: Work = Arc::unwrap_or_clone(work.downcast().expect("a task returns the work"));
                 let rate = ctx.rt.config.compaction.bytes_per_second.max(1);
                 let pause = Duration::from_nanos(work.last_step.bytes.saturating_mul(1_000_000_000) / rate);
-                self.paced_until = self.paced_until.plus(pause).max(ctx.rt.now);
-                ctx.rt.timers.set(MaintenanceTimer::CompactionStep, self.paced_until);
+                *paced_until = paced_until.plus(pause).max(ctx.rt.now);
+                ctx.rt.timers.set(MaintenanceTimer::CompactionStep(self.number), *paced_until);
                 self.work = Some(work);
                 Progress::Waiting
             }
@@ -234,7 +235,7 @@ impl Pass {
 
     fn propose(&mut self, ctx: &mut Context, step: CompactionStep, state: State) -> Progress {
         let command = Command::Compact { range: self.current, step };
-        ctx.propose_as_leader(&command, MaintenanceProposal::Compaction);
+        ctx.propose_as_leader(&command, MaintenanceProposal::Compaction(self.number));
         self.wait(state)
     }
 
@@ -434,9 +435,10 @@ impl Pass {
             seed: Seed::of(self.staged().unwrap_or(segment)),
         };
         let mut work = self.work.take().expect("no task is running");
+        let number = self.number;
         ctx.rt.compute(task::Priority::Background, move || {
             work.step(rules);
-            task::Output::Compaction(Arc::new(work))
+            task::Output::Compaction(number, Arc::new(work))
         });
         Progress::Waiting
     }

@@ -200,6 +200,11 @@ pub(super) fn ancestors(vnode: &Vnode, id: RangeId) -> Vec<RangeId> {
     found
 }
 
+/// The ranges that a pass over this one may rewrite: itself and its ancestors.
+pub(super) fn lineage(vnode: &Vnode, id: RangeId) -> SortedSet<RangeId> {
+    ancestors(vnode, id).into_iter().chain([id]).collect()
+}
+
 /// Whether a replacement that has `bytes` for the segments from `first` to `last` should take in `next`.
 ///
 /// Retention deletes whole segments by their last record, so a merged one stays as short as a rolled one.

@@ -20,8 +20,8 @@ pub(crate) enum MaintenanceTimer {
     LoadReport,
     AutoSplitScan,
     CompactionScan,
-    /// The compaction rate limit allows the next step.
-    CompactionStep,
+    /// The compaction rate limit allows the next step of the pass with this number.
+    CompactionStep(u64),
     Close(TopicId),
 }
 
@@ -121,7 +121,8 @@ pub(crate) enum BackfillStep {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MaintenanceProposal {
     Expire(SegmentId),
-    Compaction,
+    /// With the number of the pass.
+    Compaction(u64),
     FailoverSeal(SegmentId),
     /// About the gap at this offset.
     Testimony(SegmentId, types::Offset),

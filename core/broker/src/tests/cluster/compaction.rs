@@ -118,6 +118,30 @@ fn last_values_remain_through_splits_and_merges_also_with_a_full_key_map() {
 }
 
 #[test]
+fn passes_run_at_once_unless_they_share_an_ancestor() {
+    use crate::tests::fixed_writes::grow;
+
+    for (division, concurrent) in [(grow(3), 2), (split(0), 1)] {
+        let cluster = &mut new_cluster(InMemory, 1);
+        configure(cluster, |config| config.compaction.passes_max = 2);
+        assert!(matches!(cluster.call(0, division), Reply::Ok(_)));
+        write(cluster, "a1 b1 c1 d1 e1 f1 g1 h1 a2 b2 c2 d2 e2 f2 g2 h2");
+        cluster.nodes[0].holds_tasks = true;
+        set(cluster, CLEANUP_POLICY, "compact");
+        cluster.wait_until("one more range is due", |cluster| {
+            cluster.nodes[0].node.gauges().compaction.ranges_due > concurrent
+        });
+        assert_eq!(cluster.nodes[0].node.maintenance.compactor().pass_count(), concurrent);
+
+        cluster.nodes[0].holds_tasks = false;
+        settle(cluster);
+        let mut values = cluster.read_all(0, "t");
+        values.sort();
+        assert_eq!(values, ["a2", "b2", "c2", "d2", "e2", "f2", "g2", "h2"]);
+    }
+}
+
+#[test]
 fn pass_returns_no_records_to_the_nodes_that_a_reassignment_has_emptied() {
     let cluster = &mut held_pass(InMemory);
     assert_eq!(cluster.call(0, crate::tests::fixed_writes::grow(2)), Reply::DONE);

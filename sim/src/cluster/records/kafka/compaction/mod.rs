@@ -90,6 +90,7 @@ pub(super) fn settings(pairs: &[(&str, &str)]) -> SettingChanges {
 impl Compaction {
     pub(super) fn configure(&self, config: &mut Config) {
         config.compaction.interval = Duration::from_millis(400);
+        config.compaction.passes_max = 3;
         config.compaction.map_bytes_max = self.map_bytes_max;
         config.retention.interval = Duration::from_millis(700);
     }

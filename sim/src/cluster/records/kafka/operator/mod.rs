@@ -137,6 +137,7 @@ impl Careless {
         config.retention.trash = Duration::from_secs(86_400);
         config.retention.interval = Duration::from_millis(900);
         config.compaction.interval = Duration::from_millis(900);
+        config.compaction.passes_max = 3;
         // No replica decays here.
         config.scrub.interval = None;
         if self.has_small_tables {

@@ -77,6 +77,7 @@ impl Transactions {
     pub(super) fn configure(&self, config: &mut Config) {
         if self.is_enabled() {
             config.compaction.interval = Duration::from_millis(700);
+            config.compaction.passes_max = 3;
         }
         if self.retention.is_some() {
             config.retention.interval = Duration::from_millis(700);
