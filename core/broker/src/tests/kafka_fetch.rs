@@ -100,18 +100,21 @@ fn search_summarizes_only_a_segment_that_it_has_read_completely() {
 }
 
 #[test]
-fn scans_share_a_pace_and_are_not_repeated() {
+fn scans_run_as_short_tasks_and_are_not_repeated() {
     let mut broker = TestBroker::with_topic();
     (0..10).for_each(|_| _ = broker.call(produce("t", &[&"x".repeat(500_000)])));
     let search = |at| list(Target::Time(at));
     let nothing = Reply::from(api::Reply::Offsets { results: vec![Ok(None)], leader_epoch: 0 });
-    // Each search decodes 5 MB, which pauses scans for 20 ms.
+    broker.holds_tasks = true;
     let ids = [1, 2].map(|at| broker.send(search(at)));
-    for expected in [None, Some(nothing.clone())] {
-        broker.advance(Duration::from_millis(30));
-        assert_eq!(ids.map(|id| broker.reply(id)), [expected.clone(), expected]);
+    // Each batch takes a task.
+    for _ in 0..10 {
+        assert_eq!(ids.map(|id| broker.reply(id)), [None, None]);
+        broker.run_held_tasks();
     }
-    assert_eq!(broker.call(search(3)), nothing);
+    assert_eq!(ids.map(|id| broker.reply(id)), [Some(nothing.clone()), Some(nothing.clone())]);
+    assert_eq!(broker.call(search(3)), nothing, "it needs no task");
+    broker.holds_tasks = false;
     let Some(api::Reply::Offsets { results: found, .. }) =
         api::Request::reply(broker.call(list(Target::Time(0))))
     else {
@@ -161,10 +164,17 @@ fn search_that_is_always_interrupted_finishes() {
         let answered = (0..20).find_map(|attempt| {
             broker.advance(Duration::from_millis(100));
             broker.call(produce("t", &["more"]));
+            broker.holds_tasks = true;
             let id = broker.send(list(target));
-            broker.run_to_idle();
+            broker.run_held_tasks();
+            broker.run_held_tasks();
             let reply = broker.reply(id);
             broker.step(Event::Disconnected(id.connection));
+            let used = broker.node.gauges().reads.replies.used;
+            assert_eq!(used > 0, reply.is_none(), "a task is paid for although its client has gone");
+            broker.holds_tasks = false;
+            broker.run_held_tasks();
+            assert_eq!(broker.node.gauges().reads.replies.used, 0);
             reply.map(|reply| (attempt > 0, reply))
         });
         assert_eq!(answered, Some((true, found_at(offset))));

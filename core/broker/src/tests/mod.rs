@@ -260,6 +260,15 @@ impl TestBroker {
         }
     }
 
+    /// Finishes the tasks that are held, newest first. Those that follow from them are held in turn.
+    fn run_held_tasks(&mut self) {
+        self.run_to_idle();
+        for task in std::mem::take(&mut self.tasks).into_iter().rev() {
+            self.step(Event::Computed(task.run()));
+        }
+        self.run_to_idle();
+    }
+
     /// Runs both disks until they are idle.
     fn run_to_idle(&mut self) {
         loop {

@@ -45,7 +45,7 @@ pub enum Output {
     Nothing,
     /// The number of a compaction pass and its state, whose type this layer cannot name.
     Compaction(u64, Arc<dyn std::any::Any + Send + Sync>),
-    /// The same for a suspended read and its decoded batches.
+    /// The same for a reader and its batches.
     Batches(Arc<dyn std::any::Any + Send + Sync>),
     /// The same for a job of tiered storage, with its tag.
     Job(u64, Arc<dyn std::any::Any + Send + Sync>),

@@ -1,7 +1,7 @@
 //! Finds a partition's first record with at least a given timestamp, or with its largest one.
 //!
 //! Record timestamps have no order, so only a segment's summary lets the search skip it, or start in its middle.
-//! A sealed segment that has none is scanned, and gets one. Scans decode on the node's thread, so they are paced.
+//! A sealed segment that has none is scanned, and gets one. Scans decode on the compute pool.
 //! A scan can outlast any timeout, so each search continues from the progress of the last one for the same target.
 
 use std::ops::Range;
@@ -18,7 +18,7 @@ use super::{projection, start_of};
 use crate::api::kafka::fetch::{Error, Listed};
 use crate::kafka::Deps;
 use crate::payload::{self, MalformedBatch, Projection};
-use crate::read::{Caller, Found, Search};
+use crate::read::{Batches, Caller, Found, Search};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::read::TimeOffset;
 
@@ -87,6 +87,15 @@ struct Scan {
     summary: Option<Summary>,
     reaches_sealed_end: bool,
     has_started: bool,
+}
+
+/// What a task has made of a copy of a scan. The progress that is saved meanwhile stays valid without it.
+#[derive(Clone)]
+struct Examined {
+    scan: Scan,
+    best: Option<Listed>,
+    batches: Batches,
+    has_reached_goal: Result<bool, MalformedBatch>,
 }
 
 impl TimeSearch {
@@ -267,6 +276,19 @@ impl Scan {
         best: &mut Option<Listed>,
         has_passed_loss: &mut bool,
     ) -> Poll<Result<bool, Error>> {
+        if let Some(examined) = deps.reader.findings::<Examined>(caller.tag) {
+            *self = examined.scan;
+            *best = examined.best;
+            let batches = examined.batches;
+            match examined.has_reached_goal {
+                Ok(true) => return Poll::Ready(Ok(true)),
+                Ok(false) => deps.reader.finish(deps.ctx, deps.writer, caller, batches, None),
+                Err(MalformedBatch) => {
+                    return Poll::Ready(Err(batches.malformed(deps.ctx, self.unread.start).into()));
+                }
+            }
+            self.skip_older(deps, *best);
+        }
         while !self.unread.is_empty() {
             match ready!(deps.reader.read(
                 deps.ctx,
@@ -275,22 +297,12 @@ impl Scan {
                 self.segment.range,
                 self.unread.clone()
             ))? {
-                Found::Batches(mut batches) => {
-                    let mut decoded = 0;
-                    while let Some(batch) = batches.next_whole_if(|_| decoded < limits::READ_WINDOW_BYTES) {
-                        match self.examine(batch, best, &mut decoded) {
-                            Ok(true) => return Poll::Ready(Ok(true)),
-                            Ok(false) => self.unread.start = batch.header.end_offset(),
-                            Err(_) => {
-                                return Poll::Ready(Err(batches
-                                    .malformed(deps.ctx, self.unread.start)
-                                    .into()));
-                            }
-                        }
-                    }
-                    deps.reader.finish(deps.ctx, deps.writer, caller, batches, None);
-                    self.skip_older(deps, *best);
-                    ready!(deps.reader.pace(deps.ctx, caller.tag, decoded));
+                Found::Batches(batches) => {
+                    let scan = self.clone();
+                    let best = *best;
+                    deps.reader
+                        .examine(deps.ctx, caller, batches, move |batches| scan.examine_some(batches, best));
+                    return Poll::Pending;
                 }
                 Found::Gap(gap) if gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss => {
                     return Poll::Ready(Err(Error::Storage));
@@ -316,6 +328,23 @@ impl Scan {
         if next > self.unread.start {
             (self.unread.start, self.summary) = (next, None);
         }
+    }
+
+    /// The work of one task. It is short, so that other readers get their turns.
+    fn examine_some(mut self, mut batches: Batches, mut best: Option<Listed>) -> Examined {
+        let from = batches.offsets.start;
+        let is_paid_for = |batch: &Batch| batch.header.base_offset <= from || !payload::is_large(batch);
+        let mut decoded = 0;
+        let mut has_reached_goal = Ok(false);
+        while decoded < limits::READ_WINDOW_BYTES {
+            let Some(batch) = batches.next_whole_if(is_paid_for) else { break };
+            has_reached_goal = self.examine(batch, &mut best, &mut decoded);
+            if has_reached_goal != Ok(false) {
+                break;
+            }
+            self.unread.start = batch.header.end_offset();
+        }
+        Examined { scan: self, best, batches, has_reached_goal }
     }
 
     fn examine(

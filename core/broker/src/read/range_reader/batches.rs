@@ -71,9 +71,9 @@ impl Batches {
         self.decoded.is_empty() && self.stored.first().is_some_and(payload::needs_decoding)
     }
 
-    /// The decoded size of the first batch, if that is [large](payload::is_large).
-    pub(super) fn large_bytes(&self) -> Option<usize> {
-        self.stored.first().filter(|batch| payload::is_large(batch)).map(payload::decoded_bytes)
+    /// The memory of a task that decodes the first batch, whatever its size, and then a few more.
+    pub(super) fn task_bytes(&self) -> usize {
+        self.buffer_bytes + self.stored.first().map_or(0, payload::decoded_bytes).max(DECODE_AHEAD_BYTES)
     }
 
     pub(super) fn decode_ahead(&mut self) {

@@ -63,7 +63,7 @@ pub(crate) struct Allowance {
     pub(crate) memory: Charge,
     /// The memory that other readers hold or await for the same reply.
     pub(crate) sibling_bytes: usize,
-    /// Pays for the store read or the decoding in flight.
+    /// Pays for the store read in flight.
     reserved: Charge,
     /// The quota when the reply began.
     limit: Option<Box<Limit>>,
@@ -110,9 +110,9 @@ impl Allowance {
         self.memory.resize(self.memory.amount() + bytes);
     }
 
-    /// Replaces what is paid in advance.
-    pub(super) fn reserve(&mut self, bytes: usize) {
-        self.reserved = self.memory.account().map(|account| account.take(bytes)).unwrap_or_default();
+    /// Pays for `bytes` that are no part of the reply.
+    pub(super) fn charge(&self, bytes: usize) -> Charge {
+        self.memory.account().map(|account| account.take(bytes)).unwrap_or_default()
     }
 
     /// Whether a reply may grow by `bytes`. Replies shrink as the share fills, which leaves room for the
@@ -161,7 +161,7 @@ impl ReadBudget {
         frame_bytes: usize,
     ) {
         let largest = self.largest_batches.get(&topic).copied().unwrap_or(frame_bytes);
-        allowance.reserve(largest.max(window));
+        allowance.reserved = allowance.charge(largest.max(window));
     }
 
     /// Whether the reader may take the `bytes` that its store read returned. If not, it reads them again

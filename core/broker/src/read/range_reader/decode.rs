@@ -1,65 +1,111 @@
-//! Decodes compacted batches off the core thread. A native reader's cursor depends on the offsets of their records,
-//! so this cannot be left to the connection, as it is for other batches.
+//! Has the compute pool decode the batches whose records the node itself must know.
 //!
-//! Large batches are decoded here too. They would hold up heartbeats, on either thread.
+//! A native reader's cursor depends on the offsets in a compacted batch, and on the keys if it reads only some. That
+//! cannot be left to the connection, as it is for other batches. A large batch would hold up heartbeats on either
+//! thread.
+//!
+//! Each task pays for its batches from the reply pool until it ends, also if its caller has gone. That bounds their
+//! number, because a user whose share is full starts no read.
 
 use std::any::Any;
 use std::sync::Arc;
 use std::task::Poll;
 
 use super::batches::Batches;
-use super::{Answer, Found, RangeReader, ReadResult};
+use super::{Answer, Found, ReadResult};
 use crate::api::task::{Output, Priority};
+use crate::budget::Charge;
 use crate::context::Context;
-use crate::read::{Caller, Reader};
-use crate::runtime::tags::read::ReadTag;
+use crate::read::{Caller, Reader, complete};
+use crate::runtime::tags::read::{ReadOutcome, ReadTag};
 
-/// Bounds the memory of the tasks, and the wait of a snapshot behind them. Further reads decode on the core thread.
-const TASKS_MAX: usize = 16;
 /// A caller that discards most records could otherwise go through all cached blocks in one step.
 const UNINTERRUPTED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-impl RangeReader {
-    /// Suspends a read whose first batch must be decoded, or whose caller has not waited for a long time.
-    pub(super) fn decode(
-        &mut self,
-        ctx: &mut Context,
-        caller: &mut Caller,
-        result: ReadResult,
-    ) -> Poll<ReadResult> {
-        let mut batches = match result {
-            Ok(Found::Batches(batches)) if !caller.needs_whole_batches && batches.needs_decoding() => batches,
-            Ok(Found::Batches(batches)) if caller.uninterrupted_bytes > UNINTERRUPTED_BYTES_MAX => batches,
-            other => return Poll::Ready(other),
-        };
-        caller.uninterrupted_bytes = 0;
-        let needs_slices = !caller.needs_whole_batches;
-        if let Some(bytes) = batches.large_bytes().filter(|_| needs_slices) {
-            // The reply pool bounds the number of these tasks.
-            caller.allowance.reserve(bytes + batches.shared_bytes());
-        } else if self.decoding >= TASKS_MAX {
-            if needs_slices {
-                batches.decode_ahead();
-            }
-            return Poll::Ready(Ok(Found::Batches(batches)));
+/// The result of a caller's own work, whose type only that caller knows.
+pub(super) type Findings = Arc<dyn Any + Send + Sync>;
+
+/// What a task returns.
+#[derive(Clone)]
+struct Finished {
+    tag: ReadTag,
+    product: Product,
+    memory: Charge,
+}
+
+#[derive(Clone)]
+enum Product {
+    /// For a suspended read.
+    Decoded(Box<Batches>),
+    Examined(Findings),
+}
+
+/// Suspends a read whose first batch must be decoded, or whose caller has not waited for a long time.
+pub(super) fn decode(ctx: &mut Context, caller: &mut Caller, result: ReadResult) -> Poll<ReadResult> {
+    let needs_slices = !caller.needs_whole_batches;
+    let mut batches = match result {
+        Ok(Found::Batches(batches)) if needs_slices && batches.needs_decoding() => batches,
+        Ok(Found::Batches(batches)) if caller.uninterrupted_bytes > UNINTERRUPTED_BYTES_MAX => batches,
+        other => return Poll::Ready(other),
+    };
+    let bytes = batches.task_bytes();
+    start_task(ctx, caller, bytes, move || {
+        if needs_slices {
+            batches.decode_ahead();
         }
-        self.decoding += 1;
-        let tag = caller.tag;
-        ctx.rt.compute(Priority::Read, move || {
-            if needs_slices {
-                batches.decode_ahead();
-            }
-            Output::Batches(Arc::new((tag, batches)))
-        });
-        Poll::Pending
-    }
+        Product::Decoded(Box::new(batches))
+    });
+    Poll::Pending
+}
+
+fn start_task(
+    ctx: &mut Context,
+    caller: &mut Caller,
+    bytes: usize,
+    work: impl FnOnce() -> Product + Clone + Send + Sync + 'static,
+) {
+    caller.uninterrupted_bytes = 0;
+    let tag = caller.tag;
+    let memory = caller.allowance.charge(bytes);
+    ctx.rt.compute(Priority::Read, move || {
+        Output::Batches(Arc::new(Finished { tag, product: work(), memory }))
+    });
 }
 
 impl Reader {
+    /// Runs `work` on the compute pool. The caller's tag comes back, and the caller then takes the
+    /// [`findings`](Self::findings). Only the first of the batches is paid for if it is large.
+    pub(crate) fn examine<T: Any + Send + Sync>(
+        &mut self,
+        ctx: &mut Context,
+        caller: &mut Caller,
+        batches: Batches,
+        work: impl FnOnce(Batches) -> T + Clone + Send + Sync + 'static,
+    ) {
+        self.ranges.findings.insert(caller.tag, None);
+        let bytes = batches.task_bytes();
+        start_task(ctx, caller, bytes, move || Product::Examined(Arc::new(work(batches))));
+    }
+
+    /// `None` if the tag has come back from anything but [`examine`](Self::examine).
+    pub(crate) fn findings<T: Any + Clone + Send + Sync>(&mut self, tag: ReadTag) -> Option<T> {
+        let findings = self.ranges.findings.remove(&tag)?.expect("a caller waits for its tag");
+        Some(Arc::unwrap_or_clone(findings.downcast::<T>().expect("a caller knows what its work returns")))
+    }
+
     pub(crate) fn on_decoded(&mut self, ctx: &mut Context, output: Arc<dyn Any + Send + Sync>) {
-        let (tag, batches): (ReadTag, Batches) =
-            Arc::unwrap_or_clone(output.downcast().expect("the task returns its batches"));
-        self.ranges.decoding -= 1;
-        self.ranges.answer(ctx, tag, Answer::Decoded(Box::new(batches)));
+        let finished = output.downcast::<Finished>().expect("only `start_task` makes this output");
+        let Finished { tag, product, memory } = Arc::unwrap_or_clone(finished);
+        // The caller resumes within this step, and pays for what it keeps.
+        drop(memory);
+        match product {
+            Product::Decoded(batches) => self.ranges.answer(ctx, tag, Answer::Decoded(batches)),
+            Product::Examined(findings) => {
+                if let Some(slot) = self.ranges.findings.get_mut(&tag) {
+                    *slot = Some(findings);
+                    complete(ctx, tag, ReadOutcome::Readable);
+                }
+            }
+        }
     }
 }

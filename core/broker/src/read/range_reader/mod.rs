@@ -78,7 +78,7 @@ impl Reader {
         let at = Target { range, from: offsets.start, until: offsets.end };
         let mut result = self.ranges.read(ctx, writer, caller, at);
         if let Poll::Ready(found) = result {
-            result = self.ranges.decode(ctx, caller, found);
+            result = decode::decode(ctx, caller, found);
         }
         if let Poll::Ready(Ok(Found::Batches(batches))) = &mut result
             && let Some(stable) = self.ranges.stable_for(ctx, writer, caller, range)
@@ -145,8 +145,8 @@ pub(super) struct RangeReader {
     readahead: Readahead,
     partial_batches: PartialBatchCache,
     budget: ReadBudget,
-    /// The number of tasks that decode batches.
-    decoding: usize,
+    /// The callers whose batches a task examines, each with the result once that has arrived.
+    findings: SortedMap<ReadTag, Option<decode::Findings>>,
     pub(super) corrupt: CorruptSpans,
     pub(super) end_checks: EndChecks,
     pub(super) watermarks: Watermarks,
@@ -180,7 +180,7 @@ impl RangeReader {
             readahead: Readahead::new(limits.read_cache_bytes),
             partial_batches: PartialBatchCache::new(limits.read_cache_bytes),
             budget: ReadBudget::new(limits),
-            decoding: 0,
+            findings: SortedMap::new(),
             corrupt: CorruptSpans::default(),
             end_checks: EndChecks::default(),
             watermarks: Watermarks::default(),
@@ -193,6 +193,7 @@ impl RangeReader {
 
     pub(super) fn cancel(&mut self, tag: ReadTag) {
         self.suspended.remove(&tag);
+        self.findings.remove(&tag);
     }
 
     /// Returns the tag of a suspended read to its caller, unless the read was cancelled.
@@ -225,7 +226,6 @@ impl RangeReader {
             Answer::Watermark { succeeded: true } => {}
             Answer::Barrier { confirmed } => caller.bounds_barrier = Some(confirmed),
             Answer::Decoded(batches) => {
-                caller.allowance.reserve(0);
                 // Retention or a swap may have removed the segment meanwhile.
                 if self.readable_until(ctx, writer, (batches.segment, at.from)) >= Some(batches.offsets.end) {
                     return Poll::Ready(Ok(Found::Batches(*batches)));

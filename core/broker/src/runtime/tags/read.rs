@@ -55,7 +55,7 @@ pub(crate) enum GroupsRead {
 /// What comes back with a [`ReadTag`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadOutcome {
-    /// A disk or a peer has answered. The caller repeats its `read`.
+    /// A disk, a peer or a task has answered. The caller repeats its `read`.
     Readable,
     /// The caller has left the queue for memory and quota, and repeats its `read`.
     Admitted,
