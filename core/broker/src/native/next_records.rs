@@ -85,13 +85,20 @@ impl Search {
             self.is_pending = found.is_pending();
             match ready!(found) {
                 Ok(Found::Batches(mut batches)) => {
+                    let Some(filter) = self.key_filter(deps, at) else {
+                        self.fail(Reason::Unavailable);
+                        continue;
+                    };
+                    if deps.reader.index_keys(deps.ctx, caller, &batches, filter.clone(), 1).is_pending() {
+                        self.is_pending = true;
+                        return Poll::Pending;
+                    }
                     let index = self.index;
-                    let bytes = batches.shared_bytes();
-                    let decoded_bytes =
-                        self.scan(deps, range, &mut batches).unwrap_or_else(|MalformedBatch| {
-                            self.fail(reason_of(batches.malformed(deps.ctx, at.next)));
-                            0
-                        });
+                    let decoded_bytes = self.scan(&mut batches, &filter).unwrap_or_else(|MalformedBatch| {
+                        self.fail(reason_of(batches.malformed(deps.ctx, at.next)));
+                        0
+                    });
+                    let bytes = batches.yielded_bytes();
                     deps.reader.finish(deps.ctx, deps.writer, caller, batches, None);
                     if self.index == index {
                         *allowed_bytes = allowed_bytes.saturating_sub(bytes.max(decoded_bytes));
@@ -99,7 +106,6 @@ impl Search {
                             self.fail(Reason::Overloaded);
                         }
                     }
-                    ready!(deps.reader.pace(deps.ctx, caller.tag, decoded_bytes));
                 }
                 Ok(Found::Gap(gap)) if self.is_exact => {
                     self.fail(if gap.is_loss() { Reason::DataLoss } else { Reason::RecordExpired })
@@ -131,21 +137,17 @@ impl Search {
         }
     }
 
-    /// Looks for the current position's record. Returns the number of bytes that it has decoded.
-    fn scan(
-        &mut self,
-        deps: &Deps<'_>,
-        range: RangeId,
-        batches: &mut Batches,
-    ) -> Result<usize, MalformedBatch> {
-        let at = self.positions[self.index];
-        let topic = deps.ctx.meta.resolve(self.topic).ok();
-        let Some((topic, stored)) = topic.and_then(|topic| Some((topic, topic.range(range.seq)?))) else {
-            self.fail(Reason::Unavailable);
-            return Ok(0);
-        };
+    fn key_filter(&self, deps: &Deps<'_>, at: SpanPosition) -> Option<KeyFilter> {
+        let topic = deps.ctx.meta.resolve(self.topic).ok()?;
+        let stored = topic.range(at.range)?;
         let mut filter = KeyFilter::new(KeyLayout::of(topic.row()), stored.span, at.span);
         filter.expired.clone_from(&stored.expired_keys);
+        Some(filter)
+    }
+
+    /// Looks for the current position's record. Returns the uncompressed size of the batches that it has visited.
+    fn scan(&mut self, batches: &mut Batches, filter: &KeyFilter) -> Result<usize, MalformedBatch> {
+        let at = self.positions[self.index];
         let mut bytes = 0;
         for slice in batches {
             let slice = slice?;
@@ -154,12 +156,12 @@ impl Search {
                 break;
             }
             bytes += slice.uncompressed_len();
-            let selection = slice.select(Budget { count: 1, bytes: 0, at_least_one: true }, &filter)?;
+            let selection = slice.select(Budget { count: 1, bytes: 0, at_least_one: true }, filter)?;
             let Some(first) = selection.slices.first() else {
                 self.positions[self.index].next = selection.rest.first;
                 continue;
             };
-            let next = self.describe(first, at, &filter)?;
+            let next = self.describe(first, at, filter)?;
             // Entering a merged range visits its other side again.
             let is_new = self.found.iter().all(|other| other.record.id != next.record.id);
             if is_new && (!self.is_exact || first.first == at.next) {

@@ -23,12 +23,11 @@ mod readahead;
 mod search;
 mod waiting;
 
-use std::task::Poll;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::primary::WatermarkRequest;
-use types::{Instant, NodeId, Offset, RangeId, TopicId};
+use types::{NodeId, Offset, RangeId, TopicId};
 
 use self::empty_intervals::EmptyIntervals;
 use self::high_watermark::locate::Location;
@@ -57,9 +56,6 @@ pub(crate) use range_reader::remote::location_error;
 pub(crate) use search::Search;
 
 const CACHE_TICK: Duration = Duration::from_millis(250);
-/// Limits paced decoding to 250 MB/s per node, which leaves most of the thread to other requests.
-const PACE_NANOS_PER_BYTE: u64 = 4;
-const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Owns the reads, waits and searches in progress, and the high watermarks that bound them.
 #[derive(Debug)]
@@ -72,8 +68,6 @@ pub(crate) struct Reader {
     /// Counts wake-ups, so that a caller whose wake-up was queued can tell that it has missed another.
     wakes: u64,
     rotation: usize,
-    /// When the decoding so far is paid for.
-    paced_until: Option<Instant>,
 }
 
 /// The readable offsets of a range: `start..committed`.
@@ -95,7 +89,6 @@ impl Reader {
             long_polls: LongPolls::new(config.long_polls_max),
             wakes: 0,
             rotation: 0,
-            paced_until: None,
         }
     }
 
@@ -111,19 +104,6 @@ impl Reader {
             true => _ = self.ranges.watermarks.query_watermark(ctx, range),
             false => self.ranges.watermarks.poll_watermark(ctx, range),
         }
-    }
-
-    /// Counts bytes that were decoded for no reply, so that no reply's size bounds the work. After `Pending`, the
-    /// tag comes back when it is the caller's turn again.
-    pub(crate) fn pace(&mut self, ctx: &mut Context, tag: ReadTag, bytes: usize) -> Poll<()> {
-        let from = self.paced_until.map_or(ctx.rt.now, |until| until.max(ctx.rt.now));
-        let until = from.plus(Duration::from_nanos(bytes as u64 * PACE_NANOS_PER_BYTE));
-        self.paced_until = Some(until);
-        if bytes == 0 || until.since(ctx.rt.now) < PAUSE_MIN {
-            return Poll::Ready(());
-        }
-        ctx.rt.timers.set(ReadTimer::Pace(tag), until);
-        Poll::Pending
     }
 
     /// Drops the tag's read or wait. An outcome that is already queued still arrives, so only the tag of a wait
@@ -199,7 +179,6 @@ impl Reader {
             }
             ReadTimer::LongPoll(tag) => self.end_waits(ctx, vec![tag], ReadOutcome::TimedOut),
             ReadTimer::Search(tag) => self.resume_search(ctx, writer, tag, false),
-            ReadTimer::Pace(tag) => complete(ctx, tag, ReadOutcome::Readable),
             ReadTimer::Download(topic) => self.wake_topic(ctx, topic),
             ReadTimer::IdleCheck => self.check_idle_readers(ctx),
             ReadTimer::Admit => self.ranges.admit_queued(ctx),

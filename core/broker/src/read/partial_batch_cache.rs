@@ -35,7 +35,7 @@ impl PartialBatchCache {
     pub(crate) fn take(&mut self, segment: SegmentId, first: Offset) -> Option<(Remainder, usize)> {
         let (order, slice, buffer_bytes) = self.slices.remove(&(segment, first))?;
         self.order.remove(&order);
-        self.bytes -= buffer_bytes;
+        self.bytes -= buffer_bytes + slice.index_bytes();
         Some((slice, buffer_bytes))
     }
 
@@ -45,7 +45,7 @@ impl PartialBatchCache {
         }
         drop(self.take(segment, slice.span().start));
         let key = (segment, slice.span().start);
-        self.bytes += buffer_bytes;
+        self.bytes += buffer_bytes + slice.index_bytes();
         self.order.insert(self.next, key);
         self.slices.insert(key, (self.next, slice, buffer_bytes));
         self.next += 1;

@@ -366,3 +366,39 @@ fn filter_limit_ends_a_fetch_but_not_a_scan() {
     assert!(page.values.is_empty(), "{page:?}");
     assert_eq!(broker.fetch_page(fetch_from("t", &page.cursor)).values, ["unread"]);
 }
+
+#[test]
+fn a_task_indexes_the_keys_of_each_filtered_batch_once() {
+    use types::cursor::{Cursor, SpanPosition};
+
+    let mut broker = TestBroker::with_topic();
+    let keyspace = types::Keyspace::from_bits(16).unwrap();
+    let (low, high) = keyspace.full_span().split().unwrap();
+    let position = |key: &str| keyspace.position(types::keyspace::KeyHash::Xxh32, key.as_bytes());
+    let key_in = |span: types::KeySpan| {
+        (0..100).map(|key| format!("k{key}")).find(|key| span.contains(position(key))).unwrap()
+    };
+    let own = key_in(low);
+    let other = key_in(high);
+    for [first, second] in [["a", "b"], ["c", "d"]] {
+        let records = [(own.as_str(), first), (other.as_str(), "x"), (own.as_str(), second)];
+        assert_eq!(broker.call(produce_keyed("t", &records)), produced(3));
+    }
+    let mut cursor = Cursor::decode(&broker.fetch_page(fetch("t")).cursor).unwrap();
+    assert!(matches!(broker.call(split(0)), Reply::Ok(_)));
+    let end = SpanPosition { span: high, ..cursor.positions[0] };
+    cursor.positions = vec![SpanPosition { span: low, next: types::Offset::ZERO, ..end }, end];
+
+    broker.holds_tasks = true;
+    let mut token = cursor.encode();
+    for (value, tasks) in [("a", 1), ("b", 0), ("c", 1), ("d", 0)] {
+        let id = broker.send(Request::Fetch(Fetch { max: 1, ..fetch_from("t", &token) }));
+        broker.run_to_idle();
+        assert_eq!(broker.tasks.len(), tasks, "{value}");
+        broker.run_held_tasks();
+        let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("no page has {value}") };
+        let page = Page::decode(fetched);
+        assert_eq!(page.values, [value]);
+        token = page.cursor;
+    }
+}

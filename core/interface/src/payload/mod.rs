@@ -11,6 +11,7 @@ mod compact;
 mod import;
 mod kafka_batch;
 mod kafka_read;
+mod key_index;
 mod partition;
 mod routes;
 mod slice;

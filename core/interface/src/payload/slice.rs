@@ -1,11 +1,12 @@
 //! Slices stored batches at record boundaries for readers that need only part of a batch.
 //!
 //! The node passes on a batch that fits, and cuts a compressed one by its offsets alone. The connection then
-//! decompresses it, once for all its slices. The node decompresses only if the cursor depends on the records:
-//! to filter them by key, or to meet a byte limit that is smaller than the batch.
+//! decompresses it, once for all its slices. The node decompresses only to meet a byte limit that is smaller
+//! than the batch, or to count a part of it against a quota.
 //!
 //! A Kafka batch is treated like a compressed one, and is converted wherever that would be decompressed.
-//! A task of the node decodes a compacted batch, whose offsets depend on its records, and a large one.
+//! A task of the node decodes a compacted batch, whose offsets depend on its records, and a large one. It also
+//! indexes the keys of a batch that is filtered.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -14,9 +15,10 @@ use bytes::Bytes;
 use storage::format::batch::{Batch, Seed};
 use types::keyspace::KeyHash;
 use types::record::RecordScanner;
-use types::{Compression, Encoding, KeySet, KeySpan, Keyspace, Offset, SegmentId, WallTime};
+use types::{Compression, Encoding, KeySet, KeySpan, Keyspace, Offset, Position, SegmentId, WallTime};
 
-use super::{Decoded, KeyLayout, MalformedBatch, Offsets, Record, sparse, uncompressed_len};
+use super::key_index::KeyIndex;
+use super::{Decoded, KeyLayout, MalformedBatch, Offsets, sparse, uncompressed_len};
 
 /// Below this size, recomputing the checksum is faster than deriving it from the stored one.
 const STORED_CRC_BYTES_MIN: u32 = 8 * 1024;
@@ -30,7 +32,9 @@ pub struct BatchSlice {
     /// CRC-32 of `records`, computed when they were produced. Absent for partial or small batches.
     pub crc: Option<u32>,
     uncut: Option<Arc<Uncut>>,
-    /// The memory that decoding a compacted batch has taken. Only its first slice with records has any.
+    /// Covers all of `records`, which are then uncompressed.
+    keys: Option<Arc<KeyIndex>>,
+    /// The memory that a task has taken to decode the batch. Only its first slice with records has any.
     expanded_bytes: u32,
     pub count: u32,
     /// Where the slice starts. An empty one is positioned after the records before it.
@@ -76,6 +80,7 @@ impl Remainder {
             encoding: Encoding::PLAIN,
             crc: None,
             uncut: None,
+            keys: None,
             expanded_bytes: if batch.header.flags.encoding().is_plain() { 0 } else { bytes.len() as u32 },
             count: count - skipped,
             first: from,
@@ -88,6 +93,32 @@ impl Remainder {
     #[inline]
     pub fn span(&self) -> Range<Offset> {
         self.slice.first..self.slice.end
+    }
+
+    /// The same records, prepared so that [`BatchSlice::select`] reads none of them. This reads them all.
+    pub fn indexed(&self, filter: &KeyFilter) -> Result<Self, MalformedBatch> {
+        let decoded = Decoded { offsets: self.offsets.clone(), ..self.slice.decode()? };
+        let keys = KeyIndex::new(&decoded, filter)?;
+        let mut slice = self.slice.part(decoded.bytes, self.span(), self.slice.count);
+        slice.keys = Some(Arc::new(keys));
+        slice.expanded_bytes = self.slice.decoded_bytes() as u32;
+        Ok(Self { slice, offsets: decoded.offsets })
+    }
+
+    pub fn is_indexed(&self, filter: &KeyFilter) -> bool {
+        self.slice.keys_for(filter).is_some()
+    }
+
+    /// The number of records that match `filter`, or 0 unless they are indexed.
+    pub fn match_count(&self, filter: &KeyFilter) -> usize {
+        let Some(keys) = self.slice.keys_for(filter) else { return 0 };
+        let entries = keys.entries(self.slice.first, self.slice.count);
+        entries.iter().filter(|entry| filter.matches(entry.position)).count()
+    }
+
+    /// The memory of its index.
+    pub fn index_bytes(&self) -> usize {
+        self.slice.keys.as_deref().map_or(0, KeyIndex::memory_bytes)
     }
 
     /// The same offsets, without records.
@@ -110,6 +141,7 @@ impl Remainder {
         let records = slice.records.split_to(bytes);
         let mut front = slice.part(records, first..next.plus(count.into()), count);
         if count > 0 {
+            front.keys.clone_from(&slice.keys);
             front.expanded_bytes = std::mem::take(&mut slice.expanded_bytes);
         }
         offsets.skip(count);
@@ -147,6 +179,18 @@ impl KeyFilter {
     pub fn new(KeyLayout { keyspace, hash }: KeyLayout, stored: KeySpan, selected: KeySpan) -> Self {
         Self { selected, stored, keyspace, hash, expired: KeySet::default(), until: None }
     }
+
+    fn matches(&self, position: Position) -> bool {
+        self.selected.contains(position) && !self.expired.contains(position)
+    }
+}
+
+/// A record that a selection takes or passes.
+struct Candidate {
+    offset: Offset,
+    /// Where its encoding is.
+    at: Range<usize>,
+    is_match: bool,
 }
 
 /// The result of filtering a [`BatchSlice`].
@@ -188,6 +232,7 @@ impl BatchSlice {
             records: batch.payload.clone(),
             encoding: header.flags.encoding(),
             uncut: None,
+            keys: None,
             expanded_bytes: 0,
             count: header.record_count,
             first: header.base_offset,
@@ -197,7 +242,7 @@ impl BatchSlice {
         match u32::try_from(from.since(full.first)).map_err(|_| MalformedBatch)? {
             0 => Ok(full),
             skip if !full.encoding.is_plain() => Ok(full.split_uncut(skip).1),
-            _ => Ok(full.scan(Budget::records(0), None, |offset, _| offset >= from)?.rest),
+            _ => Ok(full.scan(Budget::records(0), from)?.rest),
         }
     }
 
@@ -236,17 +281,28 @@ impl BatchSlice {
         if bytes_fit && !self.encoding.is_plain() {
             return Ok(self.split_uncut(budget.count));
         }
-        let Selection { mut slices, rest } = self.scan(budget, None, |_, _| true)?;
+        let Selection { mut slices, rest } = self.scan(budget, self.first)?;
         Ok((slices.pop().unwrap_or_else(|| self.empty_at(self.first)), rest))
     }
 
-    /// Takes records that match `filter` and stops at the first that exceeds `budget`.
-    pub fn select(self, budget: Budget, filter: &KeyFilter) -> Result<Selection, MalformedBatch> {
-        let layout = KeyLayout { keyspace: filter.keyspace, hash: filter.hash };
-        self.scan(budget, filter.until, |offset, record| {
-            let position = layout.stored_position(filter.stored, offset, record);
-            filter.selected.contains(position) && !filter.expired.contains(position)
-        })
+    /// Takes records that match `filter` and stops at the first that exceeds `budget`. The result is the same
+    /// whether or not they were [indexed](Remainder::indexed) before.
+    pub fn select(mut self, budget: Budget, filter: &KeyFilter) -> Result<Selection, MalformedBatch> {
+        if self.keys_for(filter).is_none() {
+            self = Remainder::from(self).indexed(filter)?.slice;
+        }
+        let keys = self.keys_for(filter).expect("the records are indexed by now");
+        let mut end = 0;
+        let candidates = keys.entries(self.first, self.count).iter().map(|entry| {
+            let start = end;
+            end += entry.bytes as usize;
+            Ok(Candidate { offset: entry.offset, at: start..end, is_match: filter.matches(entry.position) })
+        });
+        self.gather(&self.records, candidates, budget, filter.until)
+    }
+
+    fn keys_for(&self, filter: &KeyFilter) -> Option<&KeyIndex> {
+        self.keys.as_deref().filter(|keys| keys.suits(filter))
     }
 
     /// Splits after `count` records without reading any, which needs a record at every offset.
@@ -261,21 +317,32 @@ impl BatchSlice {
         )
     }
 
-    fn scan(
+    /// Takes the records at and after `from`, of all keys.
+    fn scan(&self, budget: Budget, from: Offset) -> Result<Selection, MalformedBatch> {
+        let decoded = self.decode()?;
+        let candidates = decoded.records().map(|record| {
+            record.map(|(offset, record)| Candidate { offset, at: record.at, is_match: offset >= from })
+        });
+        self.gather(&decoded.bytes, candidates, budget, None)
+    }
+
+    /// `candidates` describes each of the slice's uncompressed `records`.
+    fn gather(
         &self,
+        records: &Bytes,
+        candidates: impl Iterator<Item = Result<Candidate, MalformedBatch>>,
         budget: Budget,
         until: Option<Offset>,
-        matches: impl Fn(Offset, &Record<'_>) -> bool,
     ) -> Result<Selection, MalformedBatch> {
-        let decoded = self.decode()?;
         let mut runs: Vec<(Range<usize>, Range<Offset>, u32)> = Vec::new();
         let mut kept = 0;
         let mut bytes = 0;
         let mut rest = self.empty_at(self.end);
-        for (seen, record) in (0..).zip(decoded.records()) {
-            let (offset, record) = record?;
+        for (seen, record) in (0..).zip(candidates) {
+            let record = record?;
+            let offset = record.offset;
             let is_beyond = until.is_some_and(|until| offset >= until);
-            if !is_beyond && !matches(offset, &record) {
+            if !is_beyond && !record.is_match {
                 continue;
             }
             bytes += record.at.len();
@@ -283,7 +350,8 @@ impl BatchSlice {
                 || kept == budget.count
                 || (bytes > budget.bytes && !(budget.at_least_one && kept == 0))
             {
-                rest = self.part(decoded.bytes.slice(record.at.start..), offset..self.end, self.count - seen);
+                rest = self.part(records.slice(record.at.start..), offset..self.end, self.count - seen);
+                rest.keys.clone_from(&self.keys);
                 break;
             }
             kept += 1;
@@ -294,14 +362,25 @@ impl BatchSlice {
                 Some(_) | None => runs.push((record.at, offset..offset.plus(1), 1)),
             }
         }
-        let slice = |(at, offsets, count)| self.part(decoded.bytes.slice(at), offsets, count);
+        let slice = |(at, offsets, count)| self.part(records.slice(at), offsets, count);
         Ok(Selection { slices: runs.into_iter().map(slice).collect(), rest })
     }
 
     fn part(&self, records: Bytes, Range { start: first, end }: Range<Offset>, count: u32) -> Self {
         let encoding = Encoding::PLAIN;
         let append_time = self.append_time;
-        Self { records, encoding, crc: None, uncut: None, expanded_bytes: 0, count, first, end, append_time }
+        Self {
+            records,
+            encoding,
+            crc: None,
+            uncut: None,
+            keys: None,
+            expanded_bytes: 0,
+            count,
+            first,
+            end,
+            append_time,
+        }
     }
 
     fn empty_at(&self, offset: Offset) -> Self {

@@ -223,6 +223,34 @@ fn keys_outside_the_span_of_their_range_belong_to_exactly_one_child() {
 }
 
 #[test]
+fn one_index_serves_any_keys_and_pages() {
+    let full = layout().keyspace.full_span();
+    let (low, high) = full.split().unwrap();
+    let record = |key: u8| (Some(key), 100 + usize::from(key));
+    // The second index is of no use, because its positions are those of another span.
+    for (codec, indexed_span) in Compression::ALL.into_iter().flat_map(|codec| [(codec, full), (codec, low)])
+    {
+        let all = Remainder::from(stored(request(codec, (0..60).map(record)), 13));
+        let indexed = all.indexed(&KeyFilter::new(layout(), indexed_span, low)).unwrap();
+        let filter = KeyFilter::new(layout(), full, high);
+        assert_eq!(indexed.is_indexed(&filter), indexed_span == full);
+
+        let mut rest = indexed.split_first().0;
+        let mut taken = BytesMut::new();
+        while rest.count > 0 {
+            let page = rest.select(budget(4, ANY, true), &filter).unwrap();
+            for slice in page.slices {
+                taken.extend_from_slice(&slice.decompressed().unwrap());
+            }
+            rest = page.rest;
+            assert_eq!(Remainder::from(rest.clone()).is_indexed(&filter), rest.count > 0);
+        }
+        let keys = (3..60_u8).filter(|key| high.contains(layout().keyspace.position(layout().hash, &[*key])));
+        assert_eq!(taken.freeze(), request(Compression::None, keys.map(record)).records);
+    }
+}
+
+#[test]
 fn sub_batches_get_the_codec_of_their_topic() {
     use types::settings::TopicCompression::{Gzip, Snappy, Uncompressed};
     let records = || (0..20).map(|key| (Some(key), 600));

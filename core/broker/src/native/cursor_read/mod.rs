@@ -301,7 +301,15 @@ impl CursorRead {
             return Poll::Ready(Err(ReadError::Unavailable));
         }
         let until = self.scan.until.unwrap_or(Offset(u64::MAX));
-        let result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..until);
+        let mut result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..until);
+        let count = self.count_max - self.page.count;
+        if let Poll::Ready(Ok(Found::Batches(batches))) = &result
+            && let Ok(topic) = deps.ctx.meta.resolve(self.topic)
+            && let Some(filter) = self.key_filter(topic, range)
+            && deps.reader.index_keys(deps.ctx, &mut self.caller, batches, filter, count).is_pending()
+        {
+            result = Poll::Pending;
+        }
         self.is_pending = result.is_pending();
         if self.is_pending {
             let (before, after) = self.positions.split_at(self.index);

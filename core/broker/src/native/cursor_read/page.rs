@@ -114,7 +114,7 @@ impl CursorRead {
     }
 
     /// `None` if the current position takes every record of its range.
-    fn key_filter(&self, topic: Live<'_>, range: RangeId) -> Option<KeyFilter> {
+    pub(super) fn key_filter(&self, topic: Live<'_>, range: RangeId) -> Option<KeyFilter> {
         let row = topic.range(range.seq)?;
         let selected = if self.scan.span.is_some() { row.span } else { self.positions[self.index].span };
         let mut filter = KeyFilter::new(KeyLayout::of(topic.row()), row.span, selected);

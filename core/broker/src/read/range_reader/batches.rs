@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use storage::format::batch::{Batch, HEADER_BYTES};
-use types::{Offset, SegmentId};
+use types::{Offset, SegmentId, limits};
 
 use super::{Found, RangeReader, ReadResult, read_failed};
 use crate::context::Context;
-use crate::payload::{self, BatchSlice, MalformedBatch, Remainder};
+use crate::payload::{self, BatchSlice, KeyFilter, MalformedBatch, Remainder};
 use crate::probe::probe;
 use crate::read::high_watermark::locate::Location;
 use crate::read::readahead::Key;
@@ -19,6 +19,8 @@ use crate::write::Writer;
 
 /// How much is decoded at once. What the caller does not take of it is decoded again for its next reply.
 const DECODE_AHEAD_BYTES: usize = 128 * 1024;
+/// How much is indexed at once, unless less has all the records that the caller wants.
+const INDEX_AHEAD_BYTES: usize = limits::CATCH_UP_READ_BYTES_MAX;
 
 /// Yields consecutive committed batches of one segment. The first starts at the offset that was read.
 ///
@@ -36,6 +38,8 @@ pub(crate) struct Batches {
     stored: Arc<Vec<Batch>>,
     /// The next of those batches that [need decoding](payload::needs_decoding).
     decoded: VecDeque<Result<Remainder, MalformedBatch>>,
+    /// Whether a task has indexed the keys. Every batch then comes from `decoded`.
+    is_indexed: bool,
     /// How many of `stored` have been yielded.
     yielded: usize,
     is_sealed: bool,
@@ -52,7 +56,7 @@ impl Iterator for Batches {
             return Some(Ok(self.enter(remainder)));
         }
         let batch = self.stored.get(self.yielded).filter(|_| !self.offsets.is_empty())?;
-        let all = match payload::needs_decoding(batch) {
+        let all = match self.is_indexed || payload::needs_decoding(batch) {
             true => self.decoded.pop_front()?,
             false => Remainder::of(self.segment, batch, self.offsets.start),
         };
@@ -89,6 +93,50 @@ impl Batches {
             }
             let from = self.offsets.start.max(batch.header.base_offset);
             self.decoded.push_back(Remainder::of(self.segment, batch, from));
+        }
+    }
+
+    /// Whether the caller would have to read records to apply `filter`.
+    pub(super) fn needs_index(&self, filter: &KeyFilter) -> bool {
+        !self.is_indexed && self.remainder.as_ref().is_none_or(|remainder| !remainder.is_indexed(filter))
+    }
+
+    /// How many of the batches one task may index, and their uncompressed size. The first may have any size.
+    pub(super) fn indexable(&self) -> (usize, usize) {
+        let mut count = 0;
+        let mut total = 0;
+        for batch in self.stored.iter().take_while(|batch| batch.header.base_offset < self.offsets.end) {
+            let bytes = payload::decoded_bytes(batch).max(batch.payload.len());
+            if count > 0 && total + bytes > INDEX_AHEAD_BYTES {
+                break;
+            }
+            count += 1;
+            total += bytes;
+        }
+        (count, total)
+    }
+
+    /// Indexes the keys of the remainder, or of up to `count` batches until `wanted` records match `filter`.
+    pub(super) fn index_ahead(&mut self, filter: &KeyFilter, count: usize, wanted: usize) {
+        self.is_indexed = true;
+        // The caller finds out that a remainder is malformed when it selects from it.
+        if let Some(Ok(indexed)) = self.remainder.as_ref().map(|remainder| remainder.indexed(filter)) {
+            self.remainder = Some(indexed);
+        }
+        let mut earlier = std::mem::take(&mut self.decoded);
+        let mut matches = 0;
+        for batch in self.stored.iter().take(count) {
+            let from = self.offsets.start.max(batch.header.base_offset);
+            let known = if payload::needs_decoding(batch) { earlier.pop_front() } else { None };
+            let mut all = known.unwrap_or_else(|| Remainder::of(self.segment, batch, from));
+            if !self.is_aborted(batch) {
+                all = all.and_then(|all| all.indexed(filter));
+            }
+            matches += all.as_ref().map_or(0, |all| all.match_count(filter));
+            self.decoded.push_back(all);
+            if matches >= wanted {
+                break;
+            }
         }
     }
 
@@ -138,6 +186,11 @@ impl Batches {
         // A batch that is entered in the middle must be decompressed.
         let entered = self.stored.first().filter(|batch| batch.header.base_offset < self.offsets.start);
         self.buffer_bytes + entered.map_or(0, payload::decoded_bytes)
+    }
+
+    /// The stored size of the batches that have been yielded.
+    pub(crate) fn yielded_bytes(&self) -> usize {
+        stored_bytes(&self.stored[..self.yielded])
     }
 
     /// Reports that the batch at `offset` could not be decoded.
@@ -195,6 +248,7 @@ impl RangeReader {
                 remainder,
                 stored,
                 decoded: VecDeque::new(),
+                is_indexed: false,
                 yielded: 0,
                 is_sealed: false,
                 stable: None,
@@ -238,6 +292,7 @@ impl RangeReader {
             remainder: None,
             stored,
             decoded: VecDeque::new(),
+            is_indexed: false,
             yielded: 0,
             is_sealed,
             stable: None,

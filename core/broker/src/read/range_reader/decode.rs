@@ -11,11 +11,14 @@ use std::any::Any;
 use std::sync::Arc;
 use std::task::Poll;
 
+use types::Offset;
+
 use super::batches::Batches;
-use super::{Answer, Found, ReadResult};
+use super::{Answer, Found, ReadResult, Target};
 use crate::api::task::{Output, Priority};
 use crate::budget::Charge;
 use crate::context::Context;
+use crate::payload::KeyFilter;
 use crate::read::{Caller, Reader, complete};
 use crate::runtime::tags::read::{ReadOutcome, ReadTag};
 
@@ -73,6 +76,34 @@ fn start_task(
 }
 
 impl Reader {
+    /// Has the keys indexed, for a caller that wants `count` records of the batches that it has just read. That read
+    /// must have ended at `filter.until`.
+    ///
+    /// After `Pending`, the caller drops the batches, and acts as if the read had returned `Pending`.
+    pub(crate) fn index_keys(
+        &mut self,
+        ctx: &mut Context,
+        caller: &mut Caller,
+        batches: &Batches,
+        filter: KeyFilter,
+        count: u32,
+    ) -> Poll<()> {
+        if !batches.needs_index(&filter) {
+            return Poll::Ready(());
+        }
+        let until = filter.until.unwrap_or(Offset(u64::MAX));
+        let at = Target { range: batches.segment.range, from: batches.offsets.start, until };
+        self.ranges.suspended.insert(caller.tag, (at, None));
+        let (batch_count, decoded_bytes) = batches.indexable();
+        let bytes = batches.shared_bytes() + decoded_bytes;
+        let mut batches = Box::new(batches.clone());
+        start_task(ctx, caller, bytes, move || {
+            batches.index_ahead(&filter, batch_count, count as usize);
+            Product::Decoded(batches)
+        });
+        Poll::Pending
+    }
+
     /// Runs `work` on the compute pool. The caller's tag comes back, and the caller then takes the
     /// [`findings`](Self::findings). Only the first of the batches is paid for if it is large.
     pub(crate) fn examine<T: Any + Send + Sync>(

@@ -124,8 +124,6 @@ pub(crate) enum ReadTimer {
     LongPoll(ReadTag),
     /// Fails a search that waits for the local primary's fsync.
     Search(ReadTag),
-    /// Ends the pause of a caller that has decoded many records.
-    Pace(ReadTag),
     /// Checks that the node is not cut off from the topics that reads wait on.
     IdleCheck,
     /// Checks the reads that wait for memory or for their quota.
