@@ -21,8 +21,9 @@ use crate::connection::{connect_to_kafka_port, finish};
 
 /// Stands for a group that no earlier input has used.
 const NEW_GROUP: &str = "group-00000000";
-/// These stand for the ids in the latest InitProducerId, JoinGroup and Metadata responses.
+/// These stand for the ids in the latest InitProducerId, Fetch, JoinGroup and Metadata responses.
 const PRODUCER_ID: i64 = i64::from_be_bytes(*b"PRODUCER");
+const FETCH_SESSION_ID: i32 = i32::from_be_bytes(*b"FSID");
 const MEMBER_ID: &str = "test-00000000-0000-0000-0000-000000000000";
 const TOPIC_ID: Uuid = Uuid::from_bytes(*b"the id of topic.");
 /// How long a request may park before the client goes on. No seed parks.
@@ -44,12 +45,14 @@ pub(crate) fn run(mut input: &[u8]) -> bool {
     let mut member = kafka::string(MEMBER_ID);
     let mut topic = TOPIC_ID;
     let mut producer = PRODUCER_ID;
+    let mut fetch_session = FETCH_SESSION_ID;
     while let Some(frame) = frame_len(input).and_then(|len| input.split_off(..len)) {
         let mut frame = frame.to_vec();
         replace(&mut frame, NEW_GROUP.as_bytes(), group.as_bytes());
         replace(&mut frame, MEMBER_ID.as_bytes(), member.as_bytes());
         replace(&mut frame, TOPIC_ID.as_bytes(), topic.as_bytes());
         replace(&mut frame, &PRODUCER_ID.to_be_bytes(), &producer.to_be_bytes());
+        replace(&mut frame, &FETCH_SESSION_ID.to_be_bytes(), &fetch_session.to_be_bytes());
         let Some((key, version, response)) = client.send(frame) else { continue };
         if key == ApiKey::JoinGroup {
             member = decode::<JoinGroupRequest>(version, response).member_id;
@@ -58,8 +61,11 @@ pub(crate) fn run(mut input: &[u8]) -> bool {
         } else if key == ApiKey::Metadata {
             topic = decode::<MetadataRequest>(version, response).topics.pop().map_or(topic, |it| it.topic_id);
         } else if key == ApiKey::Fetch {
-            let topics = decode::<FetchRequest>(version, response).responses;
-            for partition in topics.into_iter().flat_map(|it| it.partitions) {
+            let response = decode::<FetchRequest>(version, response);
+            if response.session_id != 0 {
+                fetch_session = response.session_id;
+            }
+            for partition in response.responses.into_iter().flat_map(|it| it.partitions) {
                 let fetched = client::fetched(&partition.records.unwrap()).unwrap();
                 assert!(fetched.next_offset <= Some(partition.high_watermark));
             }

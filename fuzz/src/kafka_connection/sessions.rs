@@ -5,7 +5,7 @@ use kafka::batch::{Codec, Producer, Record};
 use kafka::messages::*;
 use kafka::{Api, client, consumer, string};
 
-use super::{MEMBER_ID, NEW_GROUP, PRODUCER_ID, TOPIC_ID};
+use super::{FETCH_SESSION_ID, MEMBER_ID, NEW_GROUP, PRODUCER_ID, TOPIC_ID};
 
 /// A struct literal with defaults, which the library's non-exhaustive structs do not allow.
 macro_rules! new {
@@ -38,8 +38,9 @@ pub(crate) fn frames() -> Vec<Vec<u8>> {
 fn sessions() -> impl Iterator<Item = Vec<Bytes>> {
     /// A session, and the last version to run it in.
     type Script = (fn(&mut Session), i16);
-    let scripts: [Script; 12] = [
+    let scripts: [Script; 13] = [
         (records, 18),
+        (fetch_session, 18),
         (classic_group, 9),
         (consumer_group, 1),
         (offsets, 10),
@@ -123,6 +124,28 @@ fn records(it: &mut Session) {
     (0..2).for_each(|_| {
         it.send(new!(FetchRequest { max_wait_ms: 1, min_bytes: 1, topics: vec![asked.clone()] }))
     });
+}
+
+/// Opens a session, adds a partition, repeats an epoch, forgets the partition and closes.
+fn fetch_session(it: &mut Session) {
+    use fetch_request::*;
+    const FIRST_VERSION: i16 = 7;
+    let asked = |number: i32| {
+        let partition = new!(FetchPartition { partition: number, partition_max_bytes: 1000 });
+        vec![new!(FetchTopic { topic: topic(), topic_id: TOPIC_ID, partitions: vec![partition] })]
+    };
+    let in_epoch = |epoch: i32| new!(FetchRequest { session_id: FETCH_SESSION_ID, session_epoch: epoch });
+    let forgotten = new!(ForgottenTopic { topic: topic(), topic_id: TOPIC_ID, partitions: vec![1] });
+    it.create_topic(0);
+    for request in [
+        in_epoch(0).with_topics(asked(0)),
+        in_epoch(1).with_topics(asked(1)),
+        in_epoch(1),
+        in_epoch(2).with_forgotten_topics_data(vec![forgotten]),
+        in_epoch(-1),
+    ] {
+        it.send_from(FIRST_VERSION, request);
+    }
 }
 
 fn transactions(it: &mut Session) {

@@ -25,6 +25,23 @@ pub(super) fn kafka_fetch(partitions: &[PartitionFetch], wait_ms: u64) -> api::R
     })
 }
 
+pub(super) fn as_fetched(reply: Reply) -> api::Fetched {
+    let Some(api::Reply::Fetched(fetched)) = api::Request::reply(reply) else { panic!("no fetch reply") };
+    fetched
+}
+
+/// The fetch that follows `request` and its `reply`, which must have left the first partition idle.
+pub(super) fn with_first_idle(request: api::Request, reply: Reply) -> api::Request {
+    let api::Request::Fetch(mut next) = request else { panic!("no fetch") };
+    let fetched = as_fetched(reply);
+    let data = fetched.partitions[0].as_ref().unwrap();
+    let asked = PartitionFetch { span: Some(data.span), continues: true, ..next.partitions.remove(0) };
+    let partitions = [((data.idle_in.unwrap(), asked.partition), asked)].into();
+    let topic = api::IdleTopic { id: asked.topic, partitions, keys: None };
+    next.idle = api::Idle { topics: vec![topic.into()], last_change: fetched.last_change };
+    api::Request::Fetch(next)
+}
+
 pub(super) fn list(target: Target) -> api::Request {
     api::Request::ListOffsets {
         topic: types::TopicName::new(b"t").unwrap(),
@@ -35,7 +52,7 @@ pub(super) fn list(target: Target) -> api::Request {
 
 /// Each partition's number of records, next offset and high watermark.
 pub(super) fn results(reply: Reply) -> Vec<Result<(u32, u64, u64), Error>> {
-    let Some(api::Reply::Fetched(fetched)) = api::Request::reply(reply) else { panic!("no fetch reply") };
+    let fetched = as_fetched(reply);
     let row = |it: api::PartitionData| (it.frames.serve(true).unwrap().count, it.next, it.bounds.end);
     fetched.partitions.into_iter().map(|result| result.map(row)).collect()
 }

@@ -49,6 +49,8 @@ mod expiry_order;
 #[cfg(feature = "server")]
 mod explain;
 #[cfg(feature = "server")]
+mod fetch_sessions;
+#[cfg(feature = "server")]
 mod fuzz;
 #[cfg(feature = "server")]
 mod http;

@@ -4,7 +4,7 @@ use super::false_end::read_to_the_end;
 use super::races::carries_entries;
 use super::*;
 use crate::api::kafka::fetch::{Error, PartitionFetch, Target};
-use crate::tests::kafka_fetch::{at, kafka_fetch, list, results};
+use crate::tests::kafka_fetch::{at, kafka_fetch, list, results, with_first_idle};
 
 #[test]
 fn cut_off_node_reports_neither_an_end_nor_an_offset_out_of_range() {
@@ -117,4 +117,32 @@ fn silent_primary_holds_up_no_other_partition() {
     let id = cluster.nodes[node].send(kafka_fetch(&[silent, other], 10_000));
     cluster.advance(Duration::from_secs(1));
     assert_eq!(results(cluster.nodes[node].reply(id).unwrap()), [Err(Error::Unavailable), Ok((1, 1, 1))]);
+}
+
+#[test]
+fn idle_partition_wakes_its_fetch_on_every_node() {
+    for node in 0..3 {
+        let (mut cluster, _) = read_to_the_end(OnDisk, 3);
+        let primary = forwarding::primary(&mut cluster, "t");
+        let first = kafka_fetch(&[at(&cluster.nodes[node], 1)], 1000);
+        let reply = cluster.call(node, first.clone());
+        let parked = cluster.nodes[node].send(with_first_idle(first, reply));
+        cluster.deliver_all();
+        assert_eq!(cluster.call(primary, produce("t", &["wakes"])), produced(1));
+        assert_eq!(results(cluster.nodes[node].reply(parked).unwrap()), [Ok((1, 2, 2))]);
+    }
+}
+
+#[test]
+fn cut_off_node_does_not_vouch_for_an_idle_partition() {
+    for node in 0..3 {
+        let (mut cluster, _) = read_to_the_end(OnDisk, 3);
+        let first = kafka_fetch(&[at(&cluster.nodes[node], 1)], 100);
+        let reply = cluster.call(node, first.clone());
+        cluster.isolate(node);
+        cluster.in_flight.retain(|(to, ..)| *to != node);
+        cluster.deliver_all();
+        assert_eq!(cluster.call((node + 1) % 3, produce("t", &["new"])), produced(1));
+        assert_eq!(results(cluster.call(node, with_first_idle(first, reply))), [Err(Error::Unavailable)]);
+    }
 }

@@ -16,7 +16,7 @@ use crate::api::kafka::{Exchange, fetch as reads, produce as writes};
 use crate::api::trace::Requester;
 use crate::metadata::recovery::{Outcome, Outcomes};
 use crate::payload::KafkaBatch;
-use crate::tests::kafka_fetch::{at, kafka_fetch, results};
+use crate::tests::kafka_fetch::{as_fetched, at, kafka_fetch, results, with_first_idle};
 
 const PRODUCER: ProducerId = ProducerId(ProducerId::TRANSACTIONAL | 7);
 
@@ -397,5 +397,23 @@ fn committed_search_by_time_ends_at_the_stable_offset_also_after_an_uncommitted_
                 );
             }
         }
+    }
+}
+
+#[test]
+fn end_of_a_transaction_wakes_an_idle_partition() {
+    for is_commit in [true, false] {
+        let mut it = Fixture::new();
+        it.begin(1, 0, "open");
+        let node = it.other;
+        let reads::Request::Fetch(all) = kafka_fetch(&[at(&it.cluster.nodes[node], 1)], 500) else {
+            panic!()
+        };
+        let blocked = reads::Request::Fetch(reads::Fetch { is_committed: true, ..all });
+        let reply = it.cluster.call(node, blocked.clone());
+        let parked = it.cluster.nodes[node].send(with_first_idle(blocked, reply));
+        it.end(1, is_commit);
+        let data = as_fetched(it.cluster.nodes[node].reply(parked).unwrap()).partitions.remove(0).unwrap();
+        assert_eq!((data.frames.serve(true).unwrap().count, data.stable), (u32::from(is_commit), 3));
     }
 }

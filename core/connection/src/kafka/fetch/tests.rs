@@ -1,5 +1,7 @@
 //! Fetch, ListOffsets and DeleteRecords as a client sees them.
 
+mod sessions;
+
 use std::time::Duration;
 
 use broker::{ConnectionId, Event, Reply};
