@@ -125,6 +125,9 @@ summary! {
     kafka_delivered,
     /// Ends of partitions that were confirmed.
     kafka_ends,
+    /// Fetches that continued a session, and those that found it evicted or at another epoch.
+    incremental_fetches,
+    fetch_sessions_lost,
     /// Times a Kafka member entered a generation.
     kafka_assignments,
     /// Kafka commits acknowledged, and commits of former owners refused.

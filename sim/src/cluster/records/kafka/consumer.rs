@@ -63,6 +63,8 @@ pub(super) struct Consumer {
     /// It keeps its membership and looks up its positions, but neither fetches nor commits.
     pub(super) is_paused: bool,
     fetch_version: i16,
+    /// The limit of each partition in its last fetch.
+    partition_bytes_max: i32,
     stalled_until: u64,
 }
 
@@ -159,7 +161,11 @@ impl World {
 
     pub(super) fn fetch_partitions(&mut self, index: usize, node: NodeId) -> Checked {
         let limits: &[i32] = if self.healing { &[1 << 20] } else { &[1, 500, 3000, 1 << 20] };
-        let limits = (self.pick(limits).saturating_mul(2), self.pick(limits));
+        // A partition stays idle only while its limit stays the same.
+        if !limits.contains(&self.consumer(index).partition_bytes_max) || self.is_unlucky(0.3) {
+            self.consumer(index).partition_bytes_max = self.pick(limits);
+        }
+        let limits = (self.pick(limits).saturating_mul(2), self.consumer(index).partition_bytes_max);
         self.fetch_up_to(index, node, limits)
     }
 
@@ -187,8 +193,7 @@ impl World {
         }
         let mut request = FetchRequest::default().with_topics(vec![asked]);
         (request.max_wait_ms, request.min_bytes, request.max_bytes) = (wait_ms, bytes_min, bytes_max);
-        self.ask((Client::Consumer(index), node), fetch_version, request, move |world, response| {
-            let partitions = &response.responses[0].partitions;
+        self.ask_fetch((Client::Consumer(index), node), fetch_version, request, move |world, partitions| {
             // An earlier version also gets no batches if all that the node read was filtered out.
             let confirms_ends = fetch_version >= GAP_MARKER_VERSION
                 && partitions.iter().flat_map(|data| &data.records).all(|records| records.is_empty());

@@ -13,6 +13,7 @@
 
 pub mod compaction;
 mod consumer;
+mod fetch_session;
 mod member;
 pub mod namesakes;
 pub mod operator;
@@ -60,6 +61,7 @@ pub(in crate::cluster) struct Kafka {
     producers: Vec<Producer>,
     consumers: Vec<Consumer>,
     groups: Vec<Group>,
+    fetch_sessions: SortedMap<(Client, NodeId), fetch_session::FetchSession>,
     transactions: transactions::Transactions,
     namesakes: Option<namesakes::Namesakes>,
     pub(super) careless: Option<operator::Careless>,
@@ -165,6 +167,8 @@ impl Kafka {
         self.compaction.iter().for_each(|compaction| compaction.configure(config));
         if self.is_enabled() {
             config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
+            // Room for about three sessions, so that some are declined or evicted.
+            config.budget.fetch_session_bytes = 16 * 1024;
             config.kafka.group_initial_delay = Duration::from_millis(300);
             config.kafka.group_session_timeout_min = self.session_timeout();
             config.kafka.group_session_timeout_max = self.session_timeout();

@@ -37,7 +37,7 @@ const SETTINGS: Settings = Settings {
     idle_timeout: Duration::MAX,
 };
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Client {
     Compaction(usize),
     Namesake(usize),
@@ -52,6 +52,8 @@ pub(super) enum Client {
     Committed(usize),
     /// Asks for stable offsets.
     Monitor(usize),
+    /// Ends other clients' fetch sessions.
+    SessionCloser,
 }
 
 pub(super) struct Socket {
@@ -170,7 +172,7 @@ impl World {
     fn on_kafka_disconnect(&mut self, client: Client) {
         self.clock.log(|| format!("Kafka {client:?} loses its connection"));
         match client {
-            Client::Compaction(_) | Client::Namesake(_) | Client::Careless(_) => {}
+            Client::Compaction(_) | Client::Namesake(_) | Client::Careless(_) | Client::SessionCloser => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),
             Client::Transactional(_) | Client::Echo(_) | Client::Committed(_) | Client::Monitor(_) => {}

@@ -101,14 +101,12 @@ impl World {
         (request.max_wait_ms, request.min_bytes) = (wait_ms, 1);
         // Version 9 gets no gap markers, and its Zstandard batches are rebuilt.
         let version = self.pick(&[9, 12, 12]);
-        self.ask((client, node), version, request, move |world, response| {
-            response.responses[0].partitions.iter().try_for_each(|data| {
-                match ErrorCode::try_from_code(data.error_code) {
-                    None => world.on_committed_records(index, data),
-                    Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => Ok(()),
-                    Some(ErrorCode::OffsetOutOfRange) => world.skip_expired_records(index, data),
-                    Some(_) => unexpected(data),
-                }
+        self.ask_fetch((client, node), version, request, move |world, partitions| {
+            partitions.iter().try_for_each(|data| match ErrorCode::try_from_code(data.error_code) {
+                None => world.on_committed_records(index, data),
+                Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => Ok(()),
+                Some(ErrorCode::OffsetOutOfRange) => world.skip_expired_records(index, data),
+                Some(_) => unexpected(data),
             })
         })
     }
