@@ -36,7 +36,6 @@ QUICK = (
     "KStreamAggregationIntegrationTest",
 )
 
-FETCH_SESSIONS = "Needs fetch sessions (KIP-227), which Malachi does not offer."
 STORAGE_PLUGIN = "Loads a plugin for remote storage into Kafka's process."
 BETWEEN_BROKERS = "Sends a version of AddPartitionsToTxn that only Kafka's own nodes use."
 ALL_KEYS = "Expects all requests to be listed, with those for delegation tokens and between Kafka's nodes."
@@ -133,8 +132,6 @@ LEFT_OUT = {
     "*.KRaftClusterTest.testUnregisterBroker[*": "Reads the fenced brokers from a broker's memory.",
     "*.testUpdateBrokerConfigNotAffectedByInvalidConfig[*": "Reads a config from the broker's memory.",
     "*.ProduceRequestTest.testCorruptLz4*": METRIC,
-    "*.FetchRequestTest.testEpochValidationWithinFetchSession*": FETCH_SESSIONS,
-    "*.FetchRequestTest.testCreateIncrementalFetch*": FETCH_SESSIONS,
     "*.AddPartitionsToTxnRequestServerTest.test*": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[5]": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[6]": BETWEEN_BROKERS,
@@ -241,6 +238,7 @@ EXCEPTIONS = {
     "*.OffsetsForLeaderEpochRequestTest.testOffsetsForLeaderEpochErrorCodes*": ANY_NODE,
     "*.ProduceRequestTest.testProduceToNonReplica*": ANY_NODE,
     "*RequestTest.testCurrentEpochValidation*": CONSTANT_EPOCH,
+    "*.FetchRequestTest.testEpochValidationWithinFetchSession*": CONSTANT_EPOCH,
     "*.FetchRequestTest.testLastFetchedEpochValidation*": CONSTANT_EPOCH,
     "*.TransactionsTest.testOffsetMetadataInSendOffsetsToTransaction*": COMMITTED_EPOCH,
     "*.FetchRequestTest.testBrokerRespectsPartitionsOrderAndSizeLimits*": (
