@@ -29,7 +29,7 @@ pub const FETCH_RECORDS_DEFAULT: u32 = 100;
 /// Maximum records per fetch.
 pub const FETCH_RECORDS_MAX: u32 = 1000;
 /// Maximum records per `fetch_compressed` without a group. Such a consumer gets one page per round trip.
-pub const CURSOR_FETCH_RECORDS_MAX: u32 = 4000;
+pub const CURSOR_FETCH_RECORDS_MAX: u32 = 16_000;
 /// Batch bytes that one fetch scans while filtering for a key span before it returns its progress so far.
 pub const FETCH_FILTERED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Members of one consumer group on one topic.

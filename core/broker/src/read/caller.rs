@@ -20,6 +20,8 @@ pub(crate) struct Caller {
     pub(crate) waits: bool,
     /// Whether the caller reports the end even though it waits.
     pub(crate) announces_end: bool,
+    /// Whether the caller has records to reply with, and leaves a segment whose watermark is unknown to its next reply.
+    pub(crate) skips_unknown_watermark: bool,
     /// The size of a store read.
     pub(crate) window_bytes: usize,
     /// Whether what another caller has left of a batch will not do.
@@ -53,6 +55,7 @@ impl Caller {
             ticket: 0,
             waits: true,
             announces_end: false,
+            skips_unknown_watermark: false,
             window_bytes: limits::READ_WINDOW_BYTES,
             needs_whole_batches: false,
             reads_uncommitted: false,

@@ -56,6 +56,20 @@ fn only_fetch_compressed_without_a_group_exceeds_1000_records() {
     assert_eq!(counts, [1000, 1000, 4000]);
 }
 
+#[test]
+fn page_without_a_group_grows_with_the_ranges() {
+    let mut broker = TestBroker::with_topic();
+    for range in 0..255 {
+        assert!(matches!(broker.call(split(range)), Reply::Ok(_)));
+    }
+    let large = Fetch { max: u32::MAX, format: FetchFormat::Compressed, ..fetch("t") };
+    let end = broker.fetch_page(large.clone()).cursor;
+    for _ in 0..5 {
+        assert_eq!(broker.call(produce_keyed("t", &[("k", "a"); 900])), produced(900));
+    }
+    assert_eq!(broker.fetch_page(Fetch { cursor: Some(end), ..large }).values.len(), 256 * 16);
+}
+
 /// Eight ranges get a record each before every page, and a page has room for four.
 #[test]
 fn ranges_take_turns_whatever_other_consumers_read() {

@@ -115,7 +115,7 @@ mod tests {
             }
             (fetch.max, fetch.wait_ms)
         });
-        assert_eq!(fetches, [(1000, 0), (4000, 1), (4000, 1), (1000, 2000), (4000, 100)]);
+        assert_eq!(fetches, [(1000, 0), (16_000, 1), (16_000, 1), (1000, 2000), (16_000, 100)]);
         assert_eq!(events, [1000, 1000, 1000, 500, 1, 2]);
         poller.on_failure(Error::TimedOut, &mut inbox, Instant(0)).unwrap();
         while inbox.poll(Waker::noop()).is_ready() {}

@@ -301,6 +301,10 @@ impl CursorRead {
             return Poll::Ready(Err(ReadError::Unavailable));
         }
         let until = self.scan.until.unwrap_or(Offset(u64::MAX));
+        // Among many ranges, some have always just rolled, and a round trip for each would hold up all the others.
+        // A range's first segment is worth the wait, so that a new consumer's first page is complete.
+        self.caller.skips_unknown_watermark =
+            self.reports_gaps && self.caller.waits && !self.is_empty() && from > Offset::ZERO;
         let mut result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..until);
         let count = self.count_max - self.page.count;
         if let Poll::Ready(Ok(Found::Batches(batches))) = &result

@@ -24,6 +24,10 @@ use crate::probe::probe;
 use crate::read::Caller;
 use crate::runtime::tags::Scope;
 
+/// The cap on a page without a group, unless its topic has many ranges.
+const PAGE_RECORDS: usize = 4000;
+const PAGE_RECORDS_PER_RANGE: usize = 16;
+
 /// A fetch that has no positions yet.
 #[derive(Debug)]
 pub(crate) struct Start {
@@ -155,7 +159,7 @@ impl Fetches {
         let count = match request.max {
             0 => limits::FETCH_RECORDS_DEFAULT,
             max if request.scan.is_some() => max.min(Scan::RECORDS_MAX),
-            max if takes_notices(request) && group.is_none() => max.min(limits::CURSOR_FETCH_RECORDS_MAX),
+            max if takes_notices(request) && group.is_none() => max.min(page_records_max(positions.len())),
             max => max.min(limits::FETCH_RECORDS_MAX),
         };
         let frame_bytes = request.scan.map_or(ctx.rt.config.frame_bytes_max, |_| Scan::BYTES_MAX);
@@ -239,6 +243,11 @@ impl Fetches {
         };
         ctx.reply(id, Reply::Fetched(fetched));
     }
+}
+
+/// A record waits for its range's turn. A page grows with the ranges, so that all have one within few round trips.
+fn page_records_max(ranges: usize) -> u32 {
+    (ranges * PAGE_RECORDS_PER_RANGE).clamp(PAGE_RECORDS, limits::CURSOR_FETCH_RECORDS_MAX as usize) as u32
 }
 
 /// Whether a consumer's fetch has a response that can report expired records.

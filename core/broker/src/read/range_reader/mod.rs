@@ -48,7 +48,7 @@ pub(crate) enum Found {
     /// The caller takes what it needs, and passes the rest to [`Reader::finish`].
     Batches(Batches),
     Gap(Gap),
-    /// Nothing is committed there yet, or it follows the start of an open transaction.
+    /// Nothing is known to be committed there yet, or it follows the start of an open transaction.
     End,
     /// The range was split or merged and ends there for good. Its keys continue in its children.
     Replaced,
@@ -277,6 +277,12 @@ impl RangeReader {
             }
             Location::End if !self.needs_fresh_end(ctx, caller, range) => {
                 self.at_end(ctx, writer, caller, at)
+            }
+            Location::Unknown if caller.skips_unknown_watermark => {
+                if self.watermarks.query_watermark(ctx, range).is_none() {
+                    return Poll::Ready(Err(ReadError::Unavailable));
+                }
+                Found::End
             }
             Location::End | Location::Unknown => return self.await_watermark(ctx, caller, range),
             // A previous process left this segment, so it has not grown since the caller reached its end.

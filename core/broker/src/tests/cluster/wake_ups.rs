@@ -152,6 +152,27 @@ fn reader_sees_a_range_that_advances_while_it_queries_another() {
 }
 
 #[test]
+fn page_with_records_leaves_a_new_segment_to_the_next_page_unless_it_must_be_complete() {
+    for (wait_ms, expected) in [(20_000, vec!["old", "new"]), (0, vec![])] {
+        let mut fixture = Fixture::new(Kind::LongPoll);
+        fixture.produce(LOW);
+        assert_eq!(fixture.received(), ["new"]);
+        fixture.seal(LOW);
+        fixture.produce(LOW);
+        fixture.cluster.advance(SECOND);
+
+        fixture.cluster.hold(|_, _, message| matches!(message, Message::Watermark(_)));
+        let request = Fetch { wait_ms, format: FetchFormat::Compressed, ..fetch("t") };
+        fixture.reader = fixture.cluster.nodes[fixture.node].send(Request::Fetch(request.clone()));
+        assert_eq!(fixture.received(), expected);
+
+        fixture.cluster.release();
+        fixture.cluster.advance(SECOND);
+        assert_eq!(fetch_page(&mut fixture.cluster, fixture.node, &request).values, ["old", "new", "new"]);
+    }
+}
+
+#[test]
 fn failed_watermark_query_is_repeated_only_after_a_backoff() {
     let mut fixture = Fixture::new(Kind::Stream);
     fixture.suspend_reader();
