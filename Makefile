@@ -39,6 +39,7 @@ make proptest       Run the decoders' property tests with many more cases: CASES
 make fuzz-http      Run Schemathesis against a real broker (needs Python 3): CASES=n
 make compare        Install Kafka and compare with it, continuing the saved run (needs Maven and a JDK):
                     SECONDS_EACH=n ARGS=--help
+                    Only the loads that measure CPU time (needs Python 3 and kcat): ONLY='*' ARGS=--help
 make bench          Run a benchmark, built with the dist profile:
                       NAME=speed     throughput and latency (default): ROUNDS=n SECONDS_EACH=n ONLY=name
                       NAME=failover  producer pause when a primary is killed: ROUNDS=n
@@ -88,8 +89,10 @@ check-deploy:
 bench:
 	@ulimit -n 16384; $(CARGO) xtask bench $(NAME) $(ARGS)
 
+# ARGS go to the loads that ONLY selects, or else to the three-node comparison. With neither, everything runs.
 compare:
-	@$(MAKE) --no-print-directory bench NAME=compare
+	@$(if $(ONLY),,$(MAKE) --no-print-directory bench NAME=compare)
+	@$(if $(or $(ONLY),$(if $(ARGS)$(SECONDS_EACH),,all)),ulimit -n 16384; python3 -B bench/compare/cpu/main.py $(ARGS))
 
 SIM = $(CARGO) run --profile sim --locked --quiet --package malachi-sim --
 flag = $(if $($2),--$1 $($2))

@@ -10,7 +10,7 @@ use crate::target_dir;
 const REQUIREMENTS: &str = "edge/python/tests/requirements.txt";
 const PROGRAMS: &str = "examples";
 const RUFF: &str = "--no-cache --config edge/python/pyproject.toml edge/python compat \
-    edge/cli/tests/program/kafka_clients";
+    bench/compare/cpu edge/cli/tests/program/kafka_clients";
 
 /// Runs the checks and the tests, or prints why they were skipped.
 pub(crate) fn test_if_possible() -> Result {
@@ -32,6 +32,7 @@ pub(crate) fn test(pytest_arguments: &[&str]) -> Result {
     let tool = tools()?;
     run(&mut tool(&format!("mypy --strict --python-version 3.10 edge/python/malachi {PROGRAMS}")))?;
     run(tool("mypy.stubtest malachi._native").current_dir(format!("{target}/python")))?;
+    run(&mut tool("unittest discover --quiet -s bench/compare/cpu"))?;
     run(tool("pytest --quiet -p no:cacheprovider edge/python").args(pytest_arguments))
 }
 

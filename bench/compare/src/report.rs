@@ -27,6 +27,7 @@ const TARGETS: [Target; 5] = [
     (Arm::Kafka, MemoryMib, 0.2),
 ];
 const PAUSE_TARGET: Target = (Arm::Kafka, PauseMs, 0.2);
+const NATIVE_TARGET: Target = (Arm::Malachi, EndToEndP99Ms, 1.2);
 const NOT_RUN: &str = "not run";
 
 /// Writes `performance/comparison.md` and `images/comparison.svg` under `docs`.
@@ -45,6 +46,7 @@ fn page(results: &Results) -> String {
         warnings = warnings(results),
         targets = targets(results),
         pause = verdict(results, Cell::Failover, Arm::Malachi, PAUSE_TARGET),
+        native = verdict(results, Cell::Keys1000, Arm::Native, NATIVE_TARGET),
         losses = losses(results),
         main = figures(results, &Cell::MAIN),
         slow = figures(results, &Cell::SLOW),

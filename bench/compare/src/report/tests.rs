@@ -48,6 +48,12 @@ fn targets_and_losses_follow_the_direction_of_each_metric() {
 }
 
 #[test]
+fn the_native_consumer_is_judged_against_the_java_client_on_malachi() {
+    let entries = [entry(Cell::Keys1000, Arm::Malachi, 400.0), entry(Cell::Keys1000, Arm::Native, 200.0)];
+    assert_has(&results(entries.into_iter()), "of the Java client's (**missed**: 2.00)");
+}
+
+#[test]
 fn a_failure_meets_no_target_counts_as_a_loss_and_is_repeated() {
     let results = small(&[(Arm::Kafka, 100.0), (Arm::Malachi, 0.0)]);
     assert_has(&results, "| Small records | failed | failed | failed |");
@@ -80,5 +86,5 @@ fn the_page_stays_short_even_if_every_cell_is_lost() {
         cell.arms().iter().map(move |&arm| entry(cell, arm, if arm.is_kafka() { 2.0 } else { 1.0 }))
     };
     let words = page(&results(Cell::value_variants().iter().flat_map(lost))).split_whitespace().count();
-    assert!(words <= 3150, "{words} words");
+    assert!(words <= 3175, "{words} words");
 }
