@@ -5,6 +5,7 @@
 
 pub mod balance;
 pub mod domains;
+pub mod leaders;
 pub mod lease;
 pub mod place;
 pub mod rank;

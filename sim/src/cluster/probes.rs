@@ -95,7 +95,9 @@ impl World {
     fn propose_stale_fence(&mut self, via: NodeId) -> Result<(), Violation> {
         let state = self.process(via).node.cluster_metadata();
         let (current_fence, Some(topology)) = (state.lease().fence, state.topology()) else { return Ok(()) };
-        let replicated = topology.placements.iter().filter(|(_, nodes)| nodes.len() > 1);
+        // To spread several leaders, the real holder swaps two members. In a pair, that equals the rotation below.
+        let members_min = if topology.placements.len() > 1 { 3 } else { 2 };
+        let replicated = topology.placements.iter().filter(|(_, nodes)| nodes.len() >= members_min);
         let replicated: Vec<(VnodeId, Vec<NodeId>)> =
             replicated.map(|(vnode, nodes)| (*vnode, nodes.clone())).collect();
         let expected = topology.version;

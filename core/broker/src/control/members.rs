@@ -100,7 +100,7 @@ fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
         MembershipStep::Remove(node) => Change::Remove(node),
         MembershipStep::Wait(_) | MembershipStep::Blocked => return,
         MembershipStep::Done => {
-            // Move leadership to the first member, so that leaders are spread as evenly as members.
+            // Move leadership to the first member, which the lease holder chooses so that leaders are spread.
             let first = desired.first().copied();
             let first = first.filter(is_fast_successor);
             return ctx.raft.transfer_leadership(&mut ctx.rt, id, first.filter(|_| id != CLUSTER));

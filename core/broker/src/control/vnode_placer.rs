@@ -11,6 +11,7 @@
 //! - An automatic rebalance starts only after the same plan has come up several times in a row, so a flapping
 //!   node causes no moves.
 //! - A pending ring change finishes first.
+//! - Leaders are spread last, and without a request, because that copies nothing.
 
 use metadata::cluster::{ChangeRing, Command, RingAction};
 use placement::place::{self, Options};
@@ -51,9 +52,8 @@ impl VnodePlacer {
         }
         let Some(fence) = fence.filter(|_| !self.in_flight) else { return };
         // Repair takes priority over rebalancing.
-        let Some((vnode, nodes)) = next_placement(ctx).or_else(|| self.next_rebalance_move(ctx)) else {
-            return;
-        };
+        let next = next_placement(ctx).or_else(|| self.next_rebalance_move(ctx));
+        let Some((vnode, nodes)) = next.or_else(|| next_leader_move(ctx)) else { return };
         let expected = ctx.meta.cluster().topology().map_or(0, |topology| topology.version);
         let change = ChangeRing { expected, fence, action: RingAction::SetPlacement { vnode, nodes } };
         self.in_flight = true;
@@ -99,10 +99,19 @@ fn next_placement(ctx: &Context) -> Option<(VnodeId, Vec<NodeId>)> {
         if repaired == *current {
             return None;
         }
-        // The first member is the preferred leader, so rendezvous order spreads the leaders.
+        // The first member is the preferred leader, and rendezvous order leaves few leaders to move.
         let desired = rank(Item::Vnode(*vnode), &repaired);
         (!desired.is_empty() && desired != *current).then_some((*vnode, desired))
     })
+}
+
+/// A transfer makes the vnode's groups find their coordinator again, so it waits until the members are final.
+fn next_leader_move(ctx: &Context) -> Option<(VnodeId, Vec<NodeId>)> {
+    let topology = ctx.meta.cluster().topology()?;
+    if topology.pending.is_some() || !nodes::node_view(&ctx.rt, &ctx.meta).is_stable() {
+        return None;
+    }
+    placement::leaders::next_move(&topology.placements)
 }
 
 /// Chooses a vnode's members given its `current` ones, which may be empty. With `max_skew` set, new

@@ -235,6 +235,26 @@ fn use_four_vnodes(config: &mut Config) {
 }
 
 #[test]
+fn vnode_leaders_spread_evenly_and_return_after_an_outage() {
+    let racked = RackedCluster::new(&["a", "b", "c"], |config| {
+        if let BootstrapMode::Create { vnodes } = &mut config.bootstrap {
+            *vnodes = 9;
+        }
+    });
+    let mut cluster = racked.cluster;
+    let led = |node: &TestBroker| node.node.ctx.raft.led_groups().filter(|group| *group != CLUSTER).count();
+    let is_even = |cluster: &Cluster| cluster.nodes.iter().all(|node| led(node) == 3);
+    cluster.wait_until("every vnode has three voters", |cluster| {
+        (0..9).all(|vnode| cluster.voters(VnodeId(vnode)) == 3)
+    });
+    cluster.wait_until("each node leads three vnodes", is_even);
+    cluster.isolate(2);
+    cluster.wait_until("the others lead all", |cluster| led(&cluster.nodes[0]) + led(&cluster.nodes[1]) == 9);
+    cluster.reconnect(2);
+    cluster.wait_until("the leaders are back", is_even);
+}
+
+#[test]
 fn manual_rebalance_moves_vnodes() {
     let mut racked = RackedCluster::new(&["a", "a", "a"], use_four_vnodes);
     racked.cluster.wait_until("four vnodes of three members", |cluster| {
