@@ -8,9 +8,10 @@ use wire::response::Explanation;
 /// The fact of a node's explanation that holds its [`NodeReport`] as JSON. `explain` does not display it.
 pub const FACT: &str = "checkup";
 
-/// The items of the production checklist, in display order. The first two need no report from each node.
-pub const CHECKS: [&str; 14] = [
+/// The items of the production checklist, in display order. The first three need no report from each node.
+pub const CHECKS: [&str; 15] = [
     "cluster",
+    "vnodes",
     "tier",
     "mode",
     "passwords",

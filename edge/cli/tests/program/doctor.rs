@@ -1,9 +1,11 @@
 //! `malachi health` and `malachi doctor`.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes};
-use crate::process::{Fixture, wait_until};
+use crate::process::{Fixture, wait_for, wait_until};
 use crate::shell::text;
 
 /// Returns the exit status and all output.
@@ -96,6 +98,25 @@ fn doctor_checks_every_node_and_passes_none_that_is_down() {
     let is_of_c = |finding: &&Value| finding["nodes"].as_array().unwrap().contains(&"c".into());
     let of_c = report["findings"].as_array().unwrap().iter().filter(is_of_c);
     assert_eq!(of_c.map(|finding| finding["status"].as_str().unwrap()).collect::<Vec<_>>(), ["unknown"; 3]);
+}
+
+#[test]
+fn doctor_suggests_a_reshard_after_which_every_node_leads_a_vnode() {
+    let nodes = three_nodes();
+    let mut brokers = start_cluster(&nodes);
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
+    let fixture = &nodes[0].fixture;
+    expect(fixture, "doctor", 2, &["WARN vnodes only 1 of 3 nodes", "`malachi reshard --to 3`"]);
+    expect(fixture, "reshard --to 3", 0, &[]);
+    expect(fixture, "doctor", 2, &["pass vnodes 3 vnode(s) for 3 active node(s)"]);
+    let runtime = runtime();
+    wait_for("three different leaders", || {
+        let ring = runtime.block_on(async { nodes[0].admin().await.ring().await.unwrap() });
+        let leaders: BTreeSet<_> = ring.vnodes.iter().filter_map(|vnode| vnode.leader).collect();
+        leaders.len() == 3
+    });
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
     let registered = status.nodes.iter().filter(|node| node.incarnation > 0).map(Node::from);
     let addresses = registered.map(|node| (node.name, node.kafka.map(|it| it.addresses).unwrap_or_default()));
     findings.extend(super::kafka::check(&addresses.collect::<Vec<_>>()));
+    findings.extend(vnodes(status));
     findings.extend(tier(client, &topics).await);
     // The other nodes already have an unknown result for these checks.
     let reported: Vec<&Examined> = nodes.iter().filter(|node| !node.shared_settings.is_empty()).collect();
@@ -124,9 +125,26 @@ async fn upgrade(client: &Client) -> Vec<Finding> {
     Check::single("cluster", status, detail, "see `malachi upgrade status`")
 }
 
+fn active_nodes(status: &ClusterStatus) -> u64 {
+    status.nodes.iter().filter(|node| node.state == NodeState::Active).count() as u64
+}
+
+/// A cluster has outgrown its vnodes once half of its nodes can lead none.
+fn vnodes(status: &ClusterStatus) -> Vec<Finding> {
+    let mut check = Check::new("vnodes");
+    let active = active_nodes(status);
+    let count = u64::from(status.vnodes);
+    if active >= 2 * count {
+        let detail =
+            format!("only {count} of {active} nodes can coordinate groups, transactions and compaction");
+        check.add(Warn, detail, format!("run `malachi reshard --to {active}`, and then `malachi rebalance`"));
+    }
+    check.or_pass(format!("{count} vnode(s) for {active} active node(s)"))
+}
+
 fn replication(status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
     let mut check = topic_check("replication", topics);
-    let active = status.nodes.iter().filter(|node| node.state == NodeState::Active).count() as u64;
+    let active = active_nodes(status);
     if active < REPLICAS_MIN {
         let detail = format!("with {active} active node(s), one failure stops the cluster");
         check.add(Fail, detail, "run at least 3 nodes; see `malachi cluster add`");

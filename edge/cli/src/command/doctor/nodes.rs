@@ -59,7 +59,7 @@ async fn ask(client: &Client, node: &ClusterNode, names: &NodeNames) -> Examined
     };
     let mut findings = health(node, &explanation, names);
     let Some(report) = NodeReport::of(&explanation) else {
-        findings.extend(unknown(&CHECKS[2..], "the node did not answer", "bring the node back"));
+        findings.extend(unknown(&CHECKS[3..], "the node did not answer", "bring the node back"));
         return Examined { name, findings, ..Examined::default() };
     };
     findings.extend(report.findings);
