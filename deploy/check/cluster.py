@@ -99,6 +99,8 @@ def podman_arguments(pod, container, volumes):
         source = entry.get("valueFrom", {})
         if reference := source.get("secretKeyRef"):
             env[entry["name"]] = secret(reference["name"])[reference["key"]]
+        elif reference := source.get("configMapKeyRef"):
+            env[entry["name"]] = get(f"configmap {reference['name']}")["data"][reference["key"]]
         elif reference := source.get("fieldRef"):
             section, field = reference["fieldPath"].split(".")
             env[entry["name"]] = pod[section][field]

@@ -130,6 +130,7 @@ def check_chart(cleanup):
     run("kubectl label namespace malachi pod-security.kubernetes.io/enforce=restricted")
     follow("kubernetes.md", "Install")
     first_pods = check_cluster(3)
+    assert len(json.loads(shell("admin ring --json"))["vnodes"]) == 3, "each pod has a vnode"
     wait(lambda: get("poddisruptionbudget malachi")["status"]["disruptionsAllowed"] == 1)
     follow("kubernetes.md", "Scale up")
     assert first_pods < check_cluster(4), "scaling up restarted a pod"

@@ -1,6 +1,7 @@
 # See docs/operators/kubernetes.md.
 
-# Drain and remove the last nodes before you lower this.
+# Drain and remove the last nodes before you lower this. A new cluster gets as many vnodes, unless you set
+# `settings.initial_vnodes`.
 replicas: 3
 
 image:

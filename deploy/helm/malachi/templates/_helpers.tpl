@@ -113,6 +113,10 @@ host=$(KUBE_NODE){{ with .Values.settings.node_attributes }},{{ include "malachi
 - name: MALACHI_{{ upper $key }}
   value: {{ include "malachi.value" $value | quote }}
 {{- end }}
+{{- if not (or (hasKey $settings "initial_vnodes") (hasKey $settings "log_vnodes")) }}
+- name: MALACHI_INITIAL_VNODES
+  valueFrom: { configMapKeyRef: { name: {{ $name }}-bootstrap, key: vnodes } }
+{{- end }}
 {{- range $key, $value := $secrets }}
 - name: MALACHI_{{ upper $key }}
   valueFrom: { secretKeyRef: { name: {{ include "malachi.authSecret" $ }}, key: {{ $value }} } }
