@@ -21,14 +21,19 @@ pub(crate) fn broker_at(
 ) -> Option<Broker> {
     let address = addresses.get(&listener).or(addresses.get(&(Listener::Main as u8)))?;
     let (host, port) = address.as_str().rsplit_once(':')?;
-    let rack = meta.settings().placement.spread_by.as_deref().unwrap_or("rack");
     Some(Broker {
         id: meta.cluster().broker_id(node)?,
         // Clients add the brackets of an IPv6 address themselves.
         host: host.trim_matches(['[', ']']).to_owned(),
         port: port.parse().ok()?,
-        rack: meta.cluster().node(node)?.attributes.get(rack).map(ToString::to_string),
+        rack: rack(meta, node).map(str::to_owned),
     })
+}
+
+/// The node's zone, which Kafka calls its rack.
+pub(crate) fn rack(meta: &Catalog, node: NodeId) -> Option<&str> {
+    let key = meta.settings().placement.spread_by.as_deref().unwrap_or("rack");
+    meta.cluster().node(node)?.attributes.get(key).map(|value| &**value)
 }
 
 /// The addresses that a node registers.

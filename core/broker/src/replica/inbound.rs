@@ -33,7 +33,7 @@ impl Replicas {
         let bytes = translate::request_bytes(&message.request);
         let tag = ReplicaIo { node, call, segment: message.segment, bulk: message.bulk, bytes };
         match self.admit(rt, meta, tag, message) {
-            Ok(request) => self.submit(rt, tag.into(), request),
+            Ok(request) => self.submit_for_peer(rt, meta, tag, request),
             Err(refusal) => rt.respond(node, call, Message::ReplicaReply(refusal)),
         }
     }

@@ -13,6 +13,7 @@ mod inbound;
 mod remote;
 mod selector;
 mod translate;
+mod zone_reads;
 
 use std::time::Duration;
 
@@ -39,6 +40,7 @@ pub(crate) use attempts::{Attempts, Verdict};
 pub(crate) use copy_budget::largest_batch_bytes;
 pub(crate) use replication::source::Source;
 pub(crate) use translate::storage_error;
+pub(crate) use zone_reads::SegmentRead;
 
 /// The epoch of a newly registered segment.
 pub(crate) const EPOCH_FIRST: Epoch = Epoch(1);
@@ -77,6 +79,7 @@ pub(crate) struct Replicas {
     avoided: SortedMap<NodeId, types::Instant>,
     /// When each node last finished a write, if that was recently.
     written_at: SortedMap<NodeId, types::Instant>,
+    zone: zone_reads::ZoneReads,
 }
 
 impl Replicas {
@@ -94,6 +97,7 @@ impl Replicas {
             copy_budget: copy_budget::CopyBudget::new(budget),
             avoided: SortedMap::new(),
             written_at: SortedMap::new(),
+            zone: zone_reads::ZoneReads::default(),
         }
     }
 
@@ -145,10 +149,13 @@ impl Replicas {
 
     /// The `Flush` timer only has to wake the node, because a flush ends every batch of events.
     pub(crate) fn on_timer(&mut self, rt: &mut Runtime, meta: &Catalog, timer: ReplicaTimer) {
-        if timer == ReplicaTimer::StoreTick {
+        if timer == ReplicaTimer::HeldReads {
+            self.release_held_reads(rt, meta);
+        } else if timer == ReplicaTimer::StoreTick {
             rt.after(STORE_TICK, timer);
             self.written_at.retain(|_, at| rt.now.since(*at) < WRITE_TIMEOUT);
             self.remote.tick(rt, meta);
+            self.tick_zone_reads(rt, meta);
             self.store.set_erasure_period(rt.config.retention.erase_files);
             self.store.tick(rt.now, &mut self.store_actions);
             let is_sealed = |id| meta.segment(id).is_some_and(|segment| !segment.is_active());
@@ -160,6 +167,9 @@ impl Replicas {
     /// Sends the queued appends and lets the store write them.
     pub(crate) fn flush(&mut self, rt: &mut Runtime, meta: &Catalog) {
         self.flush_appends(rt, meta);
+        if std::mem::take(&mut self.zone.has_written) {
+            self.release_held_reads(rt, meta);
+        }
         loop {
             self.store.flush(rt.now, &mut self.store_actions);
             if self.store_actions.is_empty() {
@@ -203,6 +213,7 @@ impl Replicas {
                     self.disk_health.on_reply(rt.now, id, &reply);
                     if is_write(&reply) {
                         self.written_at.insert(rt.config.node, rt.now);
+                        self.zone.has_written = true;
                     }
                     rt.set_log_volume_full(self.disk_health.is_full());
                     if matches!(reply, store::Reply::Deleted) {

@@ -57,7 +57,7 @@ impl Replicas {
     }
 
     /// Whether the local replica is believed to hold the record at `from`.
-    fn can_read_locally(&self, segment: SegmentId, from: Offset, end: Option<Offset>) -> bool {
+    pub(super) fn can_read_locally(&self, segment: SegmentId, from: Offset, end: Option<Offset>) -> bool {
         let Some(store::Status::Present(extent)) = self.local(segment) else { return false };
         match extent.state {
             store::State::Quarantined(_) => false,

@@ -75,6 +75,7 @@ mod upgrade;
 mod wake_ups;
 mod write_guards;
 mod write_order;
+mod zones;
 
 use std::collections::VecDeque;
 

@@ -52,6 +52,9 @@ impl Admin {
             Request::Quorum => self.raft_queries.start(ctx, health, id, PartialReply::Quorum),
             Request::Topic(name) => ready(topic(ctx, session, &name)),
             Request::LedElsewhere(listener, topics) => ready(led_elsewhere(ctx, session, listener, topics)?),
+            Request::ReadReplicas { listener, rack, topics } => {
+                ready(read_replicas(ctx, session, listener, &rack, topics)?)
+            }
             Request::MutationDelay => {
                 ready(Reply::MutationDelay(self.capacity.mutations.delay(ctx, session)))
             }
@@ -173,11 +176,7 @@ fn led_elsewhere(
     let address_of = |id: i32| cluster.brokers.get(&id).map(|broker| (&broker.host, broker.port));
     let mut found = types::collections::SortedMap::new();
     for (name, numbers) in topics {
-        let is_visible = auth::can_access_topic(ctx, session, name.as_str().as_bytes());
-        let Some((id, row)) = ctx.meta.topic_by_name(&name).filter(|_| is_visible) else { continue };
-        let described =
-            describe_partitions(&ctx.meta, ctx.meta.state_for(id), id, row, numbers.iter().copied());
-        let Some(topic) = described else { continue };
+        let Some(topic) = describe_visible(ctx, session, &name, &numbers) else { continue };
         let mut elsewhere = SortedSet::new();
         for (number, partition) in numbers.into_iter().zip(&topic.partitions) {
             let leader = cluster.replicas(&topic, partition).leader;
@@ -188,6 +187,37 @@ fn led_elsewhere(
         found.insert(name, elsewhere);
     }
     Ok(Reply::LedElsewhere(found))
+}
+
+fn read_replicas(
+    ctx: &mut Context,
+    session: &Session,
+    listener: Listener,
+    rack: &str,
+    topics: Vec<(TopicName, Vec<u32>)>,
+) -> Result<Reply, Reason> {
+    let cluster = cluster(ctx, session, listener)?;
+    let is_in_rack = brokers::rack(&ctx.meta, ctx.rt.config.node) == Some(rack);
+    let mut found = types::collections::SortedMap::new();
+    for (name, numbers) in topics {
+        let Some(topic) = describe_visible(ctx, session, &name, &numbers) else { continue };
+        if is_in_rack {
+            ctx.replicas.on_consumer_in_zone(ctx.rt.now, topic.id);
+        }
+        for (number, partition) in numbers.into_iter().zip(&topic.partitions) {
+            if let Some(replica) = cluster.read_replica(&cluster.replicas(&topic, partition), rack) {
+                found.insert((name.clone(), number), replica);
+            }
+        }
+    }
+    Ok(Reply::ReadReplicas(found))
+}
+
+/// Some partitions of a topic, if it is loaded and the session may see it.
+fn describe_visible(ctx: &Context, session: &Session, name: &TopicName, numbers: &[u32]) -> Option<Topic> {
+    let is_visible = auth::can_access_topic(ctx, session, name.as_str().as_bytes());
+    let (id, row) = ctx.meta.topic_by_name(name).filter(|_| is_visible)?;
+    describe_partitions(&ctx.meta, ctx.meta.state_for(id), id, row, numbers.iter().copied())
 }
 
 fn allowed(ctx: &Context, session: &Session, topic: &str) -> i32 {

@@ -16,7 +16,7 @@ use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::read::readahead::Key;
-use crate::replica::{Attempts, Source, Verdict, storage_error};
+use crate::replica::{Attempts, SegmentRead, Source, Verdict, storage_error};
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::read::{ReadError, ReadIo};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -194,9 +194,8 @@ fn has_unreachable_replica(ctx: &Context, segment: SegmentId) -> bool {
 
 /// Starts a read on the preferred replica, local or remote.
 pub(super) fn start_replica_read(ctx: &mut Context, segment: SegmentId, from: Offset, bytes_max: usize) {
-    ctx.request_replica(
-        ctx.first_source(segment, from),
-        ReadIo::Read { segment, from },
-        store::Request::Read { segment, from, bytes_max },
-    );
+    let first = ctx.first_source(segment, from);
+    let tag = ReadIo::Read { segment, from };
+    let read = SegmentRead { segment, from, bytes_max };
+    ctx.replicas.read_nearby(&mut ctx.rt, &ctx.meta, first, tag.into(), read);
 }

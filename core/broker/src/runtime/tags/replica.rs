@@ -10,6 +10,8 @@ pub(crate) enum ReplicaTimer {
     StoreTick,
     /// Appends have waited for the flush interval.
     Flush,
+    /// A read has waited long enough for the local replica.
+    HeldReads,
 }
 
 /// A request to a remote replica.

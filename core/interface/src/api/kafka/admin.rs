@@ -34,6 +34,13 @@ pub enum Request {
     AllTopics,
     /// Those of these partitions for which Metadata would name another broker. Never waits, and loads no topic.
     LedElsewhere(Listener, Vec<(TopicName, Vec<u32>)>),
+    /// The [`Cluster::read_replica`] of these partitions, for a consumer that is about to fetch them. A node in `rack`
+    /// then tries to read their topics within it. Never waits, and loads no topic.
+    ReadReplicas {
+        listener: Listener,
+        rack: String,
+        topics: Vec<(TopicName, Vec<u32>)>,
+    },
     /// Ids that this node does not know cost a query of every vnode, so a user's requests may have to queue.
     TopicNames(Vec<TopicId>),
     /// Deletes the topic only if its name still has this id. Answered like the native request.
@@ -186,7 +193,7 @@ impl Request {
             Self::AllTopics | Self::TopicNames(_) => {
                 Needs { reported: Metadata::Cluster, ..Needs::default() }
             }
-            Self::LedElsewhere(..) | Self::Operations(_) => Needs::default(),
+            Self::LedElsewhere(..) | Self::ReadReplicas { .. } | Self::Operations(_) => Needs::default(),
         }
     }
 }
@@ -207,6 +214,7 @@ pub enum Reply {
     MutationDelay(std::time::Duration),
     Topic(VisibleTopic),
     LedElsewhere(SortedMap<TopicName, SortedSet<u32>>),
+    ReadReplicas(SortedMap<(TopicName, u32), ReadReplica>),
     /// The topic does not exist, or is being deleted.
     Missing {
         /// Whether the node's settings allow creating it automatically. The creation checks the session's grants.
@@ -331,6 +339,14 @@ pub struct Replicas {
     pub offline: Vec<i32>,
 }
 
+/// The replica in a consumer's rack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadReplica {
+    Local,
+    /// A broker id.
+    Other(i32),
+}
+
 impl Cluster {
     /// Whether a node has this broker id. It may be down.
     #[must_use]
@@ -403,6 +419,23 @@ impl Cluster {
             racks.push((*node, Bytes::from(rack)));
         }
         ring_from(*primary, range, &nodes, &Domains::new(racks))
+    }
+
+    /// An in-sync replica in `rack`. A node in that rack names only itself.
+    ///
+    /// The offset plays no part, because Java uses only a broker that Metadata lists for the partition.
+    #[must_use]
+    pub fn read_replica(&self, replicas: &Replicas, rack: &str) -> Option<ReadReplica> {
+        let local = self.brokers.get(&self.local)?;
+        let is_in_rack = |broker: &Broker| broker.rack.as_deref() == Some(rack);
+        if is_in_rack(local) {
+            return replicas.in_sync.contains(&local.id).then_some(ReadReplica::Local);
+        }
+        // Behind one shared address, a client could not choose the replica.
+        let has_own_address = |broker: &Broker| broker.host != local.host || broker.port != local.port;
+        let mut in_sync = replicas.in_sync.iter().filter_map(|id| self.brokers.get(id));
+        let chosen = in_sync.find(|broker| is_in_rack(broker) && has_own_address(broker))?;
+        Some(ReadReplica::Other(chosen.id))
     }
 
     /// Prefers the least used rack, because a rollback or a cancellation makes an assignment of the reported list.
