@@ -5,9 +5,9 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::NamedTempFile;
 
-use super::relay::{Direction, Relay};
 use super::{SESSION_TIMEOUT, Topic};
 use crate::process::node::{start_cluster, three_nodes};
+use crate::process::relay::{Direction, Relay};
 use crate::process::{Fixture, wait_for, wait_until};
 use crate::shell::signal;
 

@@ -7,8 +7,8 @@ use client::{
 use futures_util::{FutureExt, TryStreamExt};
 use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
-use super::relay::{Direction, Relay};
 use super::{SESSION_TIMEOUT, Topic};
+use crate::process::relay::{Direction, Relay};
 use crate::process::{DEADLINE, Fixture, wait_for};
 
 impl Topic {

@@ -3,7 +3,6 @@
 mod command_line;
 mod library;
 mod record_ids;
-mod relay;
 
 use std::ops::Range;
 

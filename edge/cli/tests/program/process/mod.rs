@@ -7,6 +7,7 @@ pub(crate) mod hosts;
 pub(crate) mod node;
 pub(crate) mod ports;
 pub(crate) mod raw;
+pub(crate) mod relay;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -8,19 +8,19 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Direction {
+pub(crate) enum Direction {
     ToBroker,
     ToClient,
 }
 
 /// Runs until its runtime is dropped.
-pub(super) struct Relay {
-    pub(super) port: u16,
+pub(crate) struct Relay {
+    pub(crate) port: u16,
     cuts: [Arc<AtomicBool>; 2],
 }
 
 impl Relay {
-    pub(super) async fn start(broker: String) -> Self {
+    pub(crate) async fn start(broker: String) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let relay = Self { port: listener.local_addr().unwrap().port(), cuts: Default::default() };
         let [to_broker, to_client] = relay.cuts.clone();
@@ -36,7 +36,7 @@ impl Relay {
         relay
     }
 
-    pub(super) fn set_cut(&self, direction: Direction, is_cut: bool) {
+    pub(crate) fn set_cut(&self, direction: Direction, is_cut: bool) {
         self.cuts[direction as usize].store(is_cut, Ordering::SeqCst);
     }
 }
