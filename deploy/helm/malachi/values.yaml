@@ -57,6 +57,7 @@ resources:
 zones:
   # Copies a label of the pod's Kubernetes node to the attribute `zone`, and spreads replicas by it. This
   # creates a ClusterRole that can get nodes. Without it, replicas are spread by the attribute `host`.
+  # A Kafka consumer whose `client.rack` is a value of the label reads from that zone.
   enabled: true
   label: topology.kubernetes.io/zone
   # DoNotSchedule enforces an even spread of pods, but never uses a node without the label.

@@ -42,6 +42,7 @@ pub(super) struct State {
     pub(super) fetches: super::fetch::Fetches,
     pub(super) unacknowledged: super::produce::Unacknowledged,
     pub(super) redirects: super::redirects::Redirects,
+    pub(super) zones: super::zones::Zones,
     /// Whether ApiVersions has named librdkafka, or a client that is built on it.
     pub(super) is_librdkafka: bool,
     /// Whether it has named a client that commits -1 for an unknown leader epoch.

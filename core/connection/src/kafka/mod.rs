@@ -31,6 +31,7 @@ pub mod scram;
 mod testing;
 mod topic_ids;
 mod transactions;
+mod zones;
 
 use call::Call;
 pub use host::Host;

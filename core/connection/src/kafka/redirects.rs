@@ -18,7 +18,7 @@ use super::Call;
 /// How long another broker must have led the partition. By then all nodes name it.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 const REDIRECT_INTERVAL: Duration = Duration::from_secs(60);
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Clients refresh their metadata this often anyway.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 /// How long after a redirect a batch can arrive that was sent before it.
@@ -28,7 +28,7 @@ const THROTTLED_PIPELINE_TIME: Duration = Duration::from_secs(30);
 /// Half of librdkafka's retry backoff. A slower refusal could arrive after the batch before it has been retried.
 const PROMPT_RESPONSE_TIME: Duration = Duration::from_millis(50);
 /// Further partitions are served without redirects.
-const PARTITIONS_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
+pub(super) const PARTITIONS_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 
 /// The partitions that a connection has used recently.
 #[derive(Default)]

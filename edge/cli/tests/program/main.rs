@@ -112,3 +112,5 @@ mod upgrade;
 mod users;
 #[cfg(feature = "server")]
 mod volumes;
+#[cfg(feature = "server")]
+mod zones;

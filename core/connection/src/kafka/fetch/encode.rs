@@ -16,7 +16,21 @@ const READ_REPLICA_VERSION: i16 = 11;
 const FLEXIBLE_VERSION: i16 = 12;
 
 /// A partition's start and high watermark, its last stable offset, and its batches.
-pub(super) type Partition = Result<(Range<u64>, u64, Vec<Bytes>), ErrorCode>;
+pub(super) type Partition = Result<(Range<u64>, u64, Vec<Bytes>), Unserved>;
+
+/// Why a partition has neither offsets nor batches.
+#[derive(Clone, Copy)]
+pub(super) enum Unserved {
+    Failed(ErrorCode),
+    /// The client should fetch from this broker, which is in its rack.
+    Referred(i32),
+}
+
+impl From<ErrorCode> for Unserved {
+    fn from(error: ErrorCode) -> Self {
+        Self::Failed(error)
+    }
+}
 
 pub(super) struct Body {
     version: i16,
@@ -59,12 +73,19 @@ impl Body {
     }
 
     pub(super) fn put_partition(&mut self, partition: i32, result: Partition) {
-        self.errors.extend(result.as_ref().err());
+        let mut read_replica = -1;
         let (code, start, end, stable, records) = match result {
             Ok((bounds, stable, records)) => {
                 (0, bounds.start.cast_signed(), bounds.end.cast_signed(), stable.cast_signed(), records)
             }
-            Err(error) => (error.code(), -1, -1, -1, Vec::new()),
+            Err(Unserved::Failed(error)) => {
+                self.errors.push(error);
+                (error.code(), -1, -1, -1, Vec::new())
+            }
+            Err(Unserved::Referred(broker)) => {
+                read_replica = broker;
+                (0, -1, -1, -1, Vec::new())
+            }
         };
         self.fields.put_i32(partition);
         self.fields.put_i16(code);
@@ -77,7 +98,7 @@ impl Body {
         // rebuilt, and would drop the producer's next transaction if an ABORT marker were lost.
         self.put_length::<4>(0);
         if self.version >= READ_REPLICA_VERSION {
-            self.fields.put_i32(-1);
+            self.fields.put_i32(read_replica);
         }
         self.put_length::<4>(records.iter().map(Bytes::len).sum());
         if !records.is_empty() {

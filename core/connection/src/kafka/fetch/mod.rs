@@ -14,20 +14,22 @@ mod tests;
 use std::cmp::Ordering;
 use std::time::Duration;
 
+use interface::api::kafka::admin::ReadReplica;
 use interface::api::kafka::fetch::{
     Error, Fetch, Idle, PartitionData, PartitionFetch, Reply, Request, Woken,
 };
 use interface::payload::Served;
 use kafka::ErrorCode;
 use kafka::messages::FetchRequest;
+use types::TopicName;
 use types::acl::{Operation, Resource};
 use wire::Reason;
 
-use self::encode::Body;
+use self::encode::{Body, Unserved};
 use self::partitions::{Asked, Partitions, TopicPartitions};
 use self::progress::{Key, Progress, Topic};
 use self::session::{NO_SESSION, OPENING_EPOCH, SESSIONLESS_EPOCH};
-use super::{Call, dispatch, redirects};
+use super::{Call, dispatch, redirects, zones};
 
 pub(super) use lookups::{begin_replays, delete_records, list_offsets, offset_for_leader_epoch};
 pub(super) use producers::describe_producers;
@@ -180,13 +182,14 @@ struct Place {
 /// What a fetch does about a due partition.
 struct Plan {
     place: Place,
-    outcome: Result<PartitionFetch, ErrorCode>,
+    outcome: Result<PartitionFetch, Unserved>,
     is_redirected: bool,
 }
 
 impl Plan {
     fn may_wait(&self) -> bool {
-        !self.is_redirected && matches!(self.outcome, Ok(_) | Err(ErrorCode::NotLeaderOrFollower))
+        !self.is_redirected
+            && matches!(self.outcome, Ok(_) | Err(Unserved::Failed(ErrorCode::NotLeaderOrFollower)))
     }
 }
 
@@ -205,6 +208,10 @@ async fn plan_due(
     }
     let errors = progress.resolve(cx, &partitions.needed()).await;
     redirects::refresh(cx).await;
+    let has_rack = !is_replica && !request.rack_id.is_empty();
+    if has_rack {
+        zones::refresh(cx, request.rack_id.as_str(), due_by_name(progress, partitions)).await;
+    }
     let mut plans = Vec::new();
     for (topic_index, (key, topic)) in partitions.topics.iter_mut().enumerate() {
         let known = progress.get(key);
@@ -212,23 +219,47 @@ async fn plan_due(
         topic.check_identity(known);
         for asked in topic.due() {
             let planned = permitted.map_err(code_of_reason).and(plan(known, errors[topic_index], asked));
-            let is_redirected = match (known, planned) {
-                (Some(known), Ok(fetch)) => is_redirected(cx, known, fetch.partition),
-                _ => false,
+            let redirect = match (known, planned) {
+                (Some(known), Ok(_)) => find_redirect(cx, &known.name, asked, has_rack),
+                _ => None,
             };
             plans.push(Plan {
                 place: Place { topic_index, partition: asked.partition },
-                outcome: if is_redirected { Err(ErrorCode::NotLeaderOrFollower) } else { planned },
-                is_redirected,
+                outcome: redirect.map_or(planned.map_err(Unserved::Failed), Err),
+                is_redirected: redirect.is_some(),
             });
         }
     }
     plans
 }
 
-fn is_redirected(cx: &Call, topic: &Topic, partition: u32) -> bool {
+/// The due partitions that exist.
+fn due_by_name(progress: &mut Progress, partitions: &Partitions) -> Vec<(TopicName, Vec<u32>)> {
+    let mut topics = Vec::new();
+    for (key, topic) in &partitions.topics {
+        let Some(known) = progress.get(key) else { continue };
+        let numbers = topic.due().filter_map(|asked| u32::try_from(asked.partition).ok());
+        let numbers: Vec<u32> = numbers.filter(|number| known.has(*number)).collect();
+        topics.push((known.name.clone(), numbers));
+    }
+    topics
+}
+
+/// The result that sends the client to the replica in its rack, or else to the leader, if that is due.
+fn find_redirect(cx: &Call, topic: &TopicName, asked: Asked, has_rack: bool) -> Option<Unserved> {
     let now = cx.now();
-    cx.state(|state| state.redirects.redirects(now, &topic.name, partition))
+    let number = asked.partition.cast_unsigned();
+    cx.state(|state| {
+        let replica = if has_rack { state.zones.route(now, topic, number, asked.offset) } else { None };
+        match replica {
+            Some(ReadReplica::Local) => None,
+            Some(ReadReplica::Other(broker)) => Some(Unserved::Referred(broker)),
+            None => {
+                let is_due = state.redirects.redirects(now, topic, number);
+                is_due.then_some(Unserved::Failed(ErrorCode::NotLeaderOrFollower))
+            }
+        }
+    })
 }
 
 /// `unknown` is the error for a partition that is not known.

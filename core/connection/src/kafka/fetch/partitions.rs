@@ -246,7 +246,7 @@ impl TopicPartitions {
         self.sweep();
         for (partition, entry) in &mut self.entries {
             entry.reported = None;
-            self.news.entry(*partition).or_insert(Err(error));
+            self.news.entry(*partition).or_insert(Err(error.into()));
         }
     }
 
