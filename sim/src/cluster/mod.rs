@@ -125,6 +125,8 @@ summary! {
     kafka_delivered,
     /// Ends of partitions that were confirmed.
     kafka_ends,
+    /// Partitions whose consumer was referred to a replica in its rack.
+    kafka_referrals,
     /// Fetches that continued a session, and those that found it evicted or at another epoch.
     incremental_fetches,
     fetch_sessions_lost,

@@ -38,7 +38,8 @@ fn one_seed_of_a_scenario_reaches_its_rare_probes() {
         "a batch has waited for a range that is now retired",
         "a batch arrives after its producer's next epoch",
     ];
-    let cases: [(&str, &[&str]); 3] = [
+    let cases: [(&str, &[&str]); 4] = [
+        ("kafka-lagging-follower", &["a read gives up on a lagging follower in its zone"]),
         ("kafka-late-retries", &of_retries),
         ("kafka-missed-epoch", &["a member has missed its new epoch"]),
         ("kafka-sync-at-successor", &["the coordinator changes between a join and its sync"]),

@@ -102,7 +102,7 @@ fn kafka() {
     exceeds(&total, &[("kafka_batches", 700), ("kafka_retries", 50), ("kafka_delivered", 25_000)]);
     exceeds(&total, &[("kafka_ends", 1200), ("kafka_assignments", 130), ("kafka_commits", 700)]);
     exceeds(&total, &[("incremental_fetches", 200), ("fetch_sessions_lost", 5)]);
-    exceeds(&total, &[("kafka_stale_commits", 30), ("ranges_removed", 0)]);
+    exceeds(&total, &[("kafka_stale_commits", 30), ("kafka_referrals", 10), ("ranges_removed", 0)]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A consumer, with one request in flight. It sometimes restarts, or stalls for longer than its session and then
 //! carries on as if it still had its partitions.
 
+use broker::test_hooks::TestHooks;
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka::messages::fetch_response::PartitionData;
 use kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -18,12 +19,13 @@ use crate::cluster::records::model::{Progress, parse_record_id, record_label};
 use crate::cluster::records::{Records, topic_name};
 use crate::cluster::world::World;
 use crate::invariants::kafka::Commits;
-use crate::invariants::{Violation, ensure};
+use crate::invariants::{Violation, control, ensure};
 
 /// The special timestamps of ListOffsets.
 pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const GAP_MARKER_VERSION: i16 = 11;
+const RACK_VERSION: i16 = 11;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Protocol {
@@ -62,6 +64,8 @@ pub(super) struct Consumer {
     pub(super) resets_to_end: bool,
     /// It keeps its membership and looks up its positions, but neither fetches nor commits.
     pub(super) is_paused: bool,
+    /// `client.rack`. It follows a referral with all its partitions.
+    rack: Option<u128>,
     fetch_version: i16,
     /// The limit of each partition in its last fetch.
     partition_bytes_max: i32,
@@ -72,6 +76,11 @@ impl Consumer {
     pub(super) fn new(group: usize, topic: usize, protocol: Protocol, rng: &mut SmallRng) -> Self {
         let fetch_version = [4, 11, 12, 18][rng.random_range(0..4)];
         Self { group, group_name: group, topic, protocol, fetch_version, ..Self::default() }
+    }
+
+    pub(super) fn set_rack(&mut self, rack: u128) {
+        self.rack = Some(rack);
+        self.fetch_version = self.fetch_version.max(RACK_VERSION);
     }
 
     pub(super) fn on_disconnect(&mut self) {
@@ -193,12 +202,16 @@ impl World {
         }
         let mut request = FetchRequest::default().with_topics(vec![asked]);
         (request.max_wait_ms, request.min_bytes, request.max_bytes) = (wait_ms, bytes_min, bytes_max);
+        if let Some(rack) = consumer.rack {
+            request.rack_id = kafka::string(rack.to_string());
+        }
         self.ask_fetch((Client::Consumer(index), node), fetch_version, request, move |world, partitions| {
             // An earlier version also gets no batches if all that the node read was filtered out.
             let confirms_ends = fetch_version >= GAP_MARKER_VERSION
                 && partitions.iter().flat_map(|data| &data.records).all(|records| records.is_empty());
             for ((offset, probe), data) in probes.into_iter().zip(partitions) {
                 match ErrorCode::try_from_code(data.error_code) {
+                    None if data.preferred_read_replica.0 >= 0 => world.follow_referral(index, node, data)?,
                     None if confirms_ends && data.high_watermark == offset => {
                         world.summary.kafka_ends += 1;
                         world.kafka().offsets.confirm_end(probe, offset)?;
@@ -213,6 +226,22 @@ impl World {
             }
             Ok(())
         })
+    }
+
+    fn follow_referral(&mut self, index: usize, from: NodeId, data: &PartitionData) -> Checked {
+        let Some(process) = self.nodes.get(&from).and_then(|node| node.process.as_ref()) else {
+            return Ok(());
+        };
+        // The broker may have been removed since.
+        let Some(to) = process.node.cluster_metadata().node_of_broker(data.preferred_read_replica.0) else {
+            return Ok(());
+        };
+        self.summary.kafka_referrals += 1;
+        let consumer = self.consumer(index);
+        consumer.node = Some(to);
+        let enters_rack =
+            consumer.rack == Some(control::rack(to)) && consumer.rack != Some(control::rack(from));
+        if enters_rack { Ok(()) } else { unexpected(data) }
     }
 
     fn on_batches(&mut self, index: usize, mut next: i64, data: &PartitionData) -> Checked {

@@ -5,6 +5,7 @@
 //! [`super::model`] like the native ones, and [`crate::invariants::kafka`] adds the rules for offsets and commits.
 //!
 //! - Topic 0 splits and merges all the time, and so refuses Kafka producers. Topic 1 is fixed, and grows.
+//! - Every third consumer has a rack.
 //! - Even seeds have the faults of `records`, and odd ones the brief faults of `pipelines`.
 //! - In one seed in three, topic 0 keeps its range until a Kafka write makes it fixed. The operator undoes that,
 //!   rarely with a split that races the next write, and later adds partitions.
@@ -102,6 +103,9 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     }
     for consumer in &mut kafka.consumers {
         consumer.alternates = seed % 5 < 2;
+    }
+    for consumer in kafka.consumers.iter_mut().step_by(3) {
+        consumer.set_rack(u128::from(seed % 3));
     }
     for producer in &mut records.producers {
         producer.first_partitions = match producer.topic {

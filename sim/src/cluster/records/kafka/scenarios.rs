@@ -24,7 +24,7 @@ use crate::cluster::records::scenarios::three_node_world;
 use crate::cluster::records::topic_name;
 use crate::cluster::world::World;
 use crate::harness::{Options, Outcome, Simulation};
-use crate::invariants::{Violation, ensure};
+use crate::invariants::{Violation, control, ensure};
 
 const SECOND: u64 = 1_000_000;
 const STEP: u64 = SECOND / 100;
@@ -339,6 +339,38 @@ pub fn cut_off_node(seed: u64, options: Options) -> Outcome {
         world.heal_network();
         world.step(node, Event::VolumeTested(Volume::Log, None))?;
         world.repeat_until("the port to reopen", |world| Ok(world.is_kafka_port_open(node)))
+    })
+}
+
+/// A reader is referred to the follower in its rack, whose disk then hangs: briefly, and for longer than the reader
+/// may take.
+pub fn lagging_follower(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_leader, follower, .. }| {
+        world.kafka().consumers.truncate(1);
+        world.consume_all(topic_leader)?;
+        world.consumer(READER).set_rack(control::rack(follower));
+        world.repeat_until("a referral", |world| {
+            world.fetch_partitions(READER, topic_leader)?;
+            world.await_responses()?;
+            Ok(world.consumer(READER).node == Some(follower))
+        })?;
+        for hang in [SECOND / 10, 5 * SECOND] {
+            let deadline = world.clock.now + 4 * SECOND;
+            world.node(follower).hung_until[Volume::Log as usize] = world.clock.now + hang;
+            for _ in 0..2 {
+                world.write_all_keys(topic_leader)?;
+                world.repeat_until("the reader", |world| {
+                    world.fetch_partitions(READER, follower)?;
+                    world.await_responses()?;
+                    Ok(world.find_unconsumed().is_none())
+                })?;
+            }
+            ensure(world.clock.now < deadline, "LIVENESS", || {
+                format!("follower {follower} stalls its reader")
+            })?;
+            world.run_until(world.clock.now + hang)?;
+        }
+        Ok(())
     })
 }
 
