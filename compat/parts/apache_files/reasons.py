@@ -70,8 +70,8 @@ CLASSES_LEFT_OUT = {
         MultipleListenersWithDefaultJaasContextTest SaslGssapiSslEndToEndAuthorizationTest
         SaslMultiMechanismConsumerTest SaslPlaintextConsumerTest SaslSslAdminIntegrationTest
         SaslSslConsumerTest UserQuotaTest""",
-    "Need delegation tokens, telemetry, share groups or follower reads.": """
-        DelegationToken* ClientTelemetryTest Share* FetchFromFollowerIntegrationTest""",
+    "Need delegation tokens, telemetry or share groups.": """
+        DelegationToken* ClientTelemetryTest Share*""",
     "Load a plugin into Kafka's process.": """
         AdminClientWithPoliciesIntegrationTest CreateTopicsRequestWithPolicyTest CustomQuotaCallbackTest
         DynamicBrokerReconfigurationTest EndToEndClusterIdTest GroupAuthorizerIntegrationTest
@@ -233,6 +233,7 @@ EXCEPTIONS = {
     "*.GetOffsetShellTest.testTopicPartitionsArg[*": OFFSETS_TOPIC,
     "*.GetOffsetShellTest.testTopicPartitionsArgWithInternalIncluded*": OFFSETS_TOPIC,
     "*.testSendToPartitionWithFollowerShutdown*": MAJORITY,
+    "*.testFetchFromFollowerWithRoll[*": MAJORITY,
     "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
     "*.ListOffsetsRequestTest.testListOffsetsErrorCodes*": ANY_NODE,
     "*.OffsetsForLeaderEpochRequestTest.testOffsetsForLeaderEpochErrorCodes*": ANY_NODE,
