@@ -104,7 +104,9 @@ pub fn compress(compression: TopicCompression, data: &[u8]) -> Vec<u8> {
     match compression {
         TopicCompression::Producer | TopicCompression::Uncompressed => out.put_slice(data),
         TopicCompression::Gzip { level } => {
-            let level = u32::try_from(level.min(9)).map(flate2::Compression::new).unwrap_or_default();
+            // The library's level 1 has fixed codes, and expands random data. Its level 2 is closest to zlib's 1.
+            let level = if level == 1 { 2 } else { level.min(9) };
+            let level = u32::try_from(level).map(flate2::Compression::new).unwrap_or_default();
             let mut encoder = flate2::write::GzEncoder::new(&mut out, level);
             encoder.write_all(data).and_then(|()| encoder.try_finish()).expect("a vector accepts writes");
         }
@@ -146,7 +148,9 @@ fn put_lz4_frame(out: &mut Vec<u8>, data: &[u8], level: i32) {
 }
 
 fn gzip(data: &[u8], max: usize) -> Result<Vec<u8>, Error> {
-    let mut out = Vec::with_capacity(max.min(data.len() * RATIO_GUESS));
+    // Reading zeroes the spare capacity. The trailer's length is not verified yet, so it can only lower the guess.
+    let declared = data.last_chunk::<4>().map_or(0, |trailer| u32::from_le_bytes(*trailer) as usize);
+    let mut out = Vec::with_capacity(max.min(data.len() * RATIO_GUESS).min(declared));
     let mut decoder = flate2::bufread::GzDecoder::new(data);
     (&mut decoder).take(max as u64 + 1).read_to_end(&mut out).map_err(|_| Error::Undecodable)?;
     // librdkafka would ignore a second gzip member, and so skip its records.
@@ -193,11 +197,15 @@ fn lz4(mut data: &[u8], max: usize) -> Result<Vec<u8>, Error> {
     let checksum = lz4_descriptor_checksum(&descriptor[..descriptor.len() - data.len()]);
     require(fixed(data)? == [checksum])?;
 
-    let mut out = vec![0; max.min(data.len() * RATIO_GUESS)];
-    let mut end = 0;
+    let guess = max.min(data.len() * RATIO_GUESS);
+    let mut out = Vec::<u8>::with_capacity(guess);
+    let mut end = 0_usize;
     while let length @ 1.. = u32::from_le_bytes(fixed(data)?) {
         let block = take(data, (length & !LZ4_LITERAL) as usize)?;
         require(flags & LZ4_BLOCK_CHECKSUMS == 0 || fixed(data)? == xxh32(block, 0).to_le_bytes())?;
+        // Zeroing all of the guess at once would take half as long as decompressing.
+        let wanted = max.min(end + guess.min(block_bytes_max));
+        out.resize(out.len().max(wanted), 0);
         let len = loop {
             match lz4_block(block, length & LZ4_LITERAL != 0, &mut out[end..]) {
                 Err(Error::TooLarge) if out.len() < max => out.resize(max.min(out.len() * 4), 0),
@@ -269,6 +277,31 @@ mod tests {
             for max in [0, 100, data.len() - 1] {
                 assert_eq!(codec.decompress(&compressed, max).err(), Some(Error::TooLarge), "{codec:?}");
             }
+        }
+    }
+
+    /// Bytes that no codec can compress.
+    fn noise(words: u32) -> Vec<u8> {
+        (0..words).flat_map(|number| xxh32(&number.to_le_bytes(), 0).to_le_bytes()).collect()
+    }
+
+    #[test]
+    fn lz4_output_grows_through_blocks_of_any_ratio() {
+        let data = [noise(20_000), vec![7; 1_500_000], noise(100)].concat();
+        let compressed = Codec::Lz4.compress(&data);
+        assert!(Codec::Lz4.decompress(&compressed, data.len()).unwrap() == data);
+        assert_eq!(Codec::Lz4.decompress(&compressed, data.len() - 1).err(), Some(Error::TooLarge));
+    }
+
+    #[test]
+    fn gzip_hardly_expands_noise_and_refuses_a_wrong_length() {
+        let data = noise(5000);
+        let mut compressed = compress(TopicCompression::Gzip { level: 1 }, &data);
+        assert!(compressed.len() < data.len() + 100, "{} bytes", compressed.len());
+        let trailer = compressed.len() - 4;
+        for declared in [0, 1, u32::MAX] {
+            compressed[trailer..].copy_from_slice(&declared.to_le_bytes());
+            assert_eq!(Codec::Gzip.decompress(&compressed, 100_000).err(), Some(Error::Undecodable));
         }
     }
 

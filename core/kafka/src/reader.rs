@@ -30,7 +30,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Refuses a value wider than `BITS`, which other decoders would each truncate in their own way.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn unsigned_varint<const BITS: u32>(&mut self) -> Option<u64> {
         let mut value = 0;
         let mut shift = 0;
@@ -46,13 +46,13 @@ impl<'a> Reader<'a> {
     }
 
     /// A signed integer in zigzag encoding.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn varint<const BITS: u32>(&mut self) -> Option<i64> {
         self.unsigned_varint::<BITS>().map(|value| (value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
     /// A varint length and that many bytes, or -1 for null.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn varint_bytes(&mut self) -> Option<Option<&'a [u8]>> {
         match self.varint::<32>()? {
             -1 => Some(None),
