@@ -105,7 +105,9 @@ pub(crate) fn retention_bounds(meta: &Catalog, topic: TopicId) -> Bounds {
 /// in time, or because the topic's settings ask for it. `None` if segments do not roll by age.
 pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Option<(Duration, u64)> {
     let vnode = meta.state_for(topic);
-    let bounds = bounds(meta, vnode.stored(topic)?);
+    let row = vnode.stored(topic)?;
+    let resolved = meta.config_of(row);
+    let bounds = Bounds::of(&resolved);
     let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / ROLL_DIVISOR);
     let age =
         Duration::from_millis(share(bounds.age_max).min(share(bounds.read_age_max).max(READ_ROLL_MS_MIN)));
@@ -113,14 +115,17 @@ pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Op
     let bytes =
         budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
     let bytes = bytes.min(share(bounds.bytes_max).max(RANGE_ROLL_BYTES_MIN));
-    let own_bytes = meta.config(topic).segment_bytes.unwrap_or(u64::MAX);
-    Some((own_segment_age(meta, config, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
+    let own_bytes = resolved.segment_bytes.unwrap_or(u64::MAX);
+    Some((segment_age_of(row, &resolved, config).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
 }
 
 /// The topic's `segment.ms`, which replaces the node's setting, or its maximum compaction lag if that is lower.
 pub(crate) fn own_segment_age(meta: &Catalog, config: &Config, topic: TopicId) -> Option<Duration> {
     let row = meta.stored(topic)?;
-    let resolved = meta.config_of(row);
+    segment_age_of(row, &meta.config_of(row), config)
+}
+
+fn segment_age_of(row: &Topic, resolved: &TopicConfig, config: &Config) -> Option<Duration> {
     let own = resolved.segment_ms;
     let age = own.map(Duration::from_millis).or(config.segment_age);
     let applies =

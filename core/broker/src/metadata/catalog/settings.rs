@@ -40,16 +40,30 @@ pub(crate) struct NodeSettings {
     pub(in crate::metadata) placement: Placement,
     /// The key is all that a topic's row contributes, so only a change of the cluster's metadata clears this.
     resolved: RefCell<SortedMap<RowKey, Arc<TopicConfig>>>,
+    /// The entry that was used last. Each append asks for its topic's several times.
+    latest: RefCell<Option<(RowKey, Arc<TopicConfig>)>>,
     /// The configuration that `defaults` was last reloaded from.
     #[cfg(test)]
     reloaded: Config,
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RowKey {
     policy: Option<PolicyName>,
     own: Settings,
     is_recalled: bool,
+}
+
+impl RowKey {
+    fn of(row: &Topic) -> Self {
+        Self { policy: row.policy.clone(), own: row.settings.clone(), is_recalled: row.is_recalled }
+    }
+
+    /// Clones nothing, and compares no values if the key was made from this row.
+    fn is_of(&self, row: &Topic) -> bool {
+        let Self { policy, own, is_recalled } = self;
+        *policy == row.policy && *own == row.settings && *is_recalled == row.is_recalled
+    }
 }
 
 impl NodeSettings {
@@ -68,6 +82,7 @@ impl NodeSettings {
             quotas: Quotas::default(),
             placement: config.placement.clone(),
             resolved: RefCell::default(),
+            latest: RefCell::default(),
             #[cfg(test)]
             reloaded: config.clone(),
         }
@@ -90,6 +105,7 @@ impl NodeSettings {
 
     pub(super) fn forget_resolved(&mut self) {
         self.resolved.get_mut().clear();
+        *self.latest.get_mut() = None;
     }
 
     /// Runs before any owner learns of a change in the cluster metadata, and so before the node serves.
@@ -209,13 +225,20 @@ impl Catalog {
 
     /// The settings in effect for a row, which need not be in the catalog.
     pub(crate) fn config_of(&self, row: &Topic) -> Arc<TopicConfig> {
-        let key =
-            RowKey { policy: row.policy.clone(), own: row.settings.clone(), is_recalled: row.is_recalled };
+        let mut latest = self.settings().latest.borrow_mut();
+        if let Some((key, config)) = &*latest
+            && key.is_of(row)
+        {
+            return Arc::clone(config);
+        }
+        let key = RowKey::of(row);
         let mut resolved = self.settings().resolved.borrow_mut();
         if resolved.len() >= RESOLVED_MAX {
             resolved.clear();
         }
-        Arc::clone(resolved.entry(key).or_insert_with(|| Arc::new(self.layers(row).resolve())))
+        let config = resolved.entry(key.clone()).or_insert_with(|| Arc::new(self.layers(row).resolve()));
+        *latest = Some((key, Arc::clone(config)));
+        Arc::clone(config)
     }
 
     /// The settings of a topic that has none of its own.
