@@ -39,8 +39,6 @@ impl BatchReader {
     #[must_use]
     pub fn new(identity: Identity, start: Entry, from: Offset, bytes_max: usize, limit: u64) -> Self {
         let bytes_max = bytes_max as u64;
-        let read_len =
-            usize::try_from(bytes_max).unwrap_or(usize::MAX).saturating_add(READ_WINDOW_BYTES / 16);
         Self {
             identity,
             from,
@@ -48,7 +46,7 @@ impl BatchReader {
             limit,
             at: start.position,
             next: start.offset,
-            read_len: read_len.min(READ_WINDOW_BYTES * 8),
+            read_len: read_len_for(bytes_max),
             batches: Vec::new(),
             bytes: 0,
         }
@@ -61,11 +59,11 @@ impl BatchReader {
         let interval = usize::try_from(index.interval()).unwrap_or(usize::MAX).min(READ_WINDOW_BYTES);
         self.read_len = self.read_len.saturating_add(interval).min(READ_WINDOW_BYTES * 8);
         // The frame that the read cuts off starts within one interval of the last entry. Only its header is
-        // needed, and with large batches its payload would be up to half of the read.
+        // needed, and with large batches its payload would be most of the read.
         let end = self.at.saturating_add(self.read_len as u64);
         let covered = index.entries().partition_point(|entry| entry.position <= end);
         let last = index.entries()[..covered].last();
-        if let Some(last) = last.filter(|last| last.position > self.at && end < self.limit) {
+        if let Some(last) = last.filter(|last| last.position >= self.at && end < self.limit) {
             let whole_frames = usize::try_from(last.position - self.at).unwrap_or(usize::MAX);
             self.read_len = self.read_len.min(whole_frames.saturating_add(interval + HEADER_BYTES));
         }
@@ -88,10 +86,11 @@ impl BatchReader {
                 return self.finish(DamageClass::Truncated);
             }
             let Some(bytes) = data.first_chunk::<HEADER_BYTES>() else {
-                return if eof || self.limit - self.at < HEADER_BYTES as u64 {
+                let is_full = !self.batches.is_empty() && self.bytes + HEADER_BYTES as u64 >= self.bytes_max;
+                return if is_full || eof || self.limit - self.at < HEADER_BYTES as u64 {
                     self.finish(DamageClass::Truncated)
                 } else {
-                    Progress::More
+                    self.read_more(HEADER_BYTES)
                 };
             };
             let header = match Header::decode(bytes, self.identity) {
@@ -115,8 +114,7 @@ impl BatchReader {
                     return self.finish(DamageClass::Truncated);
                 }
                 if requested {
-                    self.read_len = self.read_len.max(frame_len);
-                    return Progress::More;
+                    return self.read_more(frame_len);
                 }
             }
             data.advance(HEADER_BYTES);
@@ -135,6 +133,12 @@ impl BatchReader {
         }
     }
 
+    /// Asks for what the byte limit has left, or for `len_min` bytes if that is more.
+    fn read_more(&mut self, len_min: usize) -> Progress {
+        self.read_len = read_len_for(self.bytes_max.saturating_sub(self.bytes)).max(len_min);
+        Progress::More
+    }
+
     /// Returns the collected batches or, if there are none, damage of `class` at the current position.
     fn finish(&mut self, class: DamageClass) -> Progress {
         if self.batches.is_empty() {
@@ -145,12 +149,19 @@ impl BatchReader {
     }
 }
 
+/// A read for `bytes` of frames also covers the header that shows whether another one fits.
+fn read_len_for(bytes: u64) -> usize {
+    let len = usize::try_from(bytes).unwrap_or(usize::MAX).saturating_add(READ_WINDOW_BYTES / 16);
+    len.min(READ_WINDOW_BYTES * 8)
+}
+
 #[cfg(test)]
 mod tests {
-    use types::WallTime;
+    use bytes::Bytes;
+    use types::{Epoch, WallTime};
 
     use super::*;
-    use crate::format::batch::{Nonce, Seed};
+    use crate::format::batch::{Flags, Nonce, Producer, Seed};
 
     /// The length of the first read for a fetch of 1 MB, from a log of equal frames.
     fn first_read(frame_len: u64, frames: u64) -> u64 {
@@ -170,5 +181,49 @@ mod tests {
             assert!((needed..needed + 30_000).contains(&read), "{read} bytes for frames of {frame_len}");
         }
         assert_eq!(first_read(400_000, 2), 800_000, "no entry follows the last frame");
+    }
+
+    #[test]
+    fn a_frame_beyond_the_byte_limit_is_read_once_and_verified() {
+        let identity = Identity { seed: Seed(1), nonce: Nonce(1) };
+        let payload = vec![7_u8; 600_000];
+        let mut log = Vec::<u8>::new();
+        let mut index = SparseIndex::default();
+        for offset in (0..3).map(Offset) {
+            let header = Header {
+                flags: Flags::default(),
+                payload_len: 600_000,
+                record_count: 1,
+                base_offset: offset,
+                append_time: WallTime(0),
+                epoch: Epoch(1),
+                producer: Producer::default(),
+                payload_crc: identity.seed.crc(&payload),
+            };
+            index.add_frame(Entry { offset, time: WallTime(0), position: log.len() as u64 });
+            log.extend_from_slice(&header.encode(identity, 0));
+            log.extend_from_slice(&payload);
+        }
+        // This is in the second frame.
+        log[1_000_000] ^= 1;
+        let log = Bytes::from(log);
+
+        let read = |start: Entry| {
+            let mut reader =
+                BatchReader::new(identity, start, start.offset, 400_000, log.len() as u64).sized_by(&index);
+            let mut total = 0;
+            loop {
+                let (at, len) = reader.next_read();
+                total += len;
+                let data = log.slice(at as usize..at as usize + len);
+                match reader.feed(Window::checksummed(data, 0)) {
+                    Progress::More => assert!(total < 10_000, "{total} bytes did not suffice"),
+                    Progress::Done(batches) => return Ok(batches.len()),
+                    Progress::Damaged(damage) => return Err(damage.class),
+                }
+            }
+        };
+        assert_eq!(read(index.entries()[0]), Ok(1));
+        assert_eq!(read(index.entries()[1]), Err(DamageClass::Payload));
     }
 }
