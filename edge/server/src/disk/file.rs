@@ -15,7 +15,7 @@ use storage::disk::{ErrorKind, Path};
 
 use super::counters::Counters;
 use super::direct;
-use super::drop_behind::DropBehind;
+use super::drop_behind::{DropBehind, UnsharedBytes};
 use super::failure::{self, Failure};
 use super::links::Link;
 
@@ -184,14 +184,18 @@ impl OpenFile {
         Ok(content.into())
     }
 
-    /// Tells the kernel that a sequential reader has reached `at`. This doubles readahead and, unless
-    /// `keep_cached` is set, evicts the pages already read.
-    pub(super) fn advise_sequential(&self, at: u64, keep_cached: bool) {
+    /// Tells the kernel that a sequential reader has reached `at`. This doubles readahead and, if the volume
+    /// counts `unshared` bytes, may evict the pages already read.
+    pub(super) fn advise_sequential(&self, at: u64, unshared: Option<&UnsharedBytes>) {
         // Best effort: a failure does not affect reads.
         let _ = rustix::fs::fadvise(&self.fd, 0, None, Advice::Sequential);
-        let evictable =
-            || self.drop_behind.lock().unwrap_or_else(PoisonError::into_inner).on_read(at, Instant::now());
-        if !keep_cached && let Some(range) = evictable() {
+        let Some(unshared) = unshared else { return };
+        let evictable = self.drop_behind.lock().unwrap_or_else(PoisonError::into_inner).on_read(
+            at,
+            Instant::now(),
+            unshared,
+        );
+        if let Some(range) = evictable {
             let len = NonZeroU64::new(range.end - range.start);
             let _ = rustix::fs::fadvise(&self.fd, range.start, len, Advice::DontNeed);
         }

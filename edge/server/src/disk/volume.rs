@@ -17,6 +17,7 @@ use types::limits::READ_WINDOW_BYTES;
 use super::counters::Counters;
 use super::direct::DirectFdCache;
 use super::dirs::Dirs;
+use super::drop_behind::UnsharedBytes;
 use super::failure::{self, Failure};
 use super::file::OpenFile;
 use super::headroom::Headroom;
@@ -29,8 +30,10 @@ use super::root::{LOCK_NAME, Root};
 pub(super) struct Shared {
     dirs: Dirs,
     files: RwLock<SortedMap<FileId, Arc<OpenFile>>>,
-    /// `None` if direct I/O is off, which also disables drop-behind.
+    /// `None` if direct I/O is off.
     direct: Option<DirectFdCache>,
+    /// `None` without direct I/O, which disables drop-behind.
+    unshared: Option<UnsharedBytes>,
     pub(super) counters: Counters,
     pub(super) links: Links,
     pub(super) health: VolumeHealth,
@@ -43,10 +46,12 @@ impl Shared {
         let links = Links::new(root.path.clone());
         let health = VolumeHealth::new(root.path.clone());
         let dirs = Dirs::new(root);
+        let unshared = direct.then(UnsharedBytes::default);
         let direct = direct.then(DirectFdCache::default);
         Self {
             dirs,
             direct,
+            unshared,
             files: RwLock::default(),
             counters: Counters::default(),
             links,
@@ -76,7 +81,7 @@ impl Shared {
     fn read(&self, file: FileId, at: u64, len: usize) -> Result<Bytes, Failure> {
         let file = self.file(file)?;
         if len >= READ_WINDOW_BYTES {
-            file.advise_sequential(at, self.direct.is_none());
+            file.advise_sequential(at, self.unshared.as_ref());
         }
         file.read(at, len, &self.counters)
     }
