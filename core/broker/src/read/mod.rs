@@ -21,6 +21,7 @@ mod partial_batch_cache;
 mod range_reader;
 mod readahead;
 mod search;
+mod shared_reads;
 mod waiting;
 
 use std::time::Duration;

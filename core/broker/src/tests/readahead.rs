@@ -97,6 +97,43 @@ fn failed_readahead_is_retried() {
     assert_eq!(values.len() as u64, 2 * KEYS);
 }
 
+/// Reads up to `max` records from the start. Returns them with the number of disk reads.
+fn read_from_start(broker: &mut TestBroker, max: u32) -> (Vec<String>, usize) {
+    let id = broker.send(Request::Fetch(Fetch { max, ..fetch("t") }));
+    let reads = read_in_rounds(broker).into_iter().sum();
+    let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("expected a fetch reply") };
+    (Page::decode(fetched).values, reads)
+}
+
+#[test]
+fn readers_that_follow_each_other_share_their_reads_within_limits() {
+    let mut broker = TestBroker::new_on(OnDisk, |config| {
+        config.store.tail_cache_bytes = 0;
+        config.budget.read_cache_bytes = 500_000;
+    });
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    // One read takes two of these batches, and the cache two reads.
+    let values = ["a", "b", "c", "d", "e", "f"].map(|letter| letter.repeat(100_000));
+    for value in &values {
+        assert_eq!(broker.call(produce("t", &[value.as_str()])), produced(1));
+    }
+    let cached_reads = |broker: &TestBroker| broker.node.gauges().reads.cached_bytes / 200_000;
+    for (max, disk_reads, cached) in [(2, 1, 0), (4, 2, 2), (4, 0, 2)] {
+        let (read, reads) = read_from_start(&mut broker, max);
+        assert!(read == values[..max as usize]);
+        assert_eq!((reads, cached_reads(&broker)), (disk_reads, cached));
+    }
+
+    // A deletion holds for cached records too, and the next reader starts in the middle of a read.
+    let topic = types::TopicName::new(b"t").unwrap();
+    broker.call(crate::api::kafka::fetch::Request::DeleteRecords { topic, partitions: vec![(0, Some(1))] });
+    let (read, reads) = read_from_start(&mut broker, 5);
+    assert!(read == values[1..]);
+    assert_eq!((reads, cached_reads(&broker)), (1, 2));
+    broker.advance(Duration::from_secs(6));
+    assert_eq!(cached_reads(&broker), 0);
+}
+
 /// Restarts a broker that has records in 256 ranges, and stops the disks as soon as it serves.
 fn restarted_with_stale_segments() -> TestBroker {
     let mut broker = TestBroker::with_topic_on(OnDisk);

@@ -23,7 +23,7 @@ const UNLIMITED: usize = usize::MAX / 8;
 pub struct Limits {
     /// Records that are being read for clients or sent to them.
     pub reply_bytes: usize,
-    /// Each of the two read caches: readahead, and partly delivered batches.
+    /// Each of the three read caches: readahead, reads that several readers share, and partly delivered batches.
     pub read_cache_bytes: usize,
     /// Blocks, indexes and lists from the location, including those being downloaded.
     pub remote_cache_bytes: usize,

@@ -93,7 +93,7 @@ const CORE: &[Series] = &[
     ("malachi_reply_bytes", "Bytes of records that are being read for clients or sent to them", |s| count(s.gauges.reads.replies.used)),
     ("malachi_reply_limit_bytes", "Size of the reply pool", |s| count(s.gauges.reads.replies.capacity)),
     ("malachi_reply_users_waiting", "Users whose reads wait because their share of the reply pool is full", |s| count(s.gauges.reads.replies.waiting)),
-    ("malachi_read_cache_bytes", "Bytes of readahead and of partly delivered batches", |s| count(s.gauges.reads.cached_bytes)),
+    ("malachi_read_cache_bytes", "Bytes of readahead, of reads that consumers share and of partly delivered batches", |s| count(s.gauges.reads.cached_bytes)),
     ("malachi_core_requests_waiting", "Client requests queued for the core thread", |s| count(s.requests_waiting)),
     ("malachi_core_completions_waiting", "Disk completions queued for the core thread", |s| count(s.completions_waiting)),
     ("malachi_core_tasks_waiting", "Tasks queued for the compute pool, such as key filtering, compaction and metadata snapshots", |s| count(s.tasks_waiting)),

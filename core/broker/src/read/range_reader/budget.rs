@@ -305,9 +305,10 @@ impl RangeReader {
         queue.readers.pop_front()
     }
 
-    /// Expires unused readahead, and the queue entries of dropped readers.
+    /// Expires cached reads, and the queue entries of dropped readers.
     pub(crate) fn tick(&mut self) {
         self.readahead.tick();
+        self.shared_reads.tick();
         self.budget.queues.retain(|_, queue| {
             queue.readers.retain(|tag| self.suspended.contains_key(tag));
             !queue.readers.is_empty()
@@ -315,7 +316,7 @@ impl RangeReader {
     }
 
     pub(crate) fn gauges(&self) -> ReadGauges {
-        let cached_bytes = self.readahead.bytes() + self.partial_batches.bytes();
+        let cached_bytes = self.readahead.bytes() + self.shared_reads.bytes() + self.partial_batches.bytes();
         ReadGauges { replies: self.budget.pool.usage(), cached_bytes, throttled: self.budget.throttled }
     }
 }

@@ -31,6 +31,7 @@ use super::high_watermark::locate::Location;
 use super::high_watermark::{WatermarkWaiter, Watermarks};
 use super::partial_batch_cache::PartialBatchCache;
 use super::readahead::{Key, Readahead};
+use super::shared_reads::SharedReads;
 use super::{Caller, Reader, Stable, complete};
 use crate::api::action::LogEvent;
 use crate::budget::Limits;
@@ -143,6 +144,7 @@ pub(super) struct RangeReader {
     /// those failed.
     fallbacks: SortedMap<SegmentId, (Instant, Offset, Attempts)>,
     readahead: Readahead,
+    shared_reads: SharedReads,
     partial_batches: PartialBatchCache,
     budget: ReadBudget,
     /// The callers whose batches a task examines, each with the result once that has arrived.
@@ -178,6 +180,7 @@ impl RangeReader {
             missing_replicas: MissingReplicas::default(),
             fallbacks: SortedMap::new(),
             readahead: Readahead::new(limits.read_cache_bytes),
+            shared_reads: SharedReads::new(limits.read_cache_bytes),
             partial_batches: PartialBatchCache::new(limits.read_cache_bytes),
             budget: ReadBudget::new(limits),
             findings: SortedMap::new(),
@@ -380,6 +383,12 @@ impl RangeReader {
         if let Some(result) = self.cached_batches(ctx, writer, key, caller.needs_whole_batches) {
             return Poll::Ready(result);
         }
+        if let Some((stored, bytes)) = self.shared_reads.read(key)
+            && let Some(result) = self.committed_batches(ctx, writer, key, stored.into(), bytes)
+        {
+            caller.uninterrupted_bytes += bytes;
+            return Poll::Ready(result);
+        }
         if self.reads_location(ctx, segment) {
             return self.read_location(ctx, writer, caller, key);
         }
@@ -403,7 +412,11 @@ impl RangeReader {
     ) {
         let tags = self.waiters.remove(&key).unwrap_or_default();
         let is_prefetch = self.readahead.on_completed(key) && tags.is_empty();
-        match result.inspect(|batches| self.budget.on_batches_read(key.0.range.topic, batches)) {
+        if let Ok(batches) = &result {
+            self.budget.on_batches_read(key.0.range.topic, batches);
+            self.shared_reads.offer(key, batches, stored_bytes(batches));
+        }
+        match result {
             Ok(batches) if is_prefetch => {
                 let bytes = stored_bytes(&batches);
                 self.cache_readahead(ctx, writer, key, batches, bytes);

@@ -180,6 +180,7 @@ impl RangeReader {
         let bytes = self.budget.read_size(segment.range.topic, bytes_max);
         if !self.waiters.contains_key(&key)
             && !self.readahead.contains(key)
+            && !self.shared_reads.contains(key)
             && self.readahead.has_room_for(bytes)
             // The location has its own readahead, so that a hung store cannot fill this one.
             && !self.reads_location(ctx, segment)
