@@ -97,6 +97,7 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
     }
     let options = disk::Options {
         readers: crate::budget::Cpus::available().disk_readers(),
+        read_buffer_bytes: config.memory.read_buffer_bytes(),
         direct_io: storage.direct_io,
         backlog_read_percent: storage.backlog_read_percent,
         headroom_bytes: types::limits::HEADROOM_BYTES,

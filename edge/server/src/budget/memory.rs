@@ -48,6 +48,11 @@ impl MemoryLimit {
         self.0 / 16
     }
 
+    /// The free buffers that the log volume keeps for large reads.
+    pub(crate) fn read_buffer_bytes(self) -> usize {
+        (self.0 / 128).min(64 * MIB)
+    }
+
     /// The send queue to one peer. It mostly refers to batches that another share has paid for.
     pub(crate) fn peer_queue_bytes(self) -> usize {
         self.0 / 4

@@ -18,6 +18,7 @@ use super::direct;
 use super::drop_behind::{DropBehind, UnsharedBytes};
 use super::failure::{self, Failure};
 use super::links::Link;
+use super::read_buffers::ReadBuffers;
 
 /// Maximum slices per `pwritev` call (`IOV_MAX` on Linux).
 const SLICES_MAX: usize = 1024;
@@ -163,25 +164,34 @@ impl OpenFile {
     }
 
     /// Reads `[at, at + len)`. The result is shorter only at the end of the file.
-    pub(super) fn read(&self, at: u64, len: usize, counters: &Counters) -> Result<Bytes, Failure> {
+    pub(super) fn read(
+        &self,
+        at: u64,
+        len: usize,
+        buffers: &ReadBuffers,
+        counters: &Counters,
+    ) -> Result<Bytes, Failure> {
         // Bound the allocation by the file length, not by the request.
         let available = usize::try_from(self.length()?.saturating_sub(at)).unwrap_or(usize::MAX);
-        let len = len.min(available);
-        let mut content = Vec::with_capacity(len);
-        while content.len() < len {
-            let position = at + content.len() as u64;
-            // The vector's capacity may exceed `len`; any excess is truncated below.
-            match rustix::io::pread(&self.fd, rustix::buffer::spare_capacity(&mut content), position) {
+        let content = buffers.fill(len.min(available), |buffer| self.read_into(at, buffer))?;
+        counters.record_read(content.len());
+        Ok(content)
+    }
+
+    fn read_into(&self, at: u64, buffer: &mut [u8]) -> Result<usize, Failure> {
+        let mut filled = 0_usize;
+        while filled < buffer.len() {
+            let position = at + filled as u64;
+            match rustix::io::pread(&self.fd, &mut buffer[filled..], position) {
                 Ok(0) => break,
-                Ok(_) | Err(Errno::INTR) => {}
+                Ok(bytes) => filled += bytes,
+                Err(Errno::INTR) => {}
                 Err(errno) => {
                     return Err(failure::from_errno(format_args!("{} at {position}", self.path), errno));
                 }
             }
         }
-        content.truncate(len);
-        counters.record_read(content.len());
-        Ok(content.into())
+        Ok(filled)
     }
 
     /// Tells the kernel that a sequential reader has reached `at`. This doubles readahead and, if the volume

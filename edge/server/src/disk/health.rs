@@ -152,6 +152,7 @@ impl RealDisk {
         let lock = Inode::of(&shared.root().lock.metadata()?);
         self.spawn("volume-probe".to_owned(), move || {
             while stopped.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                shared.read_buffers.release_if_idle();
                 // The receiver is gone only if its thread could not start, which ends the process.
                 drop(sender.send(probe(&shared, lock)));
             }

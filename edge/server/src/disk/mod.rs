@@ -24,6 +24,7 @@ mod headroom;
 pub mod health;
 mod links;
 mod queue;
+mod read_buffers;
 mod read_pacer;
 pub(crate) mod root;
 mod sync_pool;
@@ -55,6 +56,8 @@ use writer::{MetadataIo, Writer};
 pub struct Options {
     /// Number of reader threads; at least one is started.
     pub readers: usize,
+    /// The memory of the free buffers that are kept for large reads.
+    pub read_buffer_bytes: usize,
     /// The share of a reader thread's time for large reads while the volume is being written, from 1 to 100.
     pub backlog_read_percent: u32,
     /// Helper threads that fsync in parallel when one flush covers several files.
@@ -72,6 +75,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             readers: 4,
+            read_buffer_bytes: 0,
             backlog_read_percent: 100,
             sync_helpers: 15,
             metadata_sync_helpers: 7,
@@ -108,7 +112,7 @@ impl RealDisk {
         options: &Options,
         on_complete: impl Fn(Completion) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared::new(root::open(root)?, options.direct_io));
+        let shared = Arc::new(Shared::new(root::open(root)?, options.direct_io, options.read_buffer_bytes));
         let counted = shared.clone();
         let on_complete: CompletionCallback = Arc::new(move |completion| {
             if let Err(error) = &completion.result {

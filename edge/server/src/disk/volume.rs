@@ -23,6 +23,7 @@ use super::file::OpenFile;
 use super::headroom::Headroom;
 use super::health::VolumeHealth;
 use super::links::{Inode, Links};
+use super::read_buffers::ReadBuffers;
 use super::root::{LOCK_NAME, Root};
 
 /// State shared by all threads of one disk.
@@ -34,6 +35,7 @@ pub(super) struct Shared {
     direct: Option<DirectFdCache>,
     /// `None` without direct I/O, which disables drop-behind.
     unshared: Option<UnsharedBytes>,
+    pub(super) read_buffers: ReadBuffers,
     pub(super) counters: Counters,
     pub(super) links: Links,
     pub(super) health: VolumeHealth,
@@ -42,7 +44,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(root: Root, direct: bool) -> Self {
+    pub(super) fn new(root: Root, direct: bool, read_buffer_bytes: usize) -> Self {
         let links = Links::new(root.path.clone());
         let health = VolumeHealth::new(root.path.clone());
         let dirs = Dirs::new(root);
@@ -53,6 +55,7 @@ impl Shared {
             direct,
             unshared,
             files: RwLock::default(),
+            read_buffers: ReadBuffers::new(read_buffer_bytes),
             counters: Counters::default(),
             links,
             health,
@@ -83,7 +86,7 @@ impl Shared {
         if len >= READ_WINDOW_BYTES {
             file.advise_sequential(at, self.unshared.as_ref());
         }
-        file.read(at, len, &self.counters)
+        file.read(at, len, &self.read_buffers, &self.counters)
     }
 
     fn close(&self, file: FileId) {

@@ -62,7 +62,7 @@ impl Fixture {
     fn with_direct_io(direct: bool) -> Self {
         let root = tempfile::tempdir().expect("a temporary directory can be created");
         let opened = root::open(root.path()).expect("the directory can be opened");
-        let volume = Volume::new(Arc::new(Shared::new(opened, direct)), 0);
+        let volume = Volume::new(Arc::new(Shared::new(opened, direct, 1 << 20)), 0);
         Self { writer: Writer { volume, sync_pool: Arc::default() }, root }
     }
 
