@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -81,7 +82,7 @@ def start(malachi: str | None, nodes: int, is_secure: bool, scratch: Path, logs:
             command = [malachi, "server"] if malachi else kafka_command(node, ports, pem, data)
             env = malachi_env(node, ports, pem) if malachi else {}
             services.append(stack.enter_context(Service(command, logs / f"node{node}.log", data, env)))
-        servers = Servers(services, brokers.addresses(ports, 0), login(pem) if pem else [])
+        servers = Servers(services, brokers.addresses(ports, 0), login(pem, not malachi) if pem else [])
         wait_for("the brokers to start", servers.is_ready, brokers.START_SECONDS)
         require(not malachi or servers.clocks()["core"] > 0, "cannot read the time of the core thread")
         yield servers
@@ -125,7 +126,9 @@ def kafka_command(node: int, ports: list[list[int]], pem: Path | None, data: Pat
         settings += f"""
             ssl.keystore.type=PEM
             ssl.keystore.location={pem}
-            sasl.enabled.mechanisms=SCRAM-SHA-512
+            sasl.enabled.mechanisms=SCRAM-SHA-512,PLAIN
+            listener.name.client.plain.sasl.jaas.config=\\
+                org.apache.kafka.common.security.plain.PlainLoginModule required user_{USER}="{PASSWORD}";
             listener.name.client.scram-sha-512.sasl.jaas.config=\\
                 org.apache.kafka.common.security.scram.ScramLoginModule required;
         """
@@ -144,11 +147,14 @@ def certificate(directory: Path) -> Path:
     return pem
 
 
-def login(pem: Path) -> list[str]:
+def login(pem: Path, is_kafka: bool) -> list[str]:
+    version = re.search(r"librdkafka (\d+)\.(\d+)\.(\d+)", call(["kcat", "-V"])).groups()
+    # Older versions repeat their nonce, which Kafka 4 refuses.
+    is_refused = is_kafka and tuple(map(int, version)) < (2, 6, 1)
     return [
         "-Xsecurity.protocol=SASL_SSL",
         f"-Xssl.ca.location={pem}",
-        "-Xsasl.mechanism=SCRAM-SHA-512",
+        f"-Xsasl.mechanism={'PLAIN' if is_refused else 'SCRAM-SHA-512'}",
         f"-Xsasl.username={USER}",
         f"-Xsasl.password={PASSWORD}",
     ]
