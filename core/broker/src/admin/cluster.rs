@@ -1,7 +1,7 @@
 //! Reports the cluster's nodes, and drains, undrains and removes them.
 //!
-//! The final checks before a removal run here. The cluster state machine knows only placements, while a node
-//! can also see actual Raft memberships, and count segment replicas with a census.
+//! The final checks before a removal run here. The cluster state machine knows only placements, while a census
+//! finds the actual Raft memberships and segment replicas.
 
 use metadata::cluster::{self, ChangeNode, Command, Intent, RingChange, Topology};
 use types::collections::{SortedMap, SortedSet};
@@ -106,7 +106,7 @@ impl NodeChangeRequest {
             usage.obstacle = Some(format!("{}; {}", obstacle.text, obstacle.next_step).into());
         }
         let nodes_min = demands.nodes_min(&ctx.meta, node, change);
-        Self { node, change, dry_run, usage, failure: tally.failure, nodes_min }
+        Self { node, change, dry_run, usage, failure: tally.usage_failure(), nodes_min }
     }
 }
 
@@ -160,7 +160,8 @@ fn checked_command(meta: &Catalog, pending: &PendingNodeChange) -> Result<Comman
 /// What `node` hosts. A vnode that did not answer counts with its last known replicas.
 pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChanged {
     let meta = &ctx.meta;
-    let vnodes = vnode_memberships(ctx).remove(&node).unwrap_or_default();
+    let mut vnodes = vnode_memberships(ctx).remove(&node).unwrap_or_default();
+    vnodes.extend(tally.found.demands.vnodes.iter().copied());
     let is_member = |group: &raft::Group| group.members().iter().any(|(member, _)| member.node == node);
     let (unconfirmed, _) = ctx
         .summaries
@@ -179,7 +180,7 @@ pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChan
 }
 
 /// The vnodes of each node: the union of its placements and of the memberships known to local Raft
-/// replicas.
+/// replicas. Only a census finds the other vnodes that a node has yet to leave.
 pub(super) fn vnode_memberships(ctx: &Context) -> SortedMap<NodeId, SortedSet<VnodeId>> {
     let meta = &ctx.meta;
     let mut memberships: SortedMap<NodeId, SortedSet<VnodeId>> = SortedMap::new();

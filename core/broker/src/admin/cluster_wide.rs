@@ -122,7 +122,7 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
             return of_topic(&preview.topic, Barriers::All, &|topic| Question::Export { topic });
         }
         R::ChangeNode { node, change: NodeChange::Remove, .. } => {
-            of_ring(Question::Usage { node: *node }, Barriers::Peers)
+            of_ring(Question::Usage { node: *node }, Barriers::All)
         }
         R::ChangeNode { node, .. } | R::Explain(Subject::Node { node }) => {
             of_ring(Question::Usage { node: *node }, Barriers::None)

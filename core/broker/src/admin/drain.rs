@@ -5,8 +5,9 @@
 
 use metadata::cluster::NodeState;
 use metadata::vnode::{Segment, Topic};
+use raft::MemberRole;
 use types::collections::SortedSet;
-use types::{Codec, NodeId, RangeId};
+use types::{Codec, NodeId, RangeId, VnodeId};
 use wire::request::NodeChange;
 use wire::response::NodeChanged;
 
@@ -28,6 +29,10 @@ pub(crate) struct Demands {
     constrained: Demand,
     /// The unreachable nodes whose replicas must be verified or copied first.
     absent: SortedSet<NodeId>,
+    /// The vnodes that have the node as a member. A placement drops it long before its replacement can vote.
+    pub(super) vnodes: SortedSet<VnodeId>,
+    /// The vnodes that answered without knowing their members.
+    pub(super) unconfirmed: SortedSet<VnodeId>,
 }
 
 #[derive(Debug, Default, Codec)]
@@ -59,6 +64,13 @@ impl Demand {
 }
 
 impl Demands {
+    pub(super) fn add_vnode(&mut self, ctx: &Context, node: NodeId, vnode: VnodeId) {
+        match current_members(ctx, vnode) {
+            Some(members) => self.vnodes.extend(members.contains(&node).then_some(vnode)),
+            None => drop(self.unconfirmed.insert(vnode)),
+        }
+    }
+
     pub(super) fn add_topic(&mut self, meta: &Catalog, row: &Topic) {
         let factor = meta.config_of(row).replicas.value;
         self.quorum.raise(placement_rules::replicas_min(meta, factor), row.name.as_str());
@@ -97,6 +109,8 @@ impl Demands {
         self.replicas.merge(&other.replicas);
         self.constrained.merge(&other.constrained);
         self.absent.extend(other.absent);
+        self.vnodes.extend(other.vnodes);
+        self.unconfirmed.extend(other.unconfirmed);
     }
 
     /// The change is refused if fewer active nodes would remain.
@@ -178,6 +192,15 @@ impl Demands {
         };
         awaited.into_iter().filter_map(describe).collect()
     }
+}
+
+/// The members of a vnode, if this node knows them. A learner may not have applied the latest change, and a
+/// replica without a leader may have been removed without knowing it.
+pub(super) fn current_members(ctx: &Context, vnode: VnodeId) -> Option<Vec<NodeId>> {
+    let members = ctx.raft.group(vnode).filter(|group| group.leader().is_some())?.members();
+    let local = ctx.rt.config.node;
+    let is_voter = members.iter().any(|(member, role)| member.node == local && role == MemberRole::Voter);
+    is_voter.then(|| members.iter().map(|(member, _)| member.node).collect())
 }
 
 /// The number of members that the node's largest Raft group keeps.

@@ -21,7 +21,7 @@ use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Codec, FenceToken, NodeId, TokenRange, VnodeId};
 use wire::Reason;
 
-use super::{forward, respond};
+use super::{drain, forward, respond};
 use crate::api::event::CallId;
 use crate::context::Context;
 use crate::metadata::{Catalog, cover_all};
@@ -59,6 +59,11 @@ pub(super) struct Tally {
 }
 
 impl Tally {
+    /// Why the answer to [`Question::Usage`] may omit something that depends on the node.
+    pub(super) fn usage_failure(&self) -> Option<Reason> {
+        self.failure.or(self.found.demands.unconfirmed.first().map(|_| Reason::Unavailable))
+    }
+
     pub(super) fn complete(self) -> Result<Findings, Reason> {
         self.failure.map_or(Ok(self.found), Err)
     }
@@ -116,7 +121,7 @@ impl<W> Census<W> {
         vnodes: Option<Vec<VnodeId>>,
     ) {
         let is_of_ring = vnodes.is_none();
-        let round = Round::new(ctx, vnodes.unwrap_or_else(|| ctx.meta.all_vnodes()));
+        let round = Round::new(ctx, &question, vnodes.unwrap_or_else(|| ctx.meta.all_vnodes()));
         let query = Query { waiter, question, barriers, is_of_ring, rounds: 1, round, previous: None };
         if self.queries.len() >= QUERIES_MAX {
             return self.finish(ctx, query, Some(Reason::Overloaded));
@@ -231,7 +236,7 @@ impl<W> Query<W> {
         if self.rounds == ROUNDS_MAX {
             return Some(Err(Reason::Migrating));
         }
-        let ended = std::mem::replace(round, Round::new(ctx, ctx.meta.all_vnodes()));
+        let ended = std::mem::replace(round, Round::new(ctx, &self.question, ctx.meta.all_vnodes()));
         self.previous = (self.barriers == Barriers::All).then_some(ended);
         (self.barriers, self.rounds) = (Barriers::All, self.rounds + 1);
         None
@@ -239,8 +244,17 @@ impl<W> Query<W> {
 }
 
 impl Round {
-    fn new(ctx: &Context, vnodes: Vec<VnodeId>) -> Self {
-        let missing = vnodes.into_iter().map(|vnode| (vnode, sources(ctx, vnode))).collect();
+    fn new(ctx: &Context, question: &Question, vnodes: Vec<VnodeId>) -> Self {
+        let needs_members = matches!(question, Question::Usage { .. });
+        let mut missing = SortedMap::new();
+        for vnode in vnodes {
+            let mut nodes = sources(ctx, vnode);
+            if needs_members && drain::current_members(ctx, vnode).is_none() {
+                // This node may have the vnode's topics, but is then only the last resort.
+                nodes.shared_sort_by_key(|node| *node != ctx.rt.config.node);
+            }
+            missing.insert(vnode, nodes);
+        }
         Self { ring: RingState::of(&ctx.meta), missing, in_flight: 0, answers: Response::default() }
     }
 

@@ -217,6 +217,7 @@ impl Question {
             Self::Usage { node } => {
                 found.summaries.entry(vnode).or_insert_with(|| state.into());
                 if !progress.has_scanned_topics {
+                    found.demands.add_vnode(ctx, *node, vnode);
                     let rows = |last| topics("", last);
                     progress.has_scanned_topics = progress.topics.step(budget, rows, |_, (_, topic)| {
                         found.demands.add_topic(&ctx.meta, topic);

@@ -48,7 +48,7 @@ fn requests_match_their_golden_bytes() {
 
 #[test]
 fn responses_match_their_golden_bytes() {
-    assert_golden(&Response::default(), &"00".repeat(10 * 4 + 8 * 8 + 1));
+    assert_golden(&Response::default(), &"00".repeat(12 * 4 + 8 * 8 + 1));
     let covered = Coverage { tokens: Some(TokenRange { after: 3, upto: 4 }), fence: Some(FenceToken(5)) };
     let vnodes = [(VnodeId(1), covered), (VnodeId(2), Coverage { tokens: None, fence: None })].into();
     let summary = Summary {
@@ -85,7 +85,7 @@ fn responses_match_their_golden_bytes() {
          00000001 0000000167 \
          0000000000000001 0000000000000002 0000000000000003 0000000000000004 \
          0000000000000000 00000000 0000000000000000 00000000 \
-         0000000000000000 00000000 0000000000000000 00000000 00000000 \
+         0000000000000000 00000000 0000000000000000 00000000 00000000 00000000 00000000 \
          010000000178 00000000"
     );
     assert_golden(&Response { vnodes, found }, &hex);

@@ -100,6 +100,9 @@ pub(super) fn with_usage(ctx: &Context, node: NodeId, tally: &Tally, mut report:
     let at = report.facts.iter().take_while(|(name, _)| !is_replaced(name)).count();
     report.facts.retain(|(name, _)| !is_replaced(name));
     report.facts.splice(at..at, facts.into_iter().filter_map(|(name, it)| Some((name.into(), it?.into()))));
+    for (_, count) in report.facts.iter_mut().filter(|(name, _)| name == "vnodes") {
+        *count = hosted.vnode_count.to_string().into();
+    }
     let is_draining = ctx.meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Draining);
     let obstacle =
         tally.found.demands.obstacle(ctx, node, NodeChange::Drain, &hosted).filter(|_| is_draining);
@@ -111,7 +114,7 @@ pub(super) fn with_usage(ctx: &Context, node: NodeId, tally: &Tally, mut report:
     }
     let cause = match obstacle {
         Some(obstacle) => Cause::stalled("drain_blocked", obstacle.text, obstacle.next_step),
-        None => draining_cause(hosted.vnode_count.into(), replicas, tally.failure.is_none()),
+        None => draining_cause(hosted.vnode_count.into(), replicas, tally.usage_failure().is_none()),
     };
     Explanation { facts: report.facts, ..cause.into_explanation(report.reported_by, Vec::new()) }
 }

@@ -358,6 +358,41 @@ fn a_node_is_drained_and_removed() {
 }
 
 #[test]
+fn node_is_not_drained_while_its_replacement_cannot_vote() {
+    for has_all_topics in [false, true] {
+        let mut cluster = Cluster::with_nodes(4);
+        let hosts = |node: &TestBroker, group| node.node.ctx.raft.group(group).is_some();
+        let replacement = cluster.nodes.iter().position(|node| !hosts(node, FIRST_VNODE)).unwrap();
+        let leaving = (replacement + 1) % 4;
+        if has_all_topics {
+            cluster.keep_complete_views(replacement);
+        }
+        cluster.hold(move |_, to, message| match message {
+            _ if to != replacement => false,
+            peer::Message::Raft(batch) => batch.iter().any(|message| message.vnode == FIRST_VNODE),
+            peer::Message::RaftBulk(message) => message.vnode == FIRST_VNODE,
+            _ => false,
+        });
+        as_changed(cluster.call(leaving, change_node(leaving, NodeChange::Drain, false)));
+        cluster.wait_until("only the vnode's Raft group has the node", |cluster| {
+            let is_placed =
+                |node: &TestBroker| node.node.ctx.meta.placement(FIRST_VNODE).contains(&id(leaving));
+            !cluster.nodes.iter().any(is_placed) && !hosts(&cluster.nodes[leaving], CLUSTER)
+        });
+        for via in 0..4 {
+            let drain = as_changed(cluster.call(via, change_node(leaving, NodeChange::Drain, true)));
+            assert_eq!(drain.vnodes, [FIRST_VNODE], "via {via}");
+            assert_eq!(cluster.node_fact(via, leaving, "vnodes").as_deref(), Some("1"));
+            let removal = cluster.call(via, change_node(leaving, NodeChange::Remove, false));
+            assert_eq!(removal, failed(Reason::NodeNotDrained), "via {via}");
+        }
+        cluster.release();
+        cluster.wait_until_drained(replacement, leaving);
+        as_changed(cluster.call(replacement, change_node(leaving, NodeChange::Remove, false)));
+    }
+}
+
+#[test]
 fn every_node_knows_whether_another_is_in_the_cluster_raft_group() {
     let mut cluster = Cluster::with_nodes(4);
     let is_member = [0, 1, 2, 3].map(|node| cluster.nodes[node].node.ctx.raft.group(CLUSTER).is_some());

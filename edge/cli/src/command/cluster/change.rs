@@ -99,24 +99,21 @@ async fn wait_for_drain(client: &Client, args: &NodeArgs, node: &ClusterNode) ->
             let cause = format!("the drain was cancelled; the node is now {}", current.state.name());
             return Err(failure::error(Code::CANCELLED, cause));
         }
-        let in_cluster_group = status.group.members.iter().any(|member| member.node == node.node);
         let held = client.change_node(node.node, NodeChange::Drain, true).await?;
-        let mut remaining = if current.vnodes > 0 || in_cluster_group {
-            let cluster = if in_cluster_group { " and the cluster Raft group" } else { "" };
-            format!("remaining: {} vnode(s){cluster}", current.vnodes)
+        let mut remaining = if held.vnode_count > 0 || held.in_cluster_group {
+            let cluster = if held.in_cluster_group { " and the cluster Raft group" } else { "" };
+            format!("remaining: {} vnode(s){cluster}", held.vnode_count)
+        } else if held.segments > 0 {
+            progress.set_remaining(held.segments);
+            format!("remaining: {} segment replica(s)", held.segments)
         } else {
-            match held.segments {
-                0 => {
-                    return print_progress(
-                        args,
-                        &format!("drained \"{name}\": no Raft memberships or segment replicas remain"),
-                    );
-                }
-                replicas => {
-                    progress.set_remaining(replicas);
-                    format!("remaining: {replicas} segment replica(s)")
-                }
-            }
+            // The counts omit a vnode that did not answer. A removal needs an answer from each.
+            let removal = client.change_node(node.node, NodeChange::Remove, true).await?;
+            let Some(refusal) = removal.refusal else {
+                let line = format!("drained \"{name}\": no Raft memberships or segment replicas remain");
+                return print_progress(args, &line);
+            };
+            format!("remaining: a confirmation from every Raft group ({})", print::lossy(&refusal))
         };
         if let Some(obstacle) = &held.obstacle {
             remaining = format!("{remaining}; {}", print::lossy(obstacle));
