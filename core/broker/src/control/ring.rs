@@ -24,6 +24,7 @@ use metadata::ring_change::{self, Direction, NextStep};
 use metadata::vnode::{Command, Ownership, Refusal, SetOwnership};
 use placement::rank::{self, Item};
 use placement::reshard;
+use types::collections::SharedSort;
 use types::{FenceToken, NodeId, TopicId, VnodeId};
 use wire::Reason;
 
@@ -179,9 +180,11 @@ impl RingChanger {
         let plan = reshard::plan(&topology.ring, topology.next_vnode, target);
         let Some(step) = plan.ok().and_then(|plan| plan.first().copied()) else { return };
         let action = match step {
-            reshard::Step::Split { vnode, token, .. } => {
-                let nodes = initial_vnode_members(ctx, vnode);
-                if nodes.is_empty() {
+            reshard::Step::Split { vnode, token, source } => {
+                let nodes = initial_vnode_members(ctx, vnode, source);
+                // A group that cannot elect a leader would hold up every later ring change.
+                let usable = nodes.iter().filter(|node| ctx.rt.liveness.is_usable(**node)).count();
+                if usable * 2 <= nodes.len() {
                     return;
                 }
                 RingAction::BeginSplit { token, nodes }
@@ -287,10 +290,16 @@ fn unassigned_token_ranges(
     token_ranges.map(|(vnode, token_range)| (vnode, Ownership::Tokens(token_range)))
 }
 
-/// The members of a new vnode, with the preferred leader first.
-fn initial_vnode_members(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
+/// The members of a new vnode that takes topics from `source`, with the preferred leader first.
+fn initial_vnode_members(ctx: &Context, vnode: VnodeId, source: VnodeId) -> Vec<NodeId> {
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
     let mut members = rank::rank(Item::Vnode(vnode), &choose_vnode_members(ctx, vnode, &[], &view));
+    // The topics must not lose copies by the move, so nodes that are draining or down make up the number.
+    let mut spare = ctx.meta.placement(source);
+    let missing = spare.len().min(ctx.rt.config.vnode_replicas).saturating_sub(members.len());
+    spare.retain(|node| !members.contains(node) && ctx.meta.cluster().node(*node).is_some());
+    spare.shared_sort_by_key(|node| !ctx.rt.liveness.is_usable(*node));
+    members.extend(spare.into_iter().take(missing));
     // A group of two is lost for good if either disk fails, so add a third member even if it is currently
     // unreachable.
     if members.len() == 2 && ctx.rt.config.vnode_replicas > 2 {

@@ -1,8 +1,9 @@
 //! Resharding: topics move between vnodes with all their state, and nothing is lost.
 
 use types::{TopicName, VnodeId};
+use wire::request::NodeChange;
 
-use super::operator::{as_resharding, reshard};
+use super::operator::{as_changed, as_resharding, change_node, reshard};
 use super::*;
 
 const TOPICS: [&str; 16] =
@@ -211,6 +212,18 @@ fn cluster_reshards_up_and_down_between_produces() {
             ["a", "b", "b", "b", "b"]
         );
     }
+}
+
+#[test]
+fn split_keeps_the_number_of_copies_while_nodes_are_draining_or_down() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = cluster.leader(CLUSTER).unwrap();
+    cluster.isolate((leader + 1) % 3);
+    as_changed(cluster.call(leader, change_node((leader + 2) % 3, NodeChange::Drain, false)));
+    cluster.advance(Duration::from_secs(5));
+    as_resharding(cluster.call(leader, reshard(2, false)));
+    cluster.wait_until("the split is done", |cluster| cluster.nodes[leader].vnodes() == 2);
+    assert_eq!(cluster.voters(VnodeId(1)), 3);
 }
 
 /// Isolates or restarts the lease holder at each stage of a ring change. The next holder must finish it.

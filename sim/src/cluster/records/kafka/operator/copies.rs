@@ -2,15 +2,16 @@
 //!
 //! - `COPIES`: when a complete copy of retained records leaves a disk, as many remain as before, or as many as the
 //!   operator has asked for by a factor or by a shrink. That holds for repair, balancing, compaction and removed nodes.
+//!   A reshard likewise gives no topic a smaller Raft group.
 //! - `MIN-INSYNC`: an acknowledged record is on `min.insync.replicas` disks.
 
 use std::rc::Rc;
 
-use metadata::cluster::Cluster;
+use metadata::cluster::{Cluster, RingChange};
 use metadata::vnode::Segment;
 use storage::segment::layout;
 use types::collections::{SortedMap, SortedSet};
-use types::{NodeId, Offset, RangeId, SegmentId};
+use types::{NodeId, Offset, RangeId, SegmentId, VnodeId};
 
 use super::model::{Place, Stored};
 use super::{Checked, SECOND, state};
@@ -23,7 +24,17 @@ const CHECK_INTERVAL: u64 = SECOND / 10;
 #[derive(Default)]
 pub(super) struct Copies {
     segments: SortedMap<SegmentId, Tracked>,
+    vnodes: Option<Vnodes>,
     checked_at: u64,
+}
+
+/// The ring at the previous check.
+#[derive(Clone, Copy)]
+struct Vnodes {
+    /// The id of the next new vnode.
+    next: VnodeId,
+    /// The size of the smallest placement, or of the cluster.
+    members_min: usize,
 }
 
 /// A sealed segment, until its last copy is gone.
@@ -150,8 +161,30 @@ impl World {
             self.find_removed_copies(*segment, tracked)?;
             self.find_new_copies(*segment, tracked)?;
         }
-        self.careless().copies = Copies { segments, checked_at: now };
+        let vnodes = self.check_new_vnodes(staying)?;
+        self.careless().copies = Copies { segments, vnodes, checked_at: now };
         Ok(())
+    }
+
+    fn check_new_vnodes(&self, staying: usize) -> Result<Option<Vnodes>, Violation> {
+        let before = state(self).copies.vnodes;
+        let Some(topology) = self.newest_cluster().and_then(Cluster::topology) else { return Ok(before) };
+        let mut now = Vnodes { next: topology.next_vnode, members_min: staying };
+        let before = before.unwrap_or(now);
+        let promised = before.members_min.min(staying);
+        let pending = topology.pending.iter().filter_map(|intent| match &intent.change {
+            RingChange::Split { vnode, nodes, .. } => Some((vnode, nodes)),
+            RingChange::Merge { .. } => None,
+        });
+        for (vnode, nodes) in topology.placements.iter().chain(pending) {
+            ensure(*vnode < before.next || nodes.len() >= promised, "COPIES", || {
+                format!("vnode {vnode} starts on {nodes:?}, and takes topics that were on {promised} nodes")
+            })?;
+            now.members_min = now.members_min.min(nodes.len());
+        }
+        // The nodes that are up may know only an older ring.
+        now.next = now.next.max(before.next);
+        Ok(Some(now))
     }
 
     fn find_new_copies(&self, segment: SegmentId, tracked: &mut Tracked) -> Checked {
