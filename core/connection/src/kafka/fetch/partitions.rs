@@ -18,8 +18,11 @@ use types::{Instant, KeySpan, RangeSeq, TopicId};
 use super::encode::{self, Body};
 use super::progress::{Key, Needed, Topic};
 
-/// All partitions become due this often, because only a due one is sent to another broker.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// All partitions become due now and then, because only a due one is sent to another broker. The interval grows with
+/// their number, so that the cost per second does not.
+const SWEEP_INTERVAL_PER_PARTITION: Duration = Duration::from_millis(5);
+const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Estimates of memory, with the unused capacity of the maps.
 const TOPIC_BYTES: usize = 1536;
 const PARTITION_BYTES: usize = 320;
@@ -32,7 +35,7 @@ pub(super) struct Partitions {
     pub(super) last_change: u64,
     /// Counts the requests.
     round: u64,
-    swept_at: Instant,
+    sweep_at: Instant,
     version: i16,
     isolation_level: i8,
 }
@@ -118,8 +121,9 @@ impl Partitions {
     /// Sweeps if it is time to, or if this request could get other results than the one before.
     pub(super) fn sweep_if_due(&mut self, now: Instant, version: i16, isolation_level: i8) {
         let is_alike = version == self.version && isolation_level == self.isolation_level;
-        if !is_alike || now.since(self.swept_at) >= SWEEP_INTERVAL {
-            self.swept_at = now;
+        if !is_alike || now >= self.sweep_at {
+            let interval = SWEEP_INTERVAL_PER_PARTITION * u32::try_from(self.count()).unwrap_or(u32::MAX);
+            self.sweep_at = now.plus(interval.clamp(SWEEP_INTERVAL_MIN, SWEEP_INTERVAL_MAX));
             self.version = version;
             self.isolation_level = isolation_level;
             self.sweep();
@@ -145,6 +149,10 @@ impl Partitions {
             });
         }
         needed
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.topics.values().map(|topic| topic.entries.len()).sum()
     }
 
     /// An estimate of the memory that this takes between fetches.

@@ -130,6 +130,20 @@ fn only_changed_partitions_are_read_with_or_without_a_session() {
 }
 
 #[test]
+fn many_idle_partitions_are_read_less_often() {
+    let mut it = Fixture::new(600);
+    it.produce("t", 0, Codec::None, &[1]);
+    it.broker.advance(Duration::from_secs(2));
+    let mut consumer = Consumer::open(&mut it, "consumer", &first_partitions(600));
+    for expected in [1, 600] {
+        it.broker.advance(Duration::from_secs(2));
+        let before = it.broker.node.gauges().fetched_partitions;
+        assert_eq!(consumer.codes(&mut it), [0]);
+        assert_eq!(it.broker.node.gauges().fetched_partitions - before, expected);
+    }
+}
+
+#[test]
 fn small_responses_starve_no_partition() {
     let mut it = Fixture::new(3);
     let mut consumer = Consumer::open(&mut it, "consumer", &first_partitions(3));
