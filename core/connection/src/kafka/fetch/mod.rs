@@ -90,7 +90,9 @@ async fn fetch_incremental(cx: &Call, fetches: &mut Fetches, request: &mut Fetch
         session::close(cx, session.id).await;
         return empty_body(cx, None);
     }
-    if !session.try_charge() {
+    // Otherwise a tiny request could cause more work than the largest full fetch.
+    let is_too_large = session.partitions().count() > kafka::ELEMENTS_MAX;
+    if is_too_large || !session.try_charge() {
         session::close(cx, session.id).await;
         return empty_body(cx, Some(ErrorCode::FetchSessionIdNotFound));
     }

@@ -313,3 +313,13 @@ fn user_stays_within_a_share_of_the_memory() {
     assert_eq!(response.error_code, E::FetchSessionIdNotFound.code());
     assert!(it.broker.node.gauges().fetch_sessions.memory.used < used);
 }
+
+#[test]
+fn session_cannot_outgrow_a_full_fetch() {
+    let mut it = Fixture::new(1);
+    let all = first_partitions(i32::try_from(kafka::ELEMENTS_MAX).unwrap() + 1);
+    let mut consumer = Consumer::open(&mut it, "consumer", &all[..10]);
+    assert_eq!(consumer.error(&mut it), None);
+    let response = consumer.call(&mut it, fetch(&all[10..]));
+    assert_eq!(response.error_code, E::FetchSessionIdNotFound.code());
+}
