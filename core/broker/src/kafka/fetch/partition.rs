@@ -48,6 +48,8 @@ pub(super) struct Partition {
     is_discarded: bool,
     /// The range at whose end the last visit stopped, if a wake-up will follow its next records.
     idle_in: Option<RangeSeq>,
+    /// The high watermark when this fetch first found records.
+    first_end: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +65,7 @@ pub(super) enum State {
     Unavailable,
     /// A wake-up follows the download, which outlives the fetch.
     Downloading,
-    /// Has more records than the reply can take.
+    /// Has more records than the reply can take, or should wait for.
     Full,
     Failed(Error),
 }
@@ -164,6 +166,7 @@ impl Partition {
             frames,
             is_discarded: false,
             idle_in: None,
+            first_end: None,
         }
     }
 
@@ -305,7 +308,10 @@ impl Partition {
             return ControlFlow::Continue(0);
         }
         deps.reader.follow_end(deps.ctx, place.tail);
-        if totals.is_full || self.is_discarded {
+        // A follower of a busy partition is always a little behind, and would chase the end instead of replying.
+        let first_end = *self.first_end.get_or_insert(self.bounds.end);
+        let has_enough = self.next >= first_end && !totals.is_empty() && totals.suffice();
+        if totals.is_full || self.is_discarded || has_enough {
             return ControlFlow::Break(State::Full);
         } else if !totals.has_slot() {
             return ControlFlow::Break(State::Queued);

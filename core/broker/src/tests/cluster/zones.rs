@@ -7,6 +7,7 @@ use super::placement::RackedCluster;
 use super::*;
 use crate::api::kafka::admin::{ReadReplica, Reply as Answer, Request as Ask};
 use crate::api::kafka::{Exchange, Listener};
+use crate::tests::kafka_fetch::{at, kafka_fetch, results};
 
 const RACKS: [&str; 6] = ["a", "b", "c", "a", "b", "c"];
 
@@ -44,14 +45,18 @@ impl Zoned {
         found.into_values().next()
     }
 
-    /// Commits a record that the follower does not receive, and starts to fetch it on `node`.
-    fn fetch_ahead_of_follower(&mut self, node: usize, cursor: Bytes) -> RequestId {
+    fn hold_appends_to_follower(&mut self) {
         let primary = self.primary;
         let follower = self.follower;
         self.cluster.hold(move |from, to, message| {
             from == primary && to == follower && matches!(message, Message::Replica(_))
         });
-        assert_eq!(self.cluster.call(primary, produce("t", &["b"])), produced(1));
+    }
+
+    /// Commits a record that the follower does not receive, and starts to fetch it on `node`.
+    fn fetch_ahead_of_follower(&mut self, node: usize, cursor: Bytes) -> RequestId {
+        self.hold_appends_to_follower();
+        assert_eq!(self.cluster.call(self.primary, produce("t", &["b"])), produced(1));
         self.cluster.rpc_log.clear();
         let request =
             self.cluster.nodes[node].send(Request::Fetch(Fetch { cursor: Some(cursor), ..fetch("t") }));
@@ -108,6 +113,27 @@ fn read_waits_for_the_follower_in_its_zone() {
         assert_eq!(page_of(zoned.cluster.nodes[node].reply(request).unwrap()).values, ["b"]);
         assert_eq!(zoned.remote_reads(), usize::from(!has_replica));
     }
+}
+
+#[test]
+fn fetch_with_records_does_not_wait_for_later_ones_to_reach_the_follower() {
+    let mut zoned = Zoned::new();
+    let Zoned { primary, follower, .. } = zoned;
+    zoned.start_consumer(follower);
+    zoned.hold_appends_to_follower();
+    assert_eq!(zoned.cluster.call(primary, produce("t", &["b"])), produced(1));
+    let asked = at(&zoned.cluster.nodes[follower], 1);
+    let request = zoned.cluster.nodes[follower].send(kafka_fetch(&[asked], 500));
+    zoned.cluster.deliver_all();
+
+    // The follower learns that `c` is committed, but receives only `b`.
+    let earlier = zoned.cluster.held.len();
+    assert_eq!(zoned.cluster.call(primary, produce("t", &["c"])), produced(1));
+    zoned.cluster.held.truncate(earlier);
+    zoned.cluster.release();
+    zoned.hold_appends_to_follower();
+    zoned.cluster.deliver_all();
+    assert_eq!(results(zoned.cluster.nodes[follower].reply(request).unwrap()), [Ok((1, 2, 3))]);
 }
 
 #[test]
