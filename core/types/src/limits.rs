@@ -339,9 +339,6 @@ pub const READ_WINDOW_BYTES: usize = 256 * 1024;
 pub const READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Largest readahead for a consumer that is catching up.
 pub const CATCH_UP_READ_BYTES_MAX: usize = 1024 * 1024;
-/// Minimum already-read bytes kept in the page cache for a consumer that is catching up. Older pages are
-/// dropped in chunks of this size.
-pub const DROP_BEHIND_BYTES: u64 = 2 * 1024 * 1024;
 /// A file that two consumers scan within this interval stays in the page cache for further consumers.
 pub const REREAD_WINDOW_MS: u64 = 300_000;
 /// Ranges read concurrently for one consumer once earlier ranges have returned little data.

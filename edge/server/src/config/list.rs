@@ -251,7 +251,7 @@ const STORAGE: &[Setting] = &[
     advanced("SEGMENT_MAX_BYTES", Bytes(1, 1 << 40), "64MiB", "Size at which an active segment is sealed."),
     advanced("SEGMENT_PREPARE", Bool, "true", "Registers the next segment before the active one is full, which shortens the write pause of a segment roll."),
     advanced("SEGMENT_BALANCE", Bool, "true", "Moves sealed replicas to nodes that store much less than the others, throttled by `MALACHI_REPAIR_BYTES_PER_SECOND`."),
-    advanced("DIRECT_IO", Bool, "true", "Appends with `O_DIRECT` if the file system supports it. Appends are fsynced either way. With direct I/O, a consumer that falls out of the tail cache reads from the device. The page cache retains that data for further consumers, unless no data was read twice during the last GiB.").alias("LOG_DIRECT_IO"),
+    advanced("DIRECT_IO", Bool, "true", "Appends with `O_DIRECT` if the file system supports it. Appends are fsynced either way. With direct I/O, a consumer that falls out of the tail cache reads from the device. The page cache retains that data only for topics that have several readers.").alias("LOG_DIRECT_IO"),
     advanced("BACKLOG_READ_PERCENT", Integer(1, 100), "25", "Share of its time that a disk thread spends on large reads while producers write. Lower values protect produce latency, and 100 lets consumers catch up at full speed. Reads up to four times the node's write rate are never slowed."),
     advanced("SEGMENT_MAX_AGE_MS", Millis(60_000, 100 * MILLIS_MAX), "7d", "Age at which an active segment is sealed."),
     advanced("GROUP_COMMIT", Bool, "true", "`false` disables `MALACHI_GROUP_COMMIT_INTERVAL_MS`. Concurrent appends share an fsync either way."),

@@ -1,13 +1,13 @@
-//! Direct writes (`O_DIRECT`), which bypass the page cache.
+//! Direct writes and reads (`O_DIRECT`), which bypass the page cache.
 //!
 //! A log is written once and mostly read from the tail cache, so the page cache is pure overhead: a page to
 //! allocate and clear per 4 KiB, and writeback on every fsync. Direct I/O needs whole blocks in aligned
 //! memory. The data is therefore copied into a thread-local buffer.
 //!
 //! - The file ends up with the same content as after a buffered write, and is fsynced the same way.
-//! - Readers use the page cache. Linux invalidates pages that a direct write makes stale, and a file has one
-//!   writer at a time.
-//! - If the file system rejects direct I/O, the write falls back to buffered I/O.
+//! - Both kinds of read see both kinds of write. Linux invalidates pages that a direct write makes stale, and writes
+//!   dirty ones before a direct read. A file has one writer at a time.
+//! - If the file system rejects direct I/O, the call falls back to buffered I/O.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -15,12 +15,14 @@ use std::io::IoSlice;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use rustix::fs::{Mode, OFlags};
 use storage::disk::FileId;
 use storage::disk::scheduler::WriteCall;
 use types::limits::{BLOCK_BYTES, DIRECT_BUFFER_BYTES, DIRECT_DESCRIPTORS_MAX};
 
 use super::file::OpenFile;
+use super::read_buffers::ReadBuffers;
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 /// For a smaller buffer, mimalloc sets aside up to 4 MiB per thread and size, which huge pages make resident.
@@ -50,7 +52,7 @@ impl DirectFdCache {
         let cached = open.iter().position(|(open, _)| *open == id).and_then(|at| open.remove(at));
         // With many active files every write misses, so the fsync helpers open and close outside the lock.
         drop(open);
-        let fd = cached.map(|(_, fd)| fd).or_else(|| reopen(file))?;
+        let fd = cached.map(|(_, fd)| fd).or_else(|| reopen(file, OFlags::WRONLY).map(Arc::new))?;
         let mut open = self.lock();
         let _evicted = open.remove(DIRECT_DESCRIPTORS_MAX - 1);
         open.push_front((id, fd.clone()));
@@ -64,11 +66,30 @@ impl DirectFdCache {
 }
 
 /// Reopens the file through `/proc/self/fd`, because its path may name another file by now.
-fn reopen(file: &OpenFile) -> Option<Arc<OwnedFd>> {
-    let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
-    rustix::fs::open(format!("/proc/self/fd/{}", file.fd.as_raw_fd()), flags, Mode::empty())
-        .ok()
-        .map(Arc::new)
+fn reopen(file: &OpenFile, access: OFlags) -> Option<OwnedFd> {
+    let flags = access | OFlags::DIRECT | OFlags::CLOEXEC;
+    rustix::fs::open(format!("/proc/self/fd/{}", file.fd.as_raw_fd()), flags, Mode::empty()).ok()
+}
+
+/// Reads exactly `[at, at + len)`. After `None`, a buffered read finds out whether anything is wrong with the file.
+pub(super) fn read(file: &OpenFile, at: u64, len: usize, buffers: &ReadBuffers) -> Option<Bytes> {
+    // Beside a large read, an open costs too little to be worth a cached descriptor.
+    let fd = reopen(file, OFlags::RDONLY)?;
+    let skipped = (at % BLOCK_BYTES) as usize;
+    let blocks_len = (skipped + len).next_multiple_of(BLOCK);
+    let content = buffers.fill(blocks_len + BLOCK, |buffer| {
+        let start = aligned_start(buffer);
+        match rustix::io::pread(&fd, &mut buffer[start..start + blocks_len], at - skipped as u64) {
+            Ok(filled) if filled >= skipped + len => Ok(start + skipped..start + skipped + len),
+            Ok(_) | Err(_) => Err(()),
+        }
+    });
+    content.ok()
+}
+
+/// The first index whose address is a multiple of the block size.
+fn aligned_start(buffer: &[u8]) -> usize {
+    buffer.as_ptr().addr().wrapping_neg() % BLOCK
 }
 
 /// Writes as much of `call` as fits in the buffer through the direct descriptor `fd`.
@@ -80,7 +101,7 @@ pub(super) fn write(fd: &OwnedFd, call: WriteCall<'_>) -> rustix::io::Result<usi
             *buffer = Vec::with_capacity(size + BLOCK);
         }
         // The buffer stays within its capacity, so `start` stays aligned.
-        let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
+        let start = aligned_start(buffer);
         let end = start + len;
         buffer.resize(start, 0);
         for slice in call.data() {

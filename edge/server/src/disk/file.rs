@@ -1,7 +1,7 @@
 //! An open file with positional reads, writes and fsyncs. Short reads are retried.
 
 use std::io::IoSlice;
-use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,13 +12,15 @@ use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::Errno;
 use storage::disk::scheduler::{LastBlock, WriteCall};
 use storage::disk::{ErrorKind, Path};
+use storage::segment::layout;
+use types::TopicId;
 
 use super::counters::Counters;
 use super::direct;
-use super::drop_behind::{DropBehind, UnsharedBytes};
 use super::failure::{self, Failure};
 use super::links::Link;
 use super::read_buffers::ReadBuffers;
+use super::rereads::{ReadHistory, ReadKind};
 
 /// Maximum slices per `pwritev` call (`IOV_MAX` on Linux).
 const SLICES_MAX: usize = 1024;
@@ -40,7 +42,7 @@ pub(super) struct OpenFile {
     pub(super) link: Option<Arc<Link>>,
     poisoned: AtomicBool,
     last_block: Mutex<Option<LastBlock>>,
-    drop_behind: Mutex<DropBehind>,
+    reads: Mutex<ReadHistory>,
 }
 
 impl OpenFile {
@@ -52,7 +54,7 @@ impl OpenFile {
             link: None,
             poisoned: AtomicBool::new(false),
             last_block: Mutex::default(),
-            drop_behind: Mutex::default(),
+            reads: Mutex::default(),
         }
     }
 
@@ -164,18 +166,8 @@ impl OpenFile {
     }
 
     /// Reads `[at, at + len)`. The result is shorter only at the end of the file.
-    pub(super) fn read(
-        &self,
-        at: u64,
-        len: usize,
-        buffers: &ReadBuffers,
-        counters: &Counters,
-    ) -> Result<Bytes, Failure> {
-        // Bound the allocation by the file length, not by the request.
-        let available = usize::try_from(self.length()?.saturating_sub(at)).unwrap_or(usize::MAX);
-        let content = buffers.fill(len.min(available), |buffer| self.read_into(at, buffer))?;
-        counters.record_read(content.len());
-        Ok(content)
+    pub(super) fn read(&self, at: u64, len: usize, buffers: &ReadBuffers) -> Result<Bytes, Failure> {
+        buffers.fill(len, |buffer| self.read_into(at, buffer).map(|filled| 0..filled))
     }
 
     fn read_into(&self, at: u64, buffer: &mut [u8]) -> Result<usize, Failure> {
@@ -194,20 +186,18 @@ impl OpenFile {
         Ok(filled)
     }
 
-    /// Tells the kernel that a sequential reader has reached `at`. This doubles readahead and, if the volume
-    /// counts `unshared` bytes, may evict the pages already read.
-    pub(super) fn advise_sequential(&self, at: u64, unshared: Option<&UnsharedBytes>) {
+    /// `None` unless the file belongs to a replica.
+    pub(super) fn topic(&self) -> Option<TopicId> {
+        Some(layout::parse_dir(self.path.dir.as_ref()?.as_str())?.range.topic)
+    }
+
+    pub(super) fn record_read(&self, bytes: Range<u64>) -> ReadKind {
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner).record(bytes, Instant::now())
+    }
+
+    /// Doubles the kernel's readahead.
+    pub(super) fn advise_sequential(&self) {
         // Best effort: a failure does not affect reads.
         let _ = rustix::fs::fadvise(&self.fd, 0, None, Advice::Sequential);
-        let Some(unshared) = unshared else { return };
-        let evictable = self.drop_behind.lock().unwrap_or_else(PoisonError::into_inner).on_read(
-            at,
-            Instant::now(),
-            unshared,
-        );
-        if let Some(range) = evictable {
-            let len = NonZeroU64::new(range.end - range.start);
-            let _ = rustix::fs::fadvise(&self.fd, range.start, len, Advice::DontNeed);
-        }
     }
 }

@@ -17,7 +17,6 @@ mod channel;
 mod counters;
 mod direct;
 mod dirs;
-mod drop_behind;
 mod failure;
 mod file;
 mod headroom;
@@ -26,6 +25,7 @@ mod links;
 mod queue;
 mod read_buffers;
 mod read_pacer;
+mod rereads;
 pub(crate) mod root;
 mod sync_pool;
 #[cfg(test)]

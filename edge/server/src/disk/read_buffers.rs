@@ -4,6 +4,7 @@
 //! That cost more than the copy into them.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -40,22 +41,21 @@ impl ReadBuffers {
         Self { free: Arc::default(), bytes_max }
     }
 
-    /// Gives `read` a buffer of `len` bytes with any content, and returns as many as it says that it has written.
+    /// Gives `read` a buffer of `len` bytes with any content, and returns the part that it says it has filled.
     pub(super) fn fill<E>(
         &self,
         len: usize,
-        read: impl FnOnce(&mut [u8]) -> Result<usize, E>,
+        read: impl FnOnce(&mut [u8]) -> Result<Range<usize>, E>,
     ) -> Result<Bytes, E> {
         let is_reused = (BYTES_MIN..=self.bytes_max / 2).contains(&len);
         let mut buffer = if is_reused { self.take(len) } else { vec![0; len] };
         let filled = read(&mut buffer[..len])?;
-        let mut bytes = if is_reused {
+        let bytes = if is_reused {
             Bytes::from_owner(Lease { buffer, owner: self.clone() })
         } else {
             Bytes::from(buffer)
         };
-        bytes.truncate(filled);
-        Ok(bytes)
+        Ok(bytes.slice(filled))
     }
 
     /// Frees the buffers unless one was asked for since the last call.
@@ -122,7 +122,7 @@ mod tests {
         let bytes = buffers.fill::<()>(BYTES_MIN, |buffer| {
             previous = buffer[0];
             buffer[..content.len()].copy_from_slice(content);
-            Ok(content.len())
+            Ok(0..content.len())
         });
         (bytes.unwrap(), previous)
     }

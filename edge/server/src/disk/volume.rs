@@ -15,15 +15,15 @@ use types::collections::SortedMap;
 use types::limits::READ_WINDOW_BYTES;
 
 use super::counters::Counters;
-use super::direct::DirectFdCache;
+use super::direct::{self, DirectFdCache};
 use super::dirs::Dirs;
-use super::drop_behind::UnsharedBytes;
 use super::failure::{self, Failure};
 use super::file::OpenFile;
 use super::headroom::Headroom;
 use super::health::VolumeHealth;
 use super::links::{Inode, Links};
 use super::read_buffers::ReadBuffers;
+use super::rereads::CacheCredits;
 use super::root::{LOCK_NAME, Root};
 
 /// State shared by all threads of one disk.
@@ -33,8 +33,7 @@ pub(super) struct Shared {
     files: RwLock<SortedMap<FileId, Arc<OpenFile>>>,
     /// `None` if direct I/O is off.
     direct: Option<DirectFdCache>,
-    /// `None` without direct I/O, which disables drop-behind.
-    unshared: Option<UnsharedBytes>,
+    cache_credits: CacheCredits,
     pub(super) read_buffers: ReadBuffers,
     pub(super) counters: Counters,
     pub(super) links: Links,
@@ -48,12 +47,11 @@ impl Shared {
         let links = Links::new(root.path.clone());
         let health = VolumeHealth::new(root.path.clone());
         let dirs = Dirs::new(root);
-        let unshared = direct.then(UnsharedBytes::default);
         let direct = direct.then(DirectFdCache::default);
         Self {
             dirs,
             direct,
-            unshared,
+            cache_credits: CacheCredits::default(),
             files: RwLock::default(),
             read_buffers: ReadBuffers::new(read_buffer_bytes),
             counters: Counters::default(),
@@ -83,10 +81,29 @@ impl Shared {
 
     fn read(&self, file: FileId, at: u64, len: usize) -> Result<Bytes, Failure> {
         let file = self.file(file)?;
-        if len >= READ_WINDOW_BYTES {
-            file.advise_sequential(at, self.unshared.as_ref());
+        // Bound the allocation by the file length, not by the request.
+        let available = usize::try_from(file.length()?.saturating_sub(at)).unwrap_or(usize::MAX);
+        let len = len.min(available);
+        let content = if len >= READ_WINDOW_BYTES {
+            self.read_large(&file, at, len)?
+        } else {
+            file.read(at, len, &self.read_buffers)?
+        };
+        self.counters.record_read(content.len());
+        Ok(content)
+    }
+
+    fn read_large(&self, file: &OpenFile, at: u64, len: usize) -> Result<Bytes, Failure> {
+        let bytes = len as u64;
+        if self.direct.is_some()
+            && let Some(topic) = file.topic()
+            && !self.cache_credits.admit(topic, file.record_read(at..at + bytes), bytes)
+            && let Some(content) = direct::read(file, at, len, &self.read_buffers)
+        {
+            return Ok(content);
         }
-        file.read(at, len, &self.read_buffers, &self.counters)
+        file.advise_sequential();
+        file.read(at, len, &self.read_buffers)
     }
 
     fn close(&self, file: FileId) {

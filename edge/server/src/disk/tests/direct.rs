@@ -138,3 +138,20 @@ fn failed_zero_fill_fails_its_job_and_later_jobs() {
         [(0, 0), (1, blocks), (2, 0)].map(|(at, extra_blocks)| append(A, at, vec!["x".into()], extra_blocks));
     assert_eq!(fixture.run(jobs.into()), [DONE, Err((ErrorKind::Other, 1)), Err((ErrorKind::Poisoned, 0))]);
 }
+
+#[test]
+fn direct_reads_return_exactly_their_bytes_also_before_an_fsync() {
+    let mut fixture = Fixture::with_direct_io(true);
+    fixture.create(A);
+    let content = Bytes::from_iter((0..700_001_u32).map(|index| (index % 251) as u8));
+    assert_eq!(fixture.run(vec![vec![write(A, 0, &content)]]), [DONE]);
+    let shared = &fixture.writer.volume.shared;
+    let file = shared.file(A).expect("the file is open");
+    let read = |at: usize, len| crate::disk::direct::read(&file, at as u64, len, &shared.read_buffers);
+    let is_supported =
+        rustix::fs::open(fixture.root.path().join("f1"), OFlags::DIRECT, Mode::empty()).is_ok();
+    for (at, len) in [(0, 4096), (1, 300_000), (4095, 300_000), (400_001, 300_000), (0, 700_001)] {
+        assert!(read(at, len) == is_supported.then(|| content.slice(at..at + len)), "{len} bytes at {at}");
+    }
+    assert!(read(400_002, 300_000).is_none(), "the rest of the buffer has an earlier read's bytes");
+}
