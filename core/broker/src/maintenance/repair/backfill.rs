@@ -12,12 +12,12 @@ use types::{Epoch, NodeId, Offset, SegmentId};
 
 use super::failover::replica_status;
 use super::rate_limit::RateLimit;
+use super::read_memory::ReadMemory;
 use super::throttle::Transfer;
-use crate::budget::Charge;
 use crate::context::Context;
-use crate::replica::{Source, largest_batch_bytes};
+use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
-use crate::runtime::tags::maintenance::{BackfillStep, FailoverStep, RepairIo, RepairStep, RepairTimer};
+use crate::runtime::tags::maintenance::{BackfillStep, FailoverStep, RepairIo, RepairStep};
 
 /// Maximum size of one read. A single batch may exceed it.
 pub(super) const READ_BYTES: usize = 512 * 1024;
@@ -51,7 +51,7 @@ pub(super) struct Backfill {
     buffered: VecDeque<Batch>,
     in_flight: usize,
     /// Pays for a repair's read until its batches are appended.
-    memory: Charge,
+    memory: ReadMemory,
     /// The first failure. It is reported once the in-flight appends have finished.
     failure: Option<BackfillResult>,
     /// The end reported by the target, from which to resume.
@@ -81,7 +81,7 @@ impl Backfill {
             epoch,
             buffered: VecDeque::new(),
             in_flight: 0,
-            memory: Charge::default(),
+            memory: ReadMemory::default(),
             failure: None,
             resync: None,
             resyncs: 0,
@@ -129,26 +129,10 @@ impl Backfill {
                 Request::Inspect { segment },
             );
         }
-        self.throttled = limit.is_some_and(|limit| !limit.admits(ctx) || !self.reserve_memory(ctx));
+        self.throttled = limit.is_some_and(|limit| !limit.admits(ctx) || !self.memory.reserve(ctx, segment));
         if !self.throttled {
             let request = Request::Read { segment, from: self.next_offset, bytes_max: READ_BYTES };
             ctx.request_replica(self.from, self.tag(BackfillStep::Read), request);
-        }
-    }
-
-    fn reserve_memory(&mut self, ctx: &mut Context) -> bool {
-        let row = ctx.meta.segment(self.segment);
-        let bytes = row.map_or(0, |row| largest_batch_bytes(&ctx.meta, self.segment, row));
-        let Some(memory) = ctx.replicas.copy_budget.reserve_for_repair(bytes) else { return false };
-        self.memory = memory;
-        true
-    }
-
-    /// Keeps at most `bytes` of the reservation, and wakes the repairs that wait for the rest.
-    fn shrink_memory(&mut self, ctx: &mut Context, bytes: usize) {
-        if bytes < self.memory.amount() {
-            self.memory.resize(bytes);
-            ctx.rt.timers.set_earliest(RepairTimer::Read, ctx.rt.now);
         }
     }
 
@@ -166,7 +150,7 @@ impl Backfill {
                 if let Some(limit) = &mut limit {
                     let bytes = self.buffered.iter().map(|batch| batch.header.frame_len()).sum();
                     limit.charge(ctx, bytes);
-                    self.shrink_memory(ctx, usize::try_from(bytes).unwrap_or(usize::MAX));
+                    self.memory.shrink(ctx, usize::try_from(bytes).unwrap_or(usize::MAX));
                     if let Some(transfer) = self.transfer() {
                         limit.debts.charge(ctx, transfer, bytes);
                     }
@@ -183,7 +167,7 @@ impl Backfill {
         if self.in_flight > 0 {
             return None;
         }
-        self.shrink_memory(ctx, 0);
+        self.memory.shrink(ctx, 0);
         if let Some(at) = self.resync.take() {
             (self.next_offset, self.resyncs) = (at, self.resyncs + 1);
         }

@@ -22,6 +22,7 @@ use types::{Epoch, NodeId, Offset, SegmentId, limits};
 use super::backfill::READ_BYTES;
 use super::failover::create_replica_request;
 use super::rate_limit::RateLimit;
+use super::read_memory::ReadMemory;
 use crate::context::Context;
 use crate::replica::{Attempts, EPOCH_FIRST, Source, Verdict, is_absent_or_unreadable};
 use crate::runtime::ReplicaResponse;
@@ -67,6 +68,8 @@ pub(super) struct GapCopy {
     gaps: Vec<Gap>,
     pass: Pass,
     step: Step,
+    /// Kept between reads, because the zeros for a gap can be as large as a batch.
+    memory: ReadMemory,
     /// The first offset that this pass has not covered.
     next: Offset,
     /// In the survey, the bytes since the last gap. In the copy, the bytes on the target.
@@ -97,7 +100,7 @@ enum Step {
     /// delete it.
     Verifying(usize),
     Reading(Search),
-    /// No request is in flight, because of the rate limit.
+    /// No request is in flight, because of the rate limit or for lack of memory.
     Idle,
 }
 
@@ -123,6 +126,7 @@ impl GapCopy {
             gaps: Vec::new(),
             pass: Pass::Survey,
             step: Step::Idle,
+            memory: ReadMemory::default(),
             next: expected.base,
             bytes: 0,
         };
@@ -188,9 +192,9 @@ impl GapCopy {
         None
     }
 
-    /// Reads at the next offset, if no request is in flight and the rate limit allows it.
+    /// Reads at the next offset, if no request is in flight and the rate limit and the memory allow it.
     pub(super) fn resume(&mut self, ctx: &mut Context, limit: &RateLimit) {
-        if !matches!(self.step, Step::Idle) || !limit.admits(ctx) {
+        if !matches!(self.step, Step::Idle) || !limit.admits(ctx) || !self.memory.reserve(ctx, self.segment) {
             return;
         }
         let Plan { target, members, strays, .. } = &self.plan;

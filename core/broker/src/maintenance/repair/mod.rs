@@ -22,6 +22,7 @@ mod log_throttle;
 mod patch;
 mod queue;
 mod rate_limit;
+mod read_memory;
 mod sealed_segment;
 mod survey;
 pub(crate) mod throttle;

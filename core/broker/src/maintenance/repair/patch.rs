@@ -17,6 +17,7 @@ use types::{Instant, Offset, SegmentId};
 
 use super::backfill::READ_BYTES;
 use super::rate_limit::RateLimit;
+use super::read_memory::ReadMemory;
 use super::{REPAIR_QUEUE_MAX, REPAIRS_MAX};
 use crate::api::action::LogEvent;
 use crate::api::maintenance_config::{self, ScrubResult};
@@ -44,6 +45,8 @@ struct PatchJob {
     /// The first offset that has not been checked.
     next: Offset,
     step: Step,
+    /// Pays for a read until its batches are dropped or written.
+    memory: ReadMemory,
     /// Corruption that verification found after the reads had passed it, because they hit the tail cache.
     masked: Option<Damage>,
     found_loss: bool,
@@ -55,6 +58,7 @@ struct PatchJob {
 enum Step {
     /// Quarantining or patching the local replica.
     Writing,
+    /// Waiting for the rate limit, or for memory.
     Throttled,
     /// Reading the local replica.
     Reading,
@@ -88,6 +92,7 @@ impl Patches {
             segment,
             next: entry.start,
             step: Step::Writing,
+            memory: ReadMemory::default(),
             masked: None,
             found_loss: false,
             may_retry: false,
@@ -197,10 +202,13 @@ impl PatchJob {
         let segment = self.segment;
         let local = ctx.rt.config.node;
         let is_at_end = ctx.meta.segment(segment).is_none_or(|entry| entry.end() <= Some(self.next));
+        self.memory.shrink(ctx, 0);
         match is_at_end {
             true if self.found_loss || self.may_retry => self.step = Step::Done,
             true => self.send(ctx, local, Step::Verifying, Request::Verify { segment }),
-            false if limit.admits(ctx) => self.read(ctx, local, Step::Reading),
+            false if limit.admits(ctx) && self.memory.reserve(ctx, segment) => {
+                self.read(ctx, local, Step::Reading)
+            }
             false => self.step = Step::Throttled,
         }
     }

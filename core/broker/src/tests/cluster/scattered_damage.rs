@@ -326,3 +326,37 @@ fn wiped_replica_is_rebuilt_around_a_lost_batch() {
     });
     assert_eq!(cluster.read_all(2, "t"), [0, 2, 3].map(values).concat());
 }
+
+#[test]
+fn patches_and_gap_copies_of_large_batches_wait_for_memory() {
+    const LARGE: usize = 3 << 20;
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    for _ in 0..2 {
+        assert_eq!(cluster.call(0, produce("t", &[&"x".repeat(LARGE)])), produced(1));
+    }
+    restart_all(&mut cluster);
+    cluster.wait_until("the segment is sealed", |cluster| cluster.is_fully_replicated(0, "t", 3));
+    let segment = cluster.segments(0, "t")[0].0;
+
+    // The first node can patch its first batch. The second batch is lost, so the third node needs a gap copy.
+    let scenario = Scenario { cluster, segment, batches: 2, found: Found::AfterSeal };
+    let mut scenario = scenario.flip(0, 0, 1000).flip(0, 0, LARGE + 1000).flip(1, 0, LARGE + 1000);
+    scenario.cluster.nodes[2].log.wipe();
+    let mut other_repairs = Vec::new();
+    for node in 0..3 {
+        scenario.cluster.restart(node);
+        let budget = &mut scenario.cluster.nodes[node].node.ctx.replicas.copy_budget;
+        other_repairs.push(budget.reserve_for_repair(usize::MAX).unwrap());
+    }
+    let is_copied =
+        |cluster: &Cluster| cluster.extent(2, segment).is_some_and(|extent| extent.end == Offset(2));
+    scenario.cluster.advance(Duration::from_secs(30));
+    assert_ne!(scenario.log(0)[1000], b'x');
+    assert!(!is_copied(&scenario.cluster));
+
+    drop(other_repairs);
+    scenario.cluster.advance(Duration::from_secs(5));
+    assert_eq!(scenario.log(0)[1000], b'x');
+    scenario.cluster.wait_until("the replica is rebuilt", is_copied);
+}
