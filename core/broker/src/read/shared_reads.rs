@@ -2,7 +2,8 @@
 //!
 //! Each reader would otherwise have the bytes copied from the page cache or a peer, and checksummed again.
 //!
-//! - A range's reads are kept only once some of its offsets are read again, so one pass over a backlog takes no memory.
+//! - A reader that follows another earns its range credit, which pays for keeping reads. A lone reader earns none.
+//! - Only committed batches are kept.
 //! - The cache is bounded and evicts in FIFO order. Its batches pass the same visibility checks as any others.
 
 use std::collections::VecDeque;
@@ -17,6 +18,8 @@ use super::readahead::Key;
 const ENTRIES_MAX: usize = 2048;
 /// Five seconds. librdkafka pauses for one whenever its queue is full.
 const TTL_TICKS: u64 = 20;
+/// Enough for the follower's own read, and for those of a faster leader.
+const CREDIT_PER_BYTE: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct SharedReads {
@@ -39,11 +42,19 @@ struct Entry {
 
 #[derive(Debug, Default)]
 struct Readers {
-    /// How far the leading one has read.
-    end: Offset,
-    /// Reads are kept before this tick.
-    shared_until: u64,
+    /// Where the leading read has started. Its end would not do, because a reader may come back for the rest.
+    lead: Option<Offset>,
+    /// How many more bytes may be kept.
+    credit: usize,
     expires_at: u64,
+}
+
+impl Readers {
+    fn reward_follower(&mut self, from: Offset, bytes: usize, credit_max: usize) {
+        if Some(from) <= self.lead {
+            self.credit = (self.credit + bytes * CREDIT_PER_BYTE).min(credit_max);
+        }
+    }
 }
 
 impl SharedReads {
@@ -55,20 +66,20 @@ impl SharedReads {
         self.bytes
     }
 
-    /// Offers the result of a store read, which keeps `buffer_bytes` alive.
+    /// Whether a read of this size is worth offering.
+    pub(super) fn suits(&self, buffer_bytes: usize) -> bool {
+        (self.bytes_max / ENTRIES_MAX..=self.bytes_max).contains(&buffer_bytes)
+    }
+
+    /// Offers the committed batches of a store read, which keeps `buffer_bytes` alive.
     pub(super) fn offer(&mut self, key @ (segment, from): Key, batches: &[Batch], buffer_bytes: usize) {
-        let Some(last) = batches.last() else { return };
-        if !(self.bytes_max / ENTRIES_MAX..=self.bytes_max).contains(&buffer_bytes) {
-            return;
-        }
         let expires_at = self.ticks + TTL_TICKS;
         let readers = self.ranges.entry(segment.range).or_default();
-        if from < readers.end {
-            readers.shared_until = expires_at;
-        }
-        readers.end = readers.end.max(last.header.end_offset());
+        readers.reward_follower(from, buffer_bytes, self.bytes_max);
+        readers.lead = readers.lead.max(Some(from));
         readers.expires_at = expires_at;
-        if readers.shared_until > self.ticks && !self.entries.contains_key(&key) {
+        if readers.credit >= buffer_bytes && !self.entries.contains_key(&key) {
+            readers.credit -= buffer_bytes;
             self.entries.insert(key, Entry { batches: batches.to_vec(), buffer_bytes, expires_at });
             self.order.push_back(key);
             self.bytes += buffer_bytes;
@@ -81,11 +92,11 @@ impl SharedReads {
     }
 
     /// The batches from the one at that offset on, with the size of their buffer.
-    pub(super) fn read(&mut self, key @ (segment, _): Key) -> Option<(Vec<Batch>, usize)> {
+    pub(super) fn read(&mut self, key @ (segment, from): Key) -> Option<(Vec<Batch>, usize)> {
         let (batches, buffer_bytes) = self.find(key)?;
         let batches = batches.to_vec();
         if let Some(readers) = self.ranges.get_mut(&segment.range) {
-            readers.shared_until = self.ticks + TTL_TICKS;
+            readers.reward_follower(from, buffer_bytes, self.bytes_max);
         }
         Some((batches, buffer_bytes))
     }

@@ -134,6 +134,19 @@ fn readers_that_follow_each_other_share_their_reads_within_limits() {
     assert_eq!(cached_reads(&broker), 0);
 }
 
+#[test]
+fn a_lone_reader_with_small_pages_is_not_taken_for_two() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    for _ in 0..6 {
+        assert_eq!(broker.call(produce("t", &[&"x".repeat(100_000)])), produced(1));
+    }
+    let mut cursor = None;
+    for _ in 0..6 {
+        cursor = Some(broker.fetch_page(Fetch { max: 1, cursor, ..fetch("t") }).cursor);
+    }
+    assert_eq!(broker.node.gauges().reads.cached_bytes, 0);
+}
+
 /// Restarts a broker that has records in 256 ranges, and stops the disks as soon as it serves.
 fn restarted_with_stale_segments() -> TestBroker {
     let mut broker = TestBroker::with_topic_on(OnDisk);

@@ -414,7 +414,13 @@ impl RangeReader {
         let is_prefetch = self.readahead.on_completed(key) && tags.is_empty();
         if let Ok(batches) = &result {
             self.budget.on_batches_read(key.0.range.topic, batches);
-            self.shared_reads.offer(key, batches, stored_bytes(batches));
+            let bytes = stored_bytes(batches);
+            if self.shared_reads.suits(bytes)
+                && let Some(end) = self.readable_until(ctx, writer, key)
+            {
+                let committed = batches.partition_point(|batch| batch.header.end_offset() <= end);
+                self.shared_reads.offer(key, &batches[..committed], bytes);
+            }
         }
         match result {
             Ok(batches) if is_prefetch => {
