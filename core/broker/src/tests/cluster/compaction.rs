@@ -142,6 +142,29 @@ fn passes_run_at_once_unless_they_share_an_ancestor() {
 }
 
 #[test]
+fn passes_share_one_rate_limit() {
+    let [serial, parallel] = [1, 3].map(|passes_max| {
+        let cluster = &mut new_cluster(InMemory, 1);
+        configure(cluster, |config| {
+            config.compaction.passes_max = passes_max;
+            config.compaction.bytes_per_second = 400;
+        });
+        assert!(matches!(cluster.call(0, crate::tests::fixed_writes::grow(3)), Reply::Ok(_)));
+        write(cluster, "a1 b1 c1 d1 e1 f1 g1 h1 a2 b2 c2 d2 e2 f2 g2 h2");
+        set(cluster, CLEANUP_POLICY, "compact");
+        let began = cluster.nodes[0].node.ctx.rt.now;
+        cluster.wait_until("the passes run", |cluster| {
+            cluster.nodes[0].node.maintenance.compactor().pass_count() == passes_max
+        });
+        settle(cluster);
+        cluster.nodes[0].node.ctx.rt.now.since(began)
+    });
+    // The clock is simulated. Each of the 16 batches has over 80 bytes, and is decoded at least twice.
+    assert!(serial > Duration::from_secs(6), "{serial:?}");
+    assert!(parallel > serial * 9 / 10, "{parallel:?} against {serial:?}");
+}
+
+#[test]
 fn pass_returns_no_records_to_the_nodes_that_a_reassignment_has_emptied() {
     let cluster = &mut held_pass(InMemory);
     assert_eq!(cluster.call(0, crate::tests::fixed_writes::grow(2)), Reply::DONE);
