@@ -32,6 +32,7 @@ use crate::metrics::{Metrics, history};
 use crate::panics;
 use crate::readiness::{Phase, Readiness};
 use crate::stderr;
+use crate::tcp::conn_limits::ConnectionLimiter;
 use crate::tcp::{self, Shared};
 use crate::telemetry;
 use crate::tls::{self, Tls};
@@ -166,7 +167,9 @@ async fn serve(config: Arc<Config>, options: &Options, http: &dyn HttpPorts) -> 
     let key_refresher = tokio::spawn(auth.external.clone().run());
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
     let sampler = tokio::spawn(history::record(metrics.clone(), queues.weak()));
+    let limits = config.connections;
     let clients = ClientPort {
+        limiter: ConnectionLimiter::new(limits.per_address_max, limits.total_max, fd_limit::SHARES.clients),
         socket: client,
         kafka,
         budgets,
@@ -257,6 +260,7 @@ async fn sweep(auth: Arc<Auth>, interval: Duration) {
 
 /// The client socket and the state needed to serve it.
 struct ClientPort {
+    limiter: Arc<ConnectionLimiter>,
     budgets: Arc<Budgets>,
     /// Shared with the HTTP API, which starts before the id is known.
     cluster_id: Arc<std::sync::OnceLock<types::ControlPlaneId>>,
@@ -316,7 +320,7 @@ async fn serve_clients(
     if let Err(error) = mark_initialized(config, cluster_identity).await {
         return early_exit(Err(error));
     }
-    let ClientPort { socket, kafka, budgets, auth, metrics, tls, stop_clients, .. } = clients;
+    let ClientPort { socket, kafka, limiter, budgets, auth, metrics, tls, stop_clients, .. } = clients;
     let mut ports = match kafka.listen() {
         Ok(ports) => ports,
         Err(problem) => return early_exit(Err(FatalError::General(problem))),
@@ -347,7 +351,7 @@ async fn serve_clients(
         readiness: ready.clone(),
         kafka: config.kafka.clone(),
     };
-    let mut clients = tokio::spawn(tcp::serve(ports, Arc::new(shared), clients_stopped));
+    let mut clients = tokio::spawn(tcp::serve(ports, limiter, Arc::new(shared), clients_stopped));
     ready.set_phase(Phase::Serving);
     tracing::info!(port = config.ports.tcp, "ready");
     let result = tokio::select! {
@@ -545,6 +549,7 @@ fn start_core(
         .map_err(|error| FatalError::General(format!("cannot export traces: {error}")))?;
     let deps = DriverDeps {
         quotas: clients.budgets.quotas.clone(),
+        limiter: clients.limiter.clone(),
         markers: data_dirs.markers,
         checkup: Checkup::new(id, config, descriptors, clients.certificates.clone(), auth.clone()),
         traces: exporter.map(|exporter| Traces::new(exporter, &mut node)),

@@ -242,7 +242,10 @@ impl World {
             Action::UserSeeded { user } => self.on_user_seeded(user)?,
             Action::Push { stream, fetched } => self.on_push(stream, fetched)?,
             Action::StreamEnded { stream, reason } => self.on_stream_ended(stream, reason)?,
-            Action::SetQuotas(_) | Action::SessionRenewed { .. } | Action::SessionsRevoked { .. } => {
+            Action::SetQuotas(_)
+            | Action::LimitConnections(_)
+            | Action::SessionRenewed { .. }
+            | Action::SessionsRevoked { .. } => {
                 return Err(Violation::new("REPLY", format!("unexpected action {action:?}")));
             }
         }

@@ -470,6 +470,7 @@ impl World {
             Action::Push { stream, fetched } => return self.on_push(stream, &fetched),
             Action::StreamEnded { stream, .. } => return self.on_stream_ended(stream),
             Action::SetQuotas(_)
+            | Action::LimitConnections(_)
             | Action::UserSeeded { .. }
             | Action::SessionRenewed { .. }
             | Action::SessionsRevoked { .. } => {}

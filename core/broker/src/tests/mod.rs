@@ -241,7 +241,7 @@ impl TestBroker {
                 Action::UserSeeded { user } => self.seeded.push(user.to_string()),
                 Action::SessionRenewed { connection, session } => self.renewed.push((connection, session)),
                 Action::SessionsRevoked { user, revision } => self.revoked.push((user.to_string(), revision)),
-                Action::HandoffComplete | Action::SetQuotas(_) => {}
+                Action::HandoffComplete | Action::SetQuotas(_) | Action::LimitConnections(_) => {}
                 Action::Send { .. }
                 | Action::SendRequest { .. }
                 | Action::SendResponse { .. }

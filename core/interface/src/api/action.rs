@@ -49,6 +49,8 @@ pub enum Action {
     },
     /// The cluster has these quotas from now on. The driver enforces those on produces, time and connections.
     SetQuotas(types::quota::Quotas),
+    /// The live limit on the client connections of one address. With `None`, the driver uses its own again.
+    LimitConnections(Option<usize>),
     /// A user from [`Config::seed_users`](crate::Config::seed_users) was created.
     UserSeeded { user: Arc<str> },
     /// Send a one-way message to a peer. Dropped if the peer is not connected.

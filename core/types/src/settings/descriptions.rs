@@ -74,6 +74,9 @@ impl Definition {
             "local.retention.bytes" => "The size that a tiered partition keeps on the disks.",
             "local.retention.ms" => "Age at which uploaded segments leave the disks.",
             "max.compaction.lag.ms" => "Age at which records are compacted, whatever the dirty ratio.",
+            "max.connections.per.ip" => {
+                "Kafka and native connections from one address to one broker. Those that have logged in stay open."
+            }
             "max.decompressed.message.bytes" => {
                 "The largest record of a compressed batch, once it is decompressed."
             }

@@ -88,6 +88,8 @@ pub const AUTO_LEADER_REBALANCE: &str = "auto.leader.rebalance.enable";
 pub const AUTO_CREATE: &str = "auto.create.topics.enable";
 /// The size of a response to Kafka's Fetch, which its first batch may exceed.
 pub const FETCH_BYTES: &str = "fetch.max.bytes";
+/// The client connections that a broker accepts from one IP address.
+pub const CONNECTIONS_PER_ADDRESS: &str = "max.connections.per.ip";
 /// The fetch sessions that a broker keeps.
 pub const FETCH_SESSIONS: &str = "max.incremental.fetch.session.cache.slots";
 /// Whether topics can be deleted.
@@ -223,6 +225,7 @@ pub static ALL: &[Definition] = &[
     native(LOG_LEVEL, Kind::Choice(&["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"]), "INFO")
         .for_brokers(),
     kafka(COMPACTION_LAG_MS_MAX, Kind::Long(1), NEVER).broker_name("log.cleaner.max.compaction.lag.ms"),
+    broker(CONNECTIONS_PER_ADDRESS, POSITIVE, "1000").for_brokers(),
     kafka("max.decompressed.message.bytes", Kind::Int(1, 2_147_483_639), "2147483639")
         .broker_name("max.decompressed.message.bytes")
         .for_brokers(),

@@ -8,6 +8,7 @@ use crate::process::raw::{RawClient, auth, create, fetch, frame, page, produce, 
 use crate::process::{Fixture, wait_for};
 use bytes::{Bytes, BytesMut};
 use types::limits::FETCH_WAIT_MS_MAX;
+use wire::request::{ConfigScope, SettingChanges};
 use wire::response::Reply;
 use wire::{Reason, Request};
 
@@ -176,6 +177,23 @@ fn connections_are_limited_by_address_first() {
     let _broker = fixture.start();
     let _first = RawClient::logged_in(&fixture, "admin");
     RawClient::open(&fixture).expect_error(0, Reason::GlobalLimitExceeded);
+}
+
+#[test]
+fn limit_per_address_changes_while_the_node_runs() {
+    let fixture = Fixture::new().with("MALACHI_KAFKA_BROKER_CONFIG", "max.connections.per.ip=50");
+    let _broker = fixture.start();
+    let mut admin = RawClient::logged_in(&fixture, "admin");
+    let mut set_limit = |value: Option<&'static str>| {
+        let settings = SettingChanges(vec![("max.connections.per.ip".into(), value.map(Bytes::from))]);
+        admin.request(2, &Request::Configure { scope: ConfigScope::Cluster, settings, dry_run: false });
+        assert!(admin.reply().ok);
+    };
+    set_limit(Some("1"));
+    RawClient::open(&fixture).expect_error(0, Reason::ConnectionLimitExceeded);
+    set_limit(None);
+    let shown = fixture.run("config get max.connections.per.ip").unwrap();
+    assert_eq!(shown, "max.connections.per.ip\t50\tenvironment\n");
 }
 
 #[test]

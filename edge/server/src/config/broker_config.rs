@@ -43,6 +43,7 @@ pub(super) fn expand(values: &mut Values) {
         let variable = match definition.name {
             settings::SEGMENT_BYTES => Some("SEGMENT_MAX_BYTES"),
             settings::SEGMENT_MS => Some("SEGMENT_MAX_AGE_MS"),
+            settings::CONNECTIONS_PER_ADDRESS => Some("MAX_CONN_PER_IP"),
             _ => definition.variable,
         };
         if !definition.has_effect {

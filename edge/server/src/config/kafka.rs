@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use broker::api::kafka::{self, Listener};
+use types::settings::{CONNECTIONS_PER_ADDRESS, Settings};
 
 use super::cluster::{Cluster, advertised_address};
 use super::{Environment, Values};
@@ -61,7 +62,7 @@ pub(super) fn kafka(
             group_initial_delay: values.millis("KAFKA_GROUP_INITIAL_DELAY_MS"),
             group_session_timeout_min: *session_timeouts.start(),
             group_session_timeout_max: *session_timeouts.end(),
-            defaults: values.broker_config.clone(),
+            defaults: broker_defaults(values),
             consumer_session_timeout: values.millis("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
             group_retention: values.millis("KAFKA_GROUP_RETENTION_MS"),
             transactional_id_retention: values.millis("KAFKA_TRANSACTIONAL_ID_RETENTION_MS"),
@@ -69,6 +70,13 @@ pub(super) fn kafka(
             ..kafka::Config::default()
         },
     }
+}
+
+/// With the connection limit, which the node only reports. Kafka's value for no limit is the largest integer.
+fn broker_defaults(values: &Values) -> Settings {
+    let limit = i32::try_from(values.number("MAX_CONN_PER_IP")).ok();
+    let limit = limit.filter(|_| values.flag("CONNECTION_LIMIT_ENABLED"));
+    values.broker_config.clone().with(CONNECTIONS_PER_ADDRESS, limit.unwrap_or(i32::MAX))
 }
 
 fn session_timeouts(values: &mut Values) -> std::ops::RangeInclusive<Duration> {

@@ -229,6 +229,7 @@ pub(crate) struct DriverDeps {
     pub(crate) clock: Clock,
     pub(crate) auth: Arc<Auth>,
     pub(crate) quotas: Arc<crate::budget::NodeQuotas>,
+    pub(crate) limiter: Arc<crate::tcp::conn_limits::ConnectionLimiter>,
     pub(crate) metrics: Arc<Metrics>,
     /// `None` while tracing is off.
     pub(crate) traces: Option<Traces>,
@@ -553,6 +554,7 @@ impl Driver {
             }
             Action::SessionsRevoked { user, revision } => self.revoke(&user, revision),
             Action::SetQuotas(quotas) => self.deps.quotas.set(quotas),
+            Action::LimitConnections(max) => self.deps.limiter.override_per_address(max),
             Action::UserSeeded { user } => {
                 tracing::info!(user = &*user, "default user created");
                 self.announce_generated_password();

@@ -51,6 +51,8 @@ pub struct ConnectionLimiter {
 
 #[derive(Debug, Default)]
 struct Counts {
+    /// Replaces the limit that the node was started with.
+    live_per_address_max: Option<usize>,
     total: usize,
     protected: usize,
     by_address: HashMap<IpAddr, usize>,
@@ -90,6 +92,11 @@ impl ConnectionLimiter {
         Arc::new(Self { per_address_max, total_max, counts: Mutex::default(), descriptors, rejections })
     }
 
+    /// Applies to new connections. `None` returns to the limit that was given at the start.
+    pub(crate) fn override_per_address(&self, max: Option<usize>) {
+        self.lock().live_per_address_max = max;
+    }
+
     /// Accepts a connection once the port has a descriptor for it. Cancel safe.
     pub async fn accept(
         &self,
@@ -121,7 +128,7 @@ impl ConnectionLimiter {
         let mut counts = self.lock();
         let address_count = counts.by_address.get(&address).copied().unwrap_or(0);
         // An evicted connection stays counted for the moment that its task takes to close it.
-        if self.per_address_max.is_some_and(|max| address_count >= max) {
+        if counts.live_per_address_max.or(self.per_address_max).is_some_and(|max| address_count >= max) {
             counts.evict_oldest(address, address, now).ok_or(LimitExceeded::Address)?;
         } else if counts.total >= self.total_max {
             let victim = counts.address_with_most_pending();

@@ -24,7 +24,6 @@ use wire::response::LoginRefusal;
 
 use crate::config::Connections;
 use crate::driver::CoreHandle;
-use crate::fd_limit::SHARES;
 use crate::identity::Auth;
 use crate::metrics::Metrics;
 use crate::readiness::Readiness;
@@ -115,11 +114,10 @@ pub fn listen(socket: TcpSocket) -> std::io::Result<TcpListener> {
 /// Accepts connections until `stop` is set, then waits for all of them to close.
 pub(crate) async fn serve(
     ports: Vec<(Protocol, TcpListener)>,
+    limiter: Arc<ConnectionLimiter>,
     shared: Arc<Shared>,
     stop: watch::Receiver<bool>,
 ) {
-    let limiter =
-        ConnectionLimiter::new(shared.limits.per_address_max, shared.limits.total_max, SHARES.clients);
     let ports = ports.into_iter().map(|port| serve_port(port, &limiter, &shared, stop.clone()));
     futures_util::future::join_all(ports).await;
 }

@@ -120,6 +120,10 @@ impl NodeSettings {
         if level != self.defaults.get(settings::LOG_LEVEL).live() {
             rt.log(LogEvent::LogLevelChanged(level.map(str::to_owned)));
         }
+        let connections = defaults.get(settings::CONNECTIONS_PER_ADDRESS).live();
+        if connections != self.defaults.get(settings::CONNECTIONS_PER_ADDRESS).live() {
+            rt.out.push(Action::LimitConnections(connections.and_then(|text| text.parse().ok())));
+        }
         let overridden = self.overridden_by(&defaults);
         if overridden != self.overridden {
             apply(&mut rt.config, &defaults);
