@@ -35,5 +35,7 @@ mod zones;
 
 use call::Call;
 pub use host::Host;
-pub use machine::{Close, Connection, Credential, Login, NODE_REQUESTS_MAX, Settings, Step, Verdict};
+pub use machine::{
+    Close, Connection, Credential, Login, Mechanisms, NODE_REQUESTS_MAX, Settings, Step, Verdict,
+};
 pub use mailbox::{ComputeJob, JobResult};

@@ -15,7 +15,7 @@ use storage::store::MemoryStore;
 use types::collections::SortedMap;
 use types::{Instant, NodeId, WallTime, limits};
 
-use super::{Connection, Login, Settings, Step, Verdict};
+use super::{Connection, Login, Mechanisms, Settings, Step, Verdict};
 use crate::memory_disk::Disk;
 use crate::{ClientEvent, Unlimited};
 
@@ -30,7 +30,7 @@ pub(super) const SETTINGS: Settings = Settings {
         is_development: false,
     },
     listener: Listener::Main,
-    accepts_tokens: true,
+    mechanisms: Mechanisms::ALL,
     login_timeout: Duration::from_secs(10),
     idle_timeout: Duration::MAX,
 };

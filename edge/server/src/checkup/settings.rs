@@ -9,7 +9,7 @@ use views::checkup::Status::{Fail, Warn};
 use views::checkup::{Check, Finding};
 use views::setting::Setting;
 
-use crate::config::{Config, report};
+use crate::config::{Config, kafka, report};
 
 /// Prefixes of the settings that should be equal on all nodes, although each node uses its own value.
 const COMPARED: [&str; 2] = ["MAX_FRAME_SIZE", "SEGMENT_MAX_"];
@@ -76,6 +76,12 @@ fn tls(config: &Config) -> Vec<Finding> {
         let fix =
             "set MALACHI_TLS_CERTFILE, MALACHI_TLS_KEYFILE and MALACHI_REQUIRE_TLS=true; see `malachi cert`";
         check.add(Fail, "the client port is plaintext", fix);
+    } else {
+        for port in config.kafka.ports.iter().filter(|port| !port.security.uses_tls) {
+            let fix =
+                format!("move its clients to TLS, then unset MALACHI_{}", kafka::tls_setting(port.listener));
+            check.add(Fail, format!("MALACHI_{} is plaintext", port.setting), fix);
+        }
     }
     if config.cluster.peering_enabled && config.peer_tls.is_none() {
         let fix = "set MALACHI_PEER_TLS_CERTFILE, _KEYFILE and _CACERTFILE, and unset MALACHI_PEER_TLS";

@@ -47,7 +47,7 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         consume_rates: super::budget::byte_rates(values, "CONSUME_BYTE_RATE", "CONSUME_BYTE_RATE_BY_USER"),
         connection_threads: connection_threads(values),
         http: http::http(values, environment, tls.is_some(), &cluster),
-        kafka: super::kafka::kafka(values, environment, &cluster, bind.client),
+        kafka: super::kafka::kafka(values, environment, &cluster, bind.client, tls.is_some()),
         cluster,
         tls,
         peer,

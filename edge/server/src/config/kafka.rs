@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use broker::api::kafka::{self, Listener};
+use connection::kafka::Mechanisms;
 use types::settings::{CONNECTIONS_PER_ADDRESS, Settings};
 
 use super::cluster::{Cluster, advertised_address};
@@ -32,6 +33,27 @@ pub(crate) struct Port {
     pub(crate) advertised: String,
     /// Whether nobody asked for this number, so that any free port will do if it is taken.
     pub(crate) may_move: bool,
+    pub(crate) security: Security,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Security {
+    pub(crate) uses_tls: bool,
+    pub(crate) mechanisms: Mechanisms,
+}
+
+impl Kafka {
+    pub(crate) fn port(&self, listener: Listener) -> &Port {
+        self.ports.iter().find(|port| port.listener == listener).expect("only configured ports have clients")
+    }
+}
+
+/// The setting that turns a port's TLS off.
+pub(crate) fn tls_setting(listener: Listener) -> &'static str {
+    match listener {
+        Listener::Main => "KAFKA_TLS",
+        Listener::Internal => "KAFKA_INTERNAL_TLS",
+    }
 }
 
 pub(super) fn kafka(
@@ -39,10 +61,17 @@ pub(super) fn kafka(
     environment: Environment,
     cluster: &Cluster,
     bind: Option<IpAddr>,
+    has_tls: bool,
 ) -> Kafka {
-    let ports = ports(values, environment, cluster);
+    let ports = ports(values, environment, cluster, has_tls);
     if ports.is_empty() {
-        for name in ["KAFKA_ADVERTISED_ADDRESS", "KAFKA_INTERNAL_PORT", "KAFKA_ANONYMOUS_USER"] {
+        for name in [
+            "KAFKA_ADVERTISED_ADDRESS",
+            "KAFKA_INTERNAL_PORT",
+            "KAFKA_ANONYMOUS_USER",
+            "KAFKA_TLS",
+            "KAFKA_SASL_MECHANISMS",
+        ] {
             if values.is_set(name) {
                 values.warn(name, "has no effect without MALACHI_KAFKA_PORT");
             }
@@ -88,7 +117,7 @@ fn session_timeouts(values: &mut Values) -> std::ops::RangeInclusive<Duration> {
     allowed
 }
 
-fn ports(values: &mut Values, environment: Environment, cluster: &Cluster) -> Vec<Port> {
+fn ports(values: &mut Values, environment: Environment, cluster: &Cluster, has_tls: bool) -> Vec<Port> {
     let mut taken: Vec<u64> = OTHER_PORTS.iter().filter_map(|name| values.optional_number(name)).collect();
     let default = Some(DEVELOPMENT_PORT.into())
         .filter(|port| environment == Environment::Development && !taken.contains(port));
@@ -107,9 +136,48 @@ fn ports(values: &mut Values, environment: Environment, cluster: &Cluster) -> Ve
         let advertised = advertised_address(values, address_setting, number);
         let may_move = !values.is_set(setting) && advertised.is_none();
         let advertised = advertised.unwrap_or_else(|| format!("{host}:{number}"));
-        ports.push(Port { listener, setting, number, advertised, may_move });
+        let security = Security {
+            uses_tls: uses_tls(values, listener, has_tls),
+            mechanisms: mechanisms(values, listener),
+        };
+        ports.push(Port { listener, setting, number, advertised, may_move, security });
     }
     ports
+}
+
+/// `has_tls` is about the client port, whose certificate and rules the Kafka ports use.
+fn uses_tls(values: &mut Values, listener: Listener, has_tls: bool) -> bool {
+    let name = tls_setting(listener);
+    let is_wanted = values.optional_flag(name).unwrap_or(has_tls);
+    if is_wanted && !has_tls {
+        values.refuse(name, "needs TLS on the client port");
+    } else if has_tls && !is_wanted {
+        values.warn(
+            name,
+            "makes that port plaintext: it encrypts no records or logins, and asks for no certificate",
+        );
+    }
+    is_wanted
+}
+
+fn mechanisms(values: &mut Values, listener: Listener) -> Mechanisms {
+    const INTERNAL: &str = "KAFKA_INTERNAL_SASL_MECHANISMS";
+    let has_own = listener == Listener::Internal && !values.list(INTERNAL).is_empty();
+    let setting = if has_own { INTERNAL } else { "KAFKA_SASL_MECHANISMS" };
+    let available = Mechanisms::matching(|name| name != "OAUTHBEARER" || values.flag("OIDC_AUTH"));
+    let chosen = values.list(setting).to_vec();
+    if chosen.is_empty() {
+        return available;
+    }
+    let names = available.names();
+    let is_valid = chosen == ["none"] || chosen.iter().all(|name| names.contains(&name.as_str()));
+    // The main port has reported the list that the other one inherits.
+    if !is_valid && (has_own || listener == Listener::Main) {
+        let problem =
+            format!("must be none, or a list of {}; tokens need MALACHI_OIDC_AUTH", names.join(", "));
+        values.refuse(setting, &problem);
+    }
+    Mechanisms::matching(|name| chosen.iter().any(|other| other == name))
 }
 
 fn anonymous_user(values: &mut Values, environment: Environment, bind: Option<IpAddr>) -> Option<String> {

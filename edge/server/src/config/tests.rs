@@ -262,6 +262,31 @@ fn kafka_port_is_open_by_default_only_for_local_development() {
 }
 
 #[test]
+fn second_kafka_port_inherits_the_mechanisms_unless_it_has_its_own() {
+    let offered = |variables: &[(&str, &str)]| {
+        let kafka = load_from(sources(variables, "kafka_internal_port = 9093")).unwrap().config.kafka;
+        Vec::from_iter(kafka.ports.iter().map(|port| port.security.mechanisms.names().join(",")))
+    };
+    let scram = ("KAFKA_SASL_MECHANISMS", "SCRAM-SHA-512");
+    assert_eq!(offered(&[]), ["PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"; 2]);
+    assert_eq!(offered(&[scram]), ["SCRAM-SHA-512"; 2]);
+    assert_eq!(offered(&[scram, ("KAFKA_INTERNAL_SASL_MECHANISMS", "none")]), ["SCRAM-SHA-512", ""]);
+}
+
+#[test]
+fn kafka_security_that_cannot_be_offered_is_refused() {
+    for (name, value) in [
+        ("KAFKA_TLS", "true"),
+        ("KAFKA_SASL_MECHANISMS", "PLAIN,GSSAPI"),
+        ("KAFKA_SASL_MECHANISMS", "PLAIN,none"),
+        ("KAFKA_INTERNAL_SASL_MECHANISMS", "OAUTHBEARER"),
+    ] {
+        let problems = outcome(&[(name, value)], "kafka_internal_port = 9093").unwrap_err();
+        assert!(problems.contains(name) && problems.lines().count() == 1, "{problems}");
+    }
+}
+
+#[test]
 fn single_sign_on_needs_complete_settings() {
     let complete = [
         ("CONSOLE_URL", "https://localhost"),

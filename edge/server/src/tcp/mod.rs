@@ -214,7 +214,7 @@ async fn handle_connection(
                     // Closing at once would only make the client come back sooner.
                     return tokio::time::sleep(delay).await;
                 }
-                let Some(socket) = tls_handshake(stream, client, &shared).await else { return };
+                let Some(socket) = tls_handshake(protocol, stream, client, &shared).await else { return };
                 match protocol {
                     Protocol::Native => connection::run(socket, client, &slot, &shared, stop).await,
                     Protocol::Kafka(listener) => {
@@ -237,13 +237,22 @@ async fn handle_connection(
     tracing::info!(%client, reason = reason.as_str(), "connection refused");
     // Kafka's protocol has no way to say why.
     let Some(_permit) = limiter.rejection_permit().filter(|_| protocol == Protocol::Native) else { return };
-    let Some(mut socket) = tls_handshake(stream, client, &shared).await else { return };
+    let Some(mut socket) = tls_handshake(protocol, stream, client, &shared).await else { return };
     socket::refuse(&mut socket, 0, LoginRefusal { reason, retry_after: None }, shared.limits.send_timeout)
         .await;
 }
 
-async fn tls_handshake(stream: TcpStream, client: IpAddr, shared: &Shared) -> Option<Socket> {
-    let Some(tls) = &shared.tls else { return Some(Socket::Plain(stream)) };
+async fn tls_handshake(
+    protocol: Protocol,
+    stream: TcpStream,
+    client: IpAddr,
+    shared: &Shared,
+) -> Option<Socket> {
+    let tls = match protocol {
+        Protocol::Kafka(listener) if !shared.kafka.port(listener).security.uses_tls => None,
+        _ => shared.tls.as_ref(),
+    };
+    let Some(tls) = tls else { return Some(Socket::Plain(stream)) };
     let handshake = tls.accept(stream).await;
     shared.metrics.record_tls_handshake(
         handshake.as_ref().ok().and_then(|stream| stream.get_ref().1.protocol_version()),

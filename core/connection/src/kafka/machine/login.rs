@@ -5,11 +5,12 @@
 use bytes::{BufMut, Bytes};
 use interface::api::kafka::scram;
 use interface::{ConnectionId, Session};
-use kafka::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
-use kafka::{ErrorCode, Header, string};
+use kafka::messages::{ApiVersionsResponse, SaslAuthenticateResponse, SaslHandshakeResponse};
+use kafka::{ApiKey, ErrorCode, Header, string};
 use types::Instant;
 use wire::Reason;
 
+use super::requests::has_key;
 use super::{Close, Connection, Step};
 use crate::kafka::Host;
 use crate::kafka::dispatch::Body;
@@ -50,6 +51,49 @@ pub(super) enum Mechanism {
     OauthBearer,
 }
 
+impl Mechanism {
+    const ALL: [Self; 4] = [
+        Self::Plain,
+        Self::Scram(scram::Mechanism::Sha256),
+        Self::Scram(scram::Mechanism::Sha512),
+        Self::OauthBearer,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "PLAIN",
+            Self::Scram(mechanism) => mechanism.name(),
+            Self::OauthBearer => "OAUTHBEARER",
+        }
+    }
+}
+
+/// The SASL mechanisms that a port offers.
+#[derive(Clone, Copy, Debug)]
+pub struct Mechanisms([bool; Mechanism::ALL.len()]);
+
+impl Mechanisms {
+    pub const ALL: Self = Self([true; Mechanism::ALL.len()]);
+
+    /// Selects them by name.
+    #[must_use]
+    pub fn matching(is_offered: impl Fn(&str) -> bool) -> Self {
+        Self(Mechanism::ALL.map(|mechanism| is_offered(mechanism.name())))
+    }
+
+    #[must_use]
+    pub fn names(self) -> Vec<&'static str> {
+        self.iter().map(Mechanism::name).collect()
+    }
+
+    fn iter(self) -> impl Iterator<Item = Mechanism> {
+        Mechanism::ALL
+            .into_iter()
+            .zip(self.0)
+            .filter_map(|(mechanism, is_offered)| is_offered.then_some(mechanism))
+    }
+}
+
 pub(super) enum Sasl {
     Unused,
     /// After version 0 of the handshake, messages have a length but no request header.
@@ -82,19 +126,17 @@ impl<H: Host> Connection<H> {
         if matches!(self.sasl, Sasl::Unused) && self.opened_at.plus(self.settings.login_timeout) <= self.now {
             return Err(Close::LoginFailed(Reason::Timeout));
         }
-        let mut offered = vec![("PLAIN", Mechanism::Plain)];
-        offered.extend(scram::Mechanism::ALL.map(|it| (it.name(), Mechanism::Scram(it))));
-        offered.extend(self.settings.accepts_tokens.then_some(("OAUTHBEARER", Mechanism::OauthBearer)));
+        let offered = self.settings.mechanisms;
         let is_framed = header.version > 0;
-        let chosen = match (offered.iter().find(|it| it.0 == name), &self.sasl) {
+        let chosen = match (offered.iter().find(|mechanism| mechanism.name() == name), &self.sasl) {
             (None, _) => Err((ErrorCode::UnsupportedSaslMechanism, "the SASL mechanism is not enabled")),
-            (Some(&(_, mechanism)), Sasl::Unused) if self.login.is_none() => Ok(mechanism),
-            (Some(&(_, mechanism)), &Sasl::Complete(first)) if is_framed && mechanism == first => Ok(first),
+            (Some(mechanism), Sasl::Unused) if self.login.is_none() => Ok(mechanism),
+            (Some(mechanism), &Sasl::Complete(first)) if is_framed && mechanism == first => Ok(first),
             _ => Err((ErrorCode::IllegalSaslState, "a second login must use the mechanism of the first")),
         };
         let response = SaslHandshakeResponse::default()
             .with_error_code(chosen.err().map_or(0, |(error, _)| error.code()))
-            .with_mechanisms(offered.iter().map(|it| string(it.0)).collect());
+            .with_mechanisms(offered.iter().map(|mechanism| string(mechanism.name())).collect());
         self.respond(header, Body::of(response), self.last_read_at);
         let mechanism = chosen.map_err(|(_, problem)| Close::BadRequest(problem.to_owned()))?;
         self.sasl = Sasl::Exchanging { mechanism, is_framed };
@@ -108,6 +150,18 @@ impl<H: Host> Connection<H> {
             return Err(Close::BadRequest(problem.to_owned()));
         };
         Ok(self.on_sasl_message(mechanism, Some(header), message))
+    }
+
+    /// Ends an exchange that another request has interrupted. ApiVersions needs no login, so it gets an answer.
+    pub(super) fn refuse_interruption(&mut self, frame: Bytes) -> Close {
+        if has_key(&frame, ApiKey::ApiVersions)
+            && self.tasks.is_empty()
+            && let Ok(decoded) = kafka::decode(frame)
+        {
+            let response = ApiVersionsResponse::default().with_error_code(ErrorCode::IllegalSaslState.code());
+            self.respond(&decoded.header, Body::of(response), self.last_read_at);
+        }
+        Close::BadRequest("another request interrupted the SASL exchange".to_owned())
     }
 
     pub(super) fn on_sasl_message(

@@ -30,7 +30,7 @@ use wire::frame::{self, PREFIX_BYTES};
 use wire::{Reason, VectoredBuf};
 
 use self::login::Sasl;
-pub use self::login::{Credential, Login, Verdict};
+pub use self::login::{Credential, Login, Mechanisms, Verdict};
 use self::requests::Frame;
 use self::tasks::{Sent, Task};
 use super::Host;
@@ -45,8 +45,7 @@ pub const NODE_REQUESTS_MAX: usize = 16 * 1024;
 pub struct Settings {
     pub node: crate::Settings,
     pub listener: Listener,
-    /// Whether to offer OAUTHBEARER.
-    pub accepts_tokens: bool,
+    pub mechanisms: Mechanisms,
     pub login_timeout: Duration,
     /// Does not run while a request is in progress.
     pub idle_timeout: Duration,

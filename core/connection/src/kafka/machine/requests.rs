@@ -121,7 +121,7 @@ impl<H: Host> Connection<H> {
         if matches!(self.sasl, Sasl::Exchanging { is_framed: true, .. })
             && !has_key(&body, ApiKey::SaslAuthenticate)
         {
-            return Err(Close::BadRequest("another request interrupted the SASL exchange".to_owned()));
+            return Err(self.refuse_interruption(body));
         }
         if body.len() > KEPT_BUFFER_BYTES_MAX {
             self.buffer = BytesMut::from(&self.buffer[..]);
@@ -224,7 +224,7 @@ impl<H: Host> Connection<H> {
     }
 }
 
-fn has_key(body: &[u8], key: ApiKey) -> bool {
+pub(super) fn has_key(body: &[u8], key: ApiKey) -> bool {
     body.starts_with(&(key as i16).to_be_bytes())
 }
 

@@ -491,6 +491,15 @@ fn failed_or_abandoned_login_never_falls_back() {
 }
 
 #[test]
+fn api_versions_within_a_login_is_told_why_the_connection_ends() {
+    let mut client = Client::new();
+    assert_eq!(client.handshake(1, "PLAIN"), 0);
+    client.ping();
+    assert_eq!(client.response::<ApiVersionsRequest>(0).error_code, ErrorCode::IllegalSaslState.code());
+    assert!(client.connection.exit().is_some());
+}
+
+#[test]
 fn messages_after_handshake_0_have_no_header() {
     let mut client = Client::new();
     assert_eq!(client.handshake(0, "SCRAM-SHA-512"), 0);

@@ -45,7 +45,7 @@ pub(in crate::tcp) async fn run(
     let settings = Settings {
         node: shared.settings(),
         listener,
-        accepts_tokens: shared.auth.external.is_jwt_enabled(),
+        mechanisms: shared.kafka.port(listener).security.mechanisms,
         login_timeout: shared.limits.auth_timeout,
         idle_timeout: shared.kafka.idle_timeout,
     };

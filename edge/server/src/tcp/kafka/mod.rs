@@ -1,4 +1,4 @@
-//! The Kafka ports. They share the client port's accept loop, TLS, limits and budgets.
+//! The Kafka ports. They share the client port's accept loop, certificate, limits and budgets.
 
 mod connection;
 mod host;
@@ -104,6 +104,7 @@ pub(super) fn log_change(protocol: Protocol, shared: &Shared, logged: &mut Optio
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::config::kafka::Security;
 
     #[tokio::test]
     async fn only_a_default_port_moves_when_it_is_taken() {
@@ -112,7 +113,9 @@ mod tests {
         let ip = Some(taken.ip());
         let number = taken.port();
         let advertised = taken.to_string();
-        let mut port = Port { listener: Listener::Main, setting: "", number, advertised, may_move: false };
+        let security = Security { uses_tls: false, mechanisms: ::connection::kafka::Mechanisms::ALL };
+        let mut port =
+            Port { listener: Listener::Main, setting: "", number, advertised, may_move: false, security };
         assert!(bind(ip, &mut port).is_err());
         port.may_move = true;
         let Ok(Bound::Listener(listener)) = bind(ip, &mut port) else { panic!("it does not listen") };

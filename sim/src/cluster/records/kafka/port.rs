@@ -11,7 +11,7 @@ use broker::api::kafka::Listener;
 use broker::test_hooks::{CLUSTER_GROUP, TestHooks};
 use broker::{ConnectionId, Event, Reply, RequestId};
 use bytes::{Buf, Bytes};
-use connection::kafka::{Close, Connection, Login, Settings, Step, Verdict};
+use connection::kafka::{Close, Connection, Login, Mechanisms, Settings, Step, Verdict};
 use connection::{ClientEvent, Unlimited};
 use kafka::client;
 use types::{ControlPlaneId, Instant, NodeId, limits};
@@ -32,7 +32,7 @@ const SETTINGS: Settings = Settings {
         is_development: false,
     },
     listener: Listener::Main,
-    accepts_tokens: false,
+    mechanisms: Mechanisms::ALL,
     login_timeout: Duration::MAX,
     idle_timeout: Duration::MAX,
 };

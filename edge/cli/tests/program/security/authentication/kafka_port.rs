@@ -13,9 +13,10 @@ use kafka::messages::{
 };
 use ring::{digest, hmac, pbkdf2};
 
+use super::{path, secure};
 use crate::http::client::with_console;
 use crate::process::raw::{RawClient, auth};
-use crate::process::{DEADLINE, Fixture, ports};
+use crate::process::{DEADLINE, Fixture, ports, wait_for};
 
 pub(crate) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
     let [port] = ports::allocate();
@@ -199,6 +200,43 @@ fn each_port_advertises_its_own_address() {
     assert_eq!(outside.address().unwrap(), "outside.test:1");
     assert!(inside.address().unwrap().ends_with(&format!(":{internal}")));
     assert!(broker.stop().success());
+}
+
+#[test]
+fn each_port_has_its_own_tls_and_mechanisms() {
+    let (mut fixture, plaintext) = with_kafka(Fixture::new());
+    let [encrypted] = ports::allocate();
+    fixture.run("cert init --dir . n1=127.0.0.1").unwrap();
+    fixture.run("cert client --dir . shop").unwrap();
+    for (name, file) in [("CACERTFILE", "ca.pem"), ("CERTFILE", "n1.pem"), ("KEYFILE", "n1-key.pem")] {
+        fixture.env.push((format!("MALACHI_TLS_{name}"), path(&fixture, file)));
+    }
+    let fixture = fixture
+        .with("MALACHI_ENABLE_TLS", "true")
+        .with("MALACHI_TLS_VERIFY", "verify_peer")
+        .with("MALACHI_MTLS_AUTH", "true")
+        .with("MALACHI_KAFKA_ANONYMOUS_USER", "none")
+        .with("MALACHI_KAFKA_SCRAM", "true")
+        .with("MALACHI_KAFKA_TLS", "false")
+        .with("MALACHI_KAFKA_SASL_MECHANISMS", "SCRAM-SHA-512")
+        .with("MALACHI_KAFKA_INTERNAL_PORT", &encrypted.to_string())
+        .with("MALACHI_KAFKA_INTERNAL_SASL_MECHANISMS", "PLAIN");
+    let mut broker = fixture.spawn();
+    broker.allow_log("makes that port plaintext");
+    wait_for("a login", || fixture.run("topic list --ca ca.pem").is_ok());
+
+    let mut client = connect(plaintext);
+    client.scram("app", "app123").unwrap();
+    assert!(client.address().unwrap().ends_with(&format!(":{plaintext}")));
+    assert_eq!(connect(plaintext).address(), None, "the plaintext port needs a login too");
+    let plain = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
+    let refusal = connect(plaintext).call(plain).unwrap();
+    assert_eq!(refusal.error_code, kafka::ErrorCode::UnsupportedSaslMechanism.code());
+    assert_eq!(refusal.mechanisms, [kafka::string("SCRAM-SHA-512")]);
+
+    let over_tls = |name| Client(secure(&fixture, connect(encrypted).0, name));
+    assert!(over_tls(Some("shop")).address().unwrap().ends_with(&format!(":{encrypted}")));
+    over_tls(None).offer("PLAIN", "\0app\0app123".to_owned()).unwrap();
 }
 
 #[test]

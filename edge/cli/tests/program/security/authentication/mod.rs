@@ -5,6 +5,7 @@ mod provider;
 mod sign_on;
 mod tokens;
 
+use std::net::TcpStream;
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
@@ -35,6 +36,27 @@ fn log_in(fixture: &Fixture, login: &Request) -> Result<(RawClient, String), Rea
         Response::Error(reason) => Err(reason),
         other => panic!("{other:?}"),
     }
+}
+
+/// Starts TLS, with the client certificate of that name.
+fn secure(
+    fixture: &Fixture,
+    stream: TcpStream,
+    name: Option<&str>,
+) -> rustls::StreamOwned<rustls::ClientConnection, TcpStream> {
+    let load = |name: &str| CertificateDer::from_pem_file(path(fixture, &format!("{name}.pem"))).unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(load("ca")).unwrap();
+    let config = rustls::ClientConfig::builder().with_root_certificates(roots);
+    let config = match name {
+        None => config.with_no_client_auth(),
+        Some(name) => {
+            let key = PrivateKeyDer::from_pem_file(path(fixture, &format!("{name}-key.pem"))).unwrap();
+            config.with_client_auth_cert(vec![load(name)], key).unwrap()
+        }
+    };
+    let tls = rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap()).unwrap();
+    rustls::StreamOwned::new(tls, stream)
 }
 
 #[test]
@@ -81,24 +103,8 @@ fn a_verified_certificate_logs_in_as_its_user() {
     assert_cli_fails(&fixture, &wrong_password, "account_locked");
 
     fixture.run("user role consumer viewer --ca ca.pem").unwrap();
-    let secure = |stream, name: Option<&str>| {
-        let load =
-            |name: &str| CertificateDer::from_pem_file(path(&fixture, &format!("{name}.pem"))).unwrap();
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(load("ca")).unwrap();
-        let config = rustls::ClientConfig::builder().with_root_certificates(roots);
-        let config = match name {
-            None => config.with_no_client_auth(),
-            Some(name) => {
-                let key = PrivateKeyDer::from_pem_file(path(&fixture, &format!("{name}-key.pem"))).unwrap();
-                config.with_client_auth_cert(vec![load(name)], key).unwrap()
-            }
-        };
-        let tls = rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap()).unwrap();
-        rustls::StreamOwned::new(tls, stream)
-    };
     let sees_topic = |name| {
-        let mut client = kafka_port::Client(secure(kafka_port::connect(kafka).0, name));
+        let mut client = kafka_port::Client(secure(&fixture, kafka_port::connect(kafka).0, name));
         let request = ::kafka::messages::MetadataRequest::default().with_topics(None);
         !client.call(request).expect("a subject needs no account").topics.is_empty()
     };
@@ -108,7 +114,7 @@ fn a_verified_certificate_logs_in_as_its_user() {
     fixture.run("acl grant CN=stranger consume t --ca ca.pem").unwrap();
     assert!(sees_topic(Some("stranger")));
     assert!(!sees_topic(Some("consumer")), "Kafka's principal is CN=consumer");
-    let me = |api: &Http, name| api.send_over(secure(api.connect(), name), "GET", "/api/v1/me", "");
+    let me = |api: &Http, name| api.send_over(secure(&fixture, api.connect(), name), "GET", "/api/v1/me", "");
     assert_eq!(me(&api, Some("consumer")).ok()["username"], "consumer");
     assert_eq!(me(&api, Some("stranger")).error(), "401 errors.auth.invalid_credentials");
     assert_eq!(me(&api, None).error(), "401 errors.auth.authentication_required");
