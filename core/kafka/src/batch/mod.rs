@@ -141,7 +141,8 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
     let mut max_timestamp = i64::MIN;
     let mut records = Records::within(body, max)?;
     records.header.attributes &= !APPEND_TIME;
-    for (index, record) in records.iter().enumerate() {
+    let mut walk = records.walk();
+    for (index, record) in walk.by_ref().enumerate() {
         let record = record?;
         require(record.offset_delta as usize == index, Error::Offsets)?;
         native_bytes += record.native_len();
@@ -160,7 +161,7 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
     }
     header.native_bytes = native_bytes as u32;
     stored[..MAGIC_AT].copy_from_slice(&header.native_bytes.to_be_bytes());
-    let decompressed_record_bytes = if sent.codec == Codec::None { 0 } else { records.largest_bytes() };
+    let decompressed_record_bytes = if sent.codec == Codec::None { 0 } else { walk.largest_bytes };
     Ok(Valid {
         stored: stored.into(),
         header,

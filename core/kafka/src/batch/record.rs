@@ -36,11 +36,16 @@ impl<'a> Records<'a> {
 
     /// Ends with an error unless the declared count and the bytes run out together.
     pub fn iter(&self) -> impl Iterator<Item = Result<Record<'_>, Error>> {
+        self.walk()
+    }
+
+    pub(super) fn walk(&self) -> Iter<'_> {
         Iter {
             reader: Reader(&self.bytes),
             left: self.header.count,
             base_timestamp: self.header.base_timestamp,
             append_time: self.header.append_time(),
+            largest_bytes: 0,
         }
     }
 
@@ -53,7 +58,8 @@ impl<'a> Records<'a> {
         let mut plain = Vec::new();
         while let Some(&wanted) = deltas.get(header.count as usize) {
             let from = reader.0;
-            let record = Record::read(&mut reader, header.base_timestamp).ok_or(Error::Malformed)?;
+            let body = reader.varint_bytes().flatten().ok_or(Error::Malformed)?;
+            let record = Record::read(body, header.base_timestamp).ok_or(Error::Malformed)?;
             if record.offset_delta == wanted {
                 plain.extend_from_slice(&from[..from.len() - reader.0.len()]);
                 header.count += 1;
@@ -69,19 +75,15 @@ impl<'a> Records<'a> {
         });
         Ok(header.store(&records))
     }
-
-    /// The size of the largest record, without its length.
-    pub(super) fn largest_bytes(&self) -> usize {
-        let mut reader = Reader(&self.bytes);
-        std::iter::from_fn(|| reader.varint_bytes()?).map(<[u8]>::len).max().unwrap_or(0)
-    }
 }
 
-struct Iter<'a> {
+pub(super) struct Iter<'a> {
     reader: Reader<'a>,
     left: u32,
     base_timestamp: i64,
     append_time: Option<i64>,
+    /// The size of the largest record so far, without its length.
+    pub(super) largest_bytes: usize,
 }
 
 impl<'a> Iterator for Iter<'a> {
@@ -91,7 +93,10 @@ impl<'a> Iterator for Iter<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
-        match Record::read(&mut self.reader, self.base_timestamp) {
+        // An empty body is malformed too.
+        let body = self.reader.varint_bytes().flatten().unwrap_or_default();
+        self.largest_bytes = self.largest_bytes.max(body.len());
+        match Record::read(body, self.base_timestamp) {
             Some(record) if (self.left == 0) == self.reader.0.is_empty() => {
                 Some(Ok(Record { timestamp: self.append_time.unwrap_or(record.timestamp), ..record }))
             }
@@ -131,8 +136,8 @@ impl<'a> Record<'a> {
     }
 
     #[inline(always)]
-    fn read(batch: &mut Reader<'a>, base_timestamp: i64) -> Option<Self> {
-        let mut reader = Reader(batch.varint_bytes()??);
+    fn read(body: &'a [u8], base_timestamp: i64) -> Option<Self> {
+        let mut reader = Reader(body);
         // No attribute is defined. Some clients read this byte as a varint, so its top bit would derail them.
         let [0..0x80] = reader.fixed()? else { return None };
         let record = Self {

@@ -34,6 +34,17 @@ fn native(key: Option<&[u8]>, value: &[u8], timestamp: u64, headers: &[(&[u8], &
 }
 
 #[test]
+fn largest_record_is_measured_only_if_compressed() {
+    let value = [7; 50];
+    let records = [3, 50, 9].map(|len| Record::new(0, None, Some(&value[..len])));
+    for codec in Codec::ALL {
+        let valid = check(&client::batch(&records, codec, None)).unwrap();
+        // Each of the other six fields takes one byte.
+        assert_eq!(valid.decompressed_record_bytes, if codec == Codec::None { 0 } else { 56 });
+    }
+}
+
+#[test]
 fn batches_of_a_real_client_are_served_unchanged_and_converted() {
     let expected = [
         native(Some(b"k"), &[b'v'; 100], 1000, &[(b"h", b"1"), (b"h", b"")]),
