@@ -51,7 +51,7 @@ impl Redundancy {
 
 /// The topic's `min.insync.replicas`, capped at the range's factor.
 pub(crate) fn in_sync_min(meta: &Catalog, range: RangeId) -> usize {
-    meta.stored(range.topic).map_or(1, |row| in_sync_min_with(meta, row, assignments::factor(meta, range)))
+    meta.stored(range.topic).map_or(1, |row| in_sync_min_with(meta, row, Some(range)))
 }
 
 /// For the ranges without an assignment.
@@ -59,13 +59,13 @@ pub(crate) fn in_sync_min_of(meta: &Catalog, row: &Topic) -> usize {
     in_sync_min_with(meta, row, None)
 }
 
-fn in_sync_min_with(meta: &Catalog, row: &Topic, assigned_factor: Option<usize>) -> usize {
+fn in_sync_min_with(meta: &Catalog, row: &Topic, range: Option<RangeId>) -> usize {
     let own @ 2.. = meta.config_of(row).in_sync_min else { return 1 };
     // Nobody can write to such a topic, or lower the setting to let a drain finish.
     if row.is_trashed() {
         return 1;
     }
-    if let Some(factor) = assigned_factor {
+    if let Some(factor) = range.and_then(|range| assignments::factor(meta, range)) {
         return factor.min(own as usize).min(meta.cluster().peak_size());
     }
     cap_in_sync_min(meta, own, &meta.config_of(row))

@@ -188,6 +188,11 @@ impl Segments {
         self.by_range.get(&range).into_iter().flat_map(move |segments| segments.iter(range, from))
     }
 
+    /// Every reply to a Kafka client needs this, and an iterator would allocate.
+    pub(super) fn first(&self, range: RangeId) -> Option<&Segment> {
+        self.by_range.get(&range)?.rows.get_min().map(|(_, row)| &**row)
+    }
+
     pub(super) fn active(&self, range: RangeId) -> Option<(SegmentId, &Segment)> {
         self.by_range.get(&range)?.active(range)
     }

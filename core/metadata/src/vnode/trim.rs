@@ -77,6 +77,6 @@ impl Vnode {
     #[must_use]
     pub fn start_of(&self, id: RangeId) -> Offset {
         let Some(range) = self.range(id) else { return Offset::ZERO };
-        self.segments_of(id).next().map_or(range.sealed_end, |(_, first)| first.start).max(range.start)
+        self.tables.segments.first(id).map_or(range.sealed_end, |first| first.start).max(range.start)
     }
 }
