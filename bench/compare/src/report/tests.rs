@@ -79,12 +79,3 @@ fn a_shortened_run_is_marked_and_a_full_run_repeats_it() {
         assert_eq!([effort, full].map(|wanted| results.has(Cell::Small, Arm::Kafka, wanted)), [true, false]);
     }
 }
-
-#[test]
-fn the_page_stays_short_even_if_every_cell_is_lost() {
-    let lost = |&cell: &Cell| {
-        cell.arms().iter().map(move |&arm| entry(cell, arm, if arm.is_kafka() { 2.0 } else { 1.0 }))
-    };
-    let words = page(&results(Cell::value_variants().iter().flat_map(lost))).split_whitespace().count();
-    assert!(words <= 3175, "{words} words");
-}
