@@ -47,6 +47,7 @@ mod positions;
 mod prepared_segment;
 mod primary_balance;
 mod races;
+mod readahead;
 mod reassignment;
 mod recovery;
 mod redundancy;

@@ -55,6 +55,23 @@ fn small_ranges_are_read_concurrently() {
 }
 
 #[test]
+fn readahead_grows_with_what_each_range_holds() {
+    let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
+    let keys: Vec<String> = (0..KEYS).map(|key| format!("k{key}")).collect();
+    let value = "v".repeat(250);
+    let records: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), value.as_str())).collect();
+    // About 50 KB for each range.
+    for _ in 0..10 {
+        assert_eq!(broker.call(produce_keyed("t", &records)), produced(300));
+    }
+    let id = broker.send(Request::Fetch(Fetch { max: 4000, format: FetchFormat::Compressed, ..fetch("t") }));
+    let rounds = read_in_rounds(&mut broker);
+    assert!(rounds.len() <= 8, "{rounds:?}");
+    let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("expected a fetch reply") };
+    assert_eq!(u64::from(fetched.count), 12 * KEYS);
+}
+
+#[test]
 fn no_readahead_when_one_range_fills_the_fetch() {
     let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
     let id = broker.send(Request::Fetch(Fetch { max: 5, ..fetch_all() }));

@@ -25,6 +25,8 @@ pub(crate) struct Lookahead {
     /// Ranges read concurrently. Doubles with each range that does not fill the reply.
     read_window: usize,
     last_read: Option<RangeId>,
+    /// The most that the caller has taken from one read.
+    taken_bytes_max: usize,
     /// Watermarks queried concurrently. Grows with each query that was not sent ahead.
     query_window: usize,
     /// The store reads and the queries that the next `prefetch` may start.
@@ -39,6 +41,16 @@ impl Lookahead {
         if !is_likely_end(ctx, segment, from) {
             self.due = (self.read_window - 1, 0);
         }
+    }
+
+    pub(super) fn on_taken(&mut self, bytes: usize) {
+        self.taken_bytes_max = self.taken_bytes_max.max(bytes);
+    }
+
+    /// The next ranges probably have as much as the last ones. What a read leaves of a range costs a round trip that
+    /// overlaps with no other, so with small reads a consumer that has fallen behind would stay behind.
+    fn read_bytes(&self) -> usize {
+        (2 * self.taken_bytes_max).clamp(limits::READ_AHEAD_BYTES, limits::READ_WINDOW_BYTES)
     }
 
     pub(super) fn on_query(&mut self) {
@@ -98,7 +110,7 @@ impl Reader {
                     if is_likely_end(ctx, segment, from) => {}
                 Location::Segment { segment, from, .. } => {
                     remaining -= 1;
-                    ranges.prefetch(ctx, segment, from, limits::READ_AHEAD_BYTES);
+                    ranges.prefetch(ctx, segment, from, caller.lookahead.read_bytes());
                 }
                 // The caller will continue in the child ranges, lower half first.
                 Location::End if queries == 0 || !needs_query() => {
@@ -138,19 +150,19 @@ impl RangeReader {
         ids.filter(overlaps).map(|id| (id, Offset::ZERO, span)).collect()
     }
 
-    /// Caches prefetched batches if all of them are committed.
+    /// Caches the batches that are known to be committed. In a busy range, a replica is ahead of the cached watermark.
     pub(super) fn cache_readahead(
         &mut self,
         ctx: &Context,
         writer: &Writer,
-        (segment, from): Key,
-        batches: Vec<Batch>,
+        key: Key,
+        mut batches: Vec<Batch>,
         buffer_bytes: usize,
     ) {
-        let Some(last) = batches.last() else { return };
-        let location = self.watermarks.locate(ctx, writer, segment.range, last.header.base_offset.max(from));
-        if matches!(location, Location::Segment { segment: found, .. } if found == segment) {
-            self.readahead.insert((segment, from), batches, buffer_bytes);
+        let Some(end) = self.readable_until(ctx, writer, key) else { return };
+        batches.retain(|batch| batch.header.end_offset() <= end);
+        if !batches.is_empty() {
+            self.readahead.insert(key, batches, buffer_bytes);
         }
     }
 
