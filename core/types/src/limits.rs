@@ -128,6 +128,8 @@ pub const USERS_MAX: usize = 100_000;
 pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 /// The encoded size of all ACL rules: about 250,000 with names of ordinary length.
 pub const ACL_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The ACL rules that one request adds or removes. They are one Raft entry, and heartbeats wait while it is applied.
+pub const ACL_CHANGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// (user, address) pairs tracked for failed logins. The oldest is evicted first.
 pub const LOCKOUTS_MAX: usize = 100_000;
 /// Longest client address as text, bytes.

@@ -125,7 +125,7 @@ reasons! {
     /// The broker failed unexpectedly.
     InternalError = "internal_error", Retry::BackOff, Effect::Unknown, closes: false =>
         "Retry. If it fails again, report a bug and include the broker's log.",
-    /// The ACL pattern is invalid, or the table of ACLs is full.
+    /// The ACL pattern is invalid, the request has over 2 MiB of ACLs, or their table is full.
     InvalidAcl = "invalid_acl", Retry::Never, Effect::None, closes: false =>
         "Use a topic or group name, or a prefix followed by `*`. Quote the pattern in the shell.",
     /// A replica assignment names a node that is not active, or breaks a hard placement rule or the policy's factor.

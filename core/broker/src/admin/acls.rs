@@ -46,8 +46,7 @@ pub(super) fn change(
     command: fn(Vec<Rule>) -> Command,
     rules: Vec<Rule>,
 ) -> Outcome {
-    // No table has more, and they might not fit a Raft entry.
-    if rules.iter().map(Rule::encoded_len).sum::<usize>() > limits::ACL_BYTES_MAX {
+    if rules.iter().map(Rule::encoded_len).sum::<usize>() > limits::ACL_CHANGE_BYTES_MAX {
         return Err(Reason::InvalidAcl);
     }
     propose_cluster(ctx, id, &command(rules), ClusterChange::Plain)

@@ -521,3 +521,23 @@ fn cluster_action_shows_where_an_epoch_ends_unless_the_topic_is_denied() {
     fixture.set(&[allow(), Rule::deny(USER, Operation::Describe, TOPIC)]);
     assert_eq!(end_of_epoch(&mut fixture), denial(TOPIC));
 }
+
+#[test]
+fn change_of_too_many_acls_is_refused_whole() {
+    const NAME_BYTES: usize = 30_000;
+    let count = types::limits::ACL_CHANGE_BYTES_MAX / NAME_BYTES + 1;
+    let long = |index: usize| {
+        let name = format!("{index:0NAME_BYTES$}");
+        acl(&Rule::allow(USER, Operation::Read, Resource::Group(name.as_bytes())))
+    };
+    let mut fixture = Fixture::new("admin", false);
+    let invalid = ErrorCode::InvalidRequest.code();
+    for (indexes, code, stored) in [(0..count, invalid, 0), (0..9, 0, 9), (9..count, 0, count)] {
+        let request = new!(CreateAclsRequest { creations: indexes.map(long).collect() });
+        assert_eq!(fixture.call(3, request).results[0].error_code, code);
+        assert_eq!(fixture.list().len(), stored);
+    }
+    let deleted = fixture.call(3, new!(DeleteAclsRequest { filters: vec![everything()] }));
+    assert_eq!(deleted.filter_results[0].error_code, invalid);
+    assert_eq!(fixture.list().len(), count);
+}

@@ -1,13 +1,14 @@
 //! Admin API for ACL rules.
 
 use types::acl::{Effect, Filter, Rule};
+use types::{Codec, limits};
 use wire::{Payload, Request};
 
 use super::Client;
 use crate::Error;
 use crate::link::unexpected_payload;
 
-/// Even the longest rules then fit a frame of the default size.
+/// The audit log lists this many rules of a request.
 const RULES_PER_REQUEST: usize = 100;
 
 impl Client {
@@ -28,7 +29,7 @@ impl Client {
 
     /// Adds the rules that are missing. Deny rules go first, so a call that fails halfway allows nothing extra.
     pub async fn add_rules(&self, rules: &[Rule]) -> Result<(), Error> {
-        for part in starting_with(Effect::Deny, rules).chunks(RULES_PER_REQUEST) {
+        for part in starting_with(Effect::Deny, rules).chunks(per_request(rules)) {
             self.call_empty(Request::AddRules { rules: part.to_vec() }).await?;
         }
         Ok(())
@@ -36,11 +37,16 @@ impl Client {
 
     /// Removes exactly these rules, as [`Client::rules`] returns them. Deny rules go last.
     pub async fn remove_rules(&self, rules: &[Rule]) -> Result<(), Error> {
-        for part in starting_with(Effect::Allow, rules).chunks(RULES_PER_REQUEST) {
+        for part in starting_with(Effect::Allow, rules).chunks(per_request(rules)) {
             self.call_empty(Request::RemoveRules { rules: part.to_vec() }).await?;
         }
         Ok(())
     }
+}
+
+fn per_request(rules: &[Rule]) -> usize {
+    let longest = rules.iter().map(Rule::encoded_len).max().unwrap_or(1);
+    (limits::ACL_CHANGE_BYTES_MAX / longest).clamp(1, RULES_PER_REQUEST)
 }
 
 fn starting_with(effect: Effect, rules: &[Rule]) -> Vec<Rule> {

@@ -79,7 +79,11 @@ pub(in crate::kafka) async fn create_acls(cx: &Call, request: CreateAclsRequest)
     let parsed =
         Vec::from_iter(request.creations.iter().map(|acl| permitted.clone().and_then(|()| parse_rule(acl))));
     let rules = Vec::from_iter(parsed.iter().flatten().cloned());
-    let added = if rules.is_empty() { Ok(()) } else { apply(cx, wire::Request::AddRules { rules }).await };
+    let added = if rules.is_empty() {
+        Ok(())
+    } else {
+        apply(cx, rules, |rules| wire::Request::AddRules { rules }).await
+    };
     let results = parsed.into_iter().map(|rule| {
         let (code, message) = status(&rule.and(added.clone()));
         AclCreationResult::default().with_error_code(code).with_error_message(message)
@@ -127,11 +131,18 @@ async fn remove(cx: &Call, selected: &[Result<Vec<Rule>, Failure>]) -> Result<()
         return Ok(());
     }
     cx.reserve(bytes).await?;
-    apply(cx, wire::Request::RemoveRules { rules: Vec::from_iter(rules) }).await
+    apply(cx, Vec::from_iter(rules), |rules| wire::Request::RemoveRules { rules }).await
 }
 
-async fn apply(cx: &Call, request: wire::Request) -> Result<(), Failure> {
-    change(cx, deadline(cx, RETRY_MS_MAX), request).await.map_err(failure)
+async fn apply(cx: &Call, rules: Vec<Rule>, request: fn(Vec<Rule>) -> wire::Request) -> Result<(), Failure> {
+    // The node's refusal could not be told from that of a full table.
+    let fits = rules.iter().map(Rule::encoded_len).sum::<usize>() <= limits::ACL_CHANGE_BYTES_MAX;
+    ensure(
+        fits,
+        ErrorCode::InvalidRequest,
+        "A request changes at most 2 MiB of ACLs. Send fewer at a time.",
+    )?;
+    change(cx, deadline(cx, RETRY_MS_MAX), request(rules)).await.map_err(failure)
 }
 
 /// `selected_bytes` counts for all filters of a request, each of which could select the whole table.
