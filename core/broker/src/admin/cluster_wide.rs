@@ -216,7 +216,7 @@ impl Admin {
         }
     }
 
-    fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, call: Call, tally: Tally) -> Outcome {
+    fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, call: Call, mut tally: Tally) -> Outcome {
         let ctx = &mut *deps.ctx;
         let session = &call.session;
         needs::check(ctx, session, &Request::Wire(call.request.clone()).needs())?;
@@ -245,14 +245,15 @@ impl Admin {
                 // Only a forced deletion leaves topics on an undefined name. An outage must not block new policies.
                 let is_new = policies::bindable_policy(&ctx.meta, &name.unwrap_or_default()).is_err();
                 let found = if is_new { tally.found } else { tally.complete()? };
-                preview::list_lowered(ctx, &found.names, &found.rows)
+                preview::list_lowered(ctx, session, &found.names, &found.rows)
             }
             R::PreviewConfigure { .. } => {
                 let found = tally.complete()?;
-                preview::list_lowered(ctx, &found.names, &found.rows)
+                preview::list_lowered(ctx, session, &found.names, &found.rows)
             }
             R::PreviewRetention(preview) => preview::of_topic(ctx, preview, tally.complete()?.export),
             R::ChangeNode { node, change, dry_run } => {
+                tally.found.demands.redact(ctx, session);
                 let request = cluster::NodeChangeRequest::new(ctx, node, change, dry_run, &tally);
                 // Only the members of the cluster Raft group know who else is one.
                 if ctx.raft.group(CLUSTER).is_some() {
@@ -261,6 +262,7 @@ impl Admin {
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::NodeChange(request))
             }
             R::Explain(subject) => {
+                tally.found.demands.redact(ctx, session);
                 let asked = super::explain::Asked { session: session.clone(), subject, tally: Some(tally) };
                 self.explainer.start(deps, &mut self.inspections, id, asked)
             }

@@ -11,6 +11,8 @@ use types::{Codec, NodeId, RangeId, VnodeId};
 use wire::request::NodeChange;
 use wire::response::NodeChanged;
 
+use crate::api::session::Session;
+use crate::auth;
 use crate::context::Context;
 use crate::metadata::redundancy::{Redundancy, in_sync_min, in_sync_min_of};
 use crate::metadata::{Catalog, nodes, placement_rules};
@@ -111,6 +113,13 @@ impl Demands {
         self.absent.extend(other.absent);
         self.vnodes.extend(other.vnodes);
         self.unconfirmed.extend(other.unconfirmed);
+    }
+
+    /// Removes the names of the topics that the session may not see.
+    pub(super) fn redact(&mut self, ctx: &Context, session: &Session) {
+        for demand in [&mut self.in_sync, &mut self.quorum, &mut self.replicas, &mut self.constrained] {
+            demand.topic = auth::shown_topic_name(ctx, session, &demand.topic).to_owned();
+        }
     }
 
     /// The change is refused if fewer active nodes would remain.

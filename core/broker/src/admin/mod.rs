@@ -461,7 +461,7 @@ impl Admin {
             R::GetPolicy { topic } => policies::get(&ctx.meta, &topic),
             R::PreviewRetention(preview) => preview::of_topic(ctx, preview, None),
             R::PreviewPolicy { .. } | R::PreviewConfigure { .. } => {
-                preview::list_lowered(ctx, &Default::default(), &Default::default())
+                preview::list_lowered(ctx, session, &Default::default(), &Default::default())
             }
             R::ListPolicies => policies::list(ctx),
 
@@ -470,7 +470,7 @@ impl Admin {
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
             }
             R::Reshard { .. } | R::Rebalance { .. } => ready(leader::run(deps, &request)?),
-            R::Tier(step) => tier::serve(deps, id, step),
+            R::Tier(step) => tier::serve(deps, id, session.clone(), step),
             R::TierStatus => {
                 deps.tier.report_status(ctx, id);
                 PENDING

@@ -13,6 +13,8 @@ use wire::{Payload, Reason};
 
 use super::settings::{self, Shared, lossy};
 use super::{Outcome, policies, ready};
+use crate::api::session::Session;
+use crate::auth;
 use crate::context::Context;
 use crate::maintenance::preview_loss;
 use crate::metadata::Catalog;
@@ -109,11 +111,19 @@ pub(super) fn loss_in_trash(
         .then(|| (format!("{} (trashed, {id})", row.name).into(), json.to_string().into()))
 }
 
+/// Refuses a session that may not see one of the topics, because a list without it would hide a loss.
 pub(super) fn list_lowered(
     ctx: &Context,
+    session: &Session,
     names: &SortedSet<Bytes>,
     trash: &SortedMap<Bytes, Bytes>,
 ) -> Outcome {
+    // A label starts with its topic's name, which has no spaces.
+    let mut listed =
+        names.iter().chain(trash.keys()).filter_map(|label| label.split(|byte| *byte == b' ').next());
+    if !listed.all(|name| auth::can_access_topic(ctx, session, name)) {
+        return Err(Reason::PermissionDenied);
+    }
     let trash = trash.iter().map(|(label, loss)| (lossy(label), serde_json::from_slice::<Value>(loss).ok()));
     let topics = Vec::from_iter(names.iter().map(lossy));
     let trash = Value::from_iter(trash);

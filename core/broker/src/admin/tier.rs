@@ -5,12 +5,13 @@ use wire::{Payload, Reason};
 
 use super::{Deps, Outcome, PENDING, resolve_topic, topics};
 use crate::api::event::RequestId;
+use crate::api::session::Session;
 use crate::runtime::tags::admin::TopicChange;
 use crate::tier::steps;
 
 const STEPS_MAX: usize = 8;
 
-pub(super) fn serve(deps: &mut Deps<'_>, id: RequestId, request: Request) -> Outcome {
+pub(super) fn serve(deps: &mut Deps<'_>, id: RequestId, session: Session, request: Request) -> Outcome {
     if let Request::Recall { topic } = request {
         // The mark outlasts any leader. Repair then rebuilds the replicas, and `tier` detaches the uploads.
         let topic = resolve_topic(&deps.ctx.meta, &topic)?;
@@ -26,7 +27,7 @@ pub(super) fn serve(deps: &mut Deps<'_>, id: RequestId, request: Request) -> Out
     }
     deps.tier.state.steps += 1;
     deps.tier.spawn(|job| async move {
-        let response = steps::run(&job, request).await;
+        let response = steps::run(&job, &session, request).await;
         job.with_env(move |env| {
             env.state.steps -= 1;
             env.ctx.reply(id, Payload::Tier(response));

@@ -18,6 +18,11 @@ pub(crate) fn can_access_topic(ctx: &Context, session: &Session, name: &[u8]) ->
     authorize(ctx, session, Operation::Describe, Resource::Topic(name))
 }
 
+/// What a report about a node or the cluster calls the topic.
+pub(crate) fn shown_topic_name<'a>(ctx: &Context, session: &Session, name: &'a str) -> &'a str {
+    if can_access_topic(ctx, session, name.as_bytes()) { name } else { "(hidden)" }
+}
+
 /// Whether the session may read `topic`, and fetch, commit, join or leave as `group` if there is one.
 pub(crate) fn can_consume(ctx: &Context, session: &Session, topic: &[u8], group: Option<&[u8]>) -> bool {
     authorize(ctx, session, Operation::Read, Resource::Topic(topic))

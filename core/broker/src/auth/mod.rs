@@ -25,7 +25,7 @@ use crate::runtime::{ClusterResult, InternalEvent};
 
 pub(crate) use access::{
     can_access_topic, can_consume, can_describe_group, describe_user, has_role, lists_group, monitors_group,
-    user_info,
+    shown_topic_name, user_info,
 };
 pub(crate) use authorizer::{
     authorize, authorize_any_topic, authorize_every_topic, is_denied, is_granted, monitors, operations,

@@ -19,6 +19,7 @@ mod forwarding;
 mod freshness;
 mod group_verdicts;
 mod hand_over;
+mod hidden_topics;
 mod import;
 mod interrupted_repair;
 mod kafka_fetch;

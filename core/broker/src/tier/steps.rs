@@ -16,6 +16,9 @@ use super::jobs::JobStore;
 use super::ownership::{self, Survey, change, current, failure};
 use super::round::{CALL_TIMEOUT, CALLS_MAX, name_of};
 use super::{JobContext, export};
+use crate::api::session::Session;
+use crate::auth;
+use crate::context::Context;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(45);
 /// A running owner can win the race for a manifest's number.
@@ -40,16 +43,16 @@ fn too_old() -> Refused {
     refusal(format!("the location {}", types::TOO_OLD))
 }
 
-pub(crate) async fn run(job: &JobContext, request: Request) -> Response {
-    Box::pin(step(job, request)).await.unwrap_or_else(|refused| Response::Refused(refused.0))
+pub(crate) async fn run(job: &JobContext, session: &Session, request: Request) -> Response {
+    Box::pin(step(job, session, request)).await.unwrap_or_else(|refused| Response::Refused(refused.0))
 }
 
-async fn step(job: &JobContext, request: Request) -> Result<Response> {
+async fn step(job: &JobContext, session: &Session, request: Request) -> Result<Response> {
     let tier = current(job).await?;
     match request {
         Request::Enable { location, without_delete } => enable(job, &tier, &location, without_delete).await?,
         Request::Disable if tier.state == TierState::Off => {}
-        Request::Disable => disable(job, &tier).await?,
+        Request::Disable => disable(job, session, &tier).await?,
         Request::TakeOver { location, without_delete } => {
             take_over(job, &tier, location.as_deref(), without_delete).await?;
             return Ok(Response::TakenOver { pinned: current(job).await?.pinned.pop_last() });
@@ -200,32 +203,49 @@ pub(super) struct Usage {
     round: u64,
 }
 
+#[derive(Codec)]
+pub(super) struct TieredTopic {
+    name: String,
+    is_trashed: bool,
+    is_recalled: bool,
+}
+
+impl TieredTopic {
+    fn describe(&self, ctx: &Context, session: &Session) -> String {
+        match auth::shown_topic_name(ctx, session, &self.name) {
+            name if self.is_trashed => {
+                format!("deleted topic {name} uses the location; purge it from the trash")
+            }
+            name if self.is_recalled => format!("topic {name} is still being recalled"),
+            name => format!("topic {name} uses the location; run `malachi tier recall {name}`"),
+        }
+    }
+}
+
 impl Call for Usage {
     const KIND: u8 = 25;
-    type Reply = Option<Vec<String>>;
+    type Reply = Option<Vec<TieredTopic>>;
 
     async fn serve(self, job: &JobContext) -> Self::Reply {
         let state = export::begin_round(job, self.vnode, self.round).await?;
         let describe = move || {
             let users = state.all_topics().filter(|(id, _)| state.tier_totals(*id).remote_rows > 0);
-            Vec::from_iter(users.take(TOPICS_NAMED_MAX).map(|(_, topic)| match topic.name.as_str() {
-                name if topic.is_trashed() => {
-                    format!("deleted topic {name} uses the location; purge it from the trash")
-                }
-                name if topic.is_recalled => format!("topic {name} is still being recalled"),
-                name => format!("topic {name} uses the location; run `malachi tier recall {name}`"),
+            Vec::from_iter(users.take(TOPICS_NAMED_MAX).map(|(_, topic)| TieredTopic {
+                name: topic.name.as_str().to_owned(),
+                is_trashed: topic.is_trashed(),
+                is_recalled: topic.is_recalled,
             }))
         };
         Some(job.compute(describe).await)
     }
 }
 
-async fn disable(job: &JobContext, tier: &Tier) -> Result<()> {
+async fn disable(job: &JobContext, session: &Session, tier: &Tier) -> Result<()> {
     // A refusal at this point disturbs no upload.
-    check_unused(job, 0).await?;
+    check_unused(job, session, 0).await?;
     let epoch = change(job, tier.epoch, TierChange::Close).await?;
     let closed = current(job).await?;
-    let result = check_unused(job, closed.next_round()).await;
+    let result = check_unused(job, session, closed.next_round()).await;
     if result.is_ok() {
         change(job, epoch, TierChange::Disable).await?;
     } else if closed.state == TierState::Closing {
@@ -234,7 +254,7 @@ async fn disable(job: &JobContext, tier: &Tier) -> Result<()> {
     result
 }
 
-async fn usage(job: &JobContext, round: u64) -> Vec<(VnodeId, Option<Vec<String>>)> {
+async fn usage(job: &JobContext, round: u64) -> Vec<(VnodeId, Option<Vec<TieredTopic>>)> {
     let mut replies = Vec::new();
     for chunk in job.with(|ctx| ctx.meta.all_vnodes()).await.chunks(CALLS_MAX) {
         let calls = chunk.iter().map(|&vnode| job.call_leader(vnode, Usage { vnode, round }, CALL_TIMEOUT));
@@ -243,14 +263,20 @@ async fn usage(job: &JobContext, round: u64) -> Vec<(VnodeId, Option<Vec<String>
     replies
 }
 
-async fn check_unused(job: &JobContext, round: u64) -> Result<()> {
+async fn check_unused(job: &JobContext, session: &Session, round: u64) -> Result<()> {
     let settled_ring = || {
         job.with(|ctx| ctx.meta.cluster().topology().filter(|it| it.pending.is_none()).map(|it| it.version))
     };
     let before = settled_ring().await;
     let mut details = Vec::new();
     for (vnode, topics) in usage(job, round).await {
-        details.extend(topics.unwrap_or_else(|| vec![format!("vnode {vnode} has no quorum")]));
+        if topics.is_none() {
+            details.push(format!("vnode {vnode} has no quorum"));
+        }
+        for topic in topics.unwrap_or_default() {
+            let session = session.clone();
+            details.push(job.with(move |ctx| topic.describe(ctx, &session)).await);
+        }
     }
     current(job).await?;
     if before.is_none() || before != settled_ring().await {

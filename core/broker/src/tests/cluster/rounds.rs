@@ -33,7 +33,7 @@ fn tiered(nodes: usize, configure: impl Fn(&mut Config)) -> Cluster {
     cluster
 }
 
-fn with_upload() -> Cluster {
+pub(super) fn with_upload() -> Cluster {
     let mut cluster = tiered(1, |config| config.segment_bytes = 180);
     write(&mut cluster, "t", 3);
     cluster.wait_until("a segment is uploaded", |cluster| cluster.segments(0, "t")[0].1.is_uploaded());
