@@ -32,9 +32,10 @@ class Tls {
         return settings;
     }
 
-    /** For the adapter's own connections to a node with these settings. */
+    /** For the adapter's own connections to the first port of a node with these settings. */
     static SocketFactory sockets(Map<String, Object> settings) throws Exception {
-        if (!(settings.get("TLS_CERTFILE") instanceof Path file)) return SocketFactory.getDefault();
+        if (!Boolean.TRUE.equals(settings.get("KAFKA_TLS"))) return SocketFactory.getDefault();
+        var file = (Path) settings.get("TLS_CERTFILE");
         var trusted = KeyStore.getInstance("JKS");
         trusted.load(null);
         try (var input = Files.newInputStream(file)) {

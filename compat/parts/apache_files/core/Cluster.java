@@ -16,7 +16,8 @@ import scala.jdk.javaapi.CollectionConverters;
 
 /** The current test's cluster: a node for each of its brokers, and none for its controllers. */
 public class Cluster {
-    private static final String[] ADVERTISED = {"KAFKA_ADVERTISED_ADDRESS", "KAFKA_INTERNAL_ADVERTISED_ADDRESS"};
+    /** How the settings of each port begin. */
+    private static final String[] PORTS = {"KAFKA_", "KAFKA_INTERNAL_"};
     private static final Map<Integer, Member> MEMBERS = new ConcurrentHashMap<>();
     private static final Set<String> USERS = new HashSet<>();
     private static Map<String, Object> controllerConfigs = Map.of();
@@ -61,6 +62,8 @@ public class Cluster {
         settings.put("DEFAULT_USERS", initialUsers(config));
         boolean hasScram = config.getList("sasl.enabled.mechanisms").toString().contains("SCRAM");
         settings.put("KAFKA_SCRAM", hasScram);
+        // The adapter itself logs in with PLAIN, so that is always offered.
+        if (!hasScram) settings.put("KAFKA_SASL_MECHANISMS", "PLAIN");
         openListeners(member, config, settings);
         member.node.start(settings);
         if (hasMajority()) Node.awaitMembers(running());
@@ -145,6 +148,7 @@ public class Cluster {
         for (int index = 0; index < listeners.size(); index++) {
             ListenerName name = listeners.get(index).listenerName();
             if (listeners.get(index).port() != 0) own[index] = listeners.get(index).port();
+            settings.put(PORTS[index] + "TLS", listeners.get(index).securityProtocol().name.endsWith("SSL"));
             var type = (Class<?>) config.valuesWithPrefixOverride(name.configPrefix()).get("principal.builder.class");
             if (type == DefaultKafkaPrincipalBuilder.class) {
                 member.ports.put(name.value(), own[index]);
@@ -158,10 +162,10 @@ public class Cluster {
                 member.relays.add(
                     new Relay(port, () -> member.node.logIn(target, ensureUser(config, builder.build(context)))));
             }
-            settings.put(ADVERTISED[index], "localhost:" + member.ports.get(name.value()));
+            settings.put(PORTS[index] + "ADVERTISED_ADDRESS", "localhost:" + member.ports.get(name.value()));
             for (EndPoint chosen : CollectionConverters.asJava(config.effectiveAdvertisedBrokerListeners())) {
                 if (chosen.listenerName().equals(name) && chosen.port() != listeners.get(index).port()) {
-                    settings.put(ADVERTISED[index], chosen.host() + ":" + chosen.port());
+                    settings.put(PORTS[index] + "ADVERTISED_ADDRESS", chosen.host() + ":" + chosen.port());
                 }
             }
         }
