@@ -100,9 +100,11 @@ def classes_section(name: str, part: Classes) -> list[str]:
     blocks = [f"## {part.title}", paragraph(part.about)]
     if results:
         header = ["class", "pass", "fail", "do not count", "no baseline", "methods not run"]
+        blocks.append(rates_table(part, results))
         blocks += summary(results, confirmed, f"{len(rows)} of {len(part.classes)}")
-        blocks += [rate_without_kraft(part, results), suites_table(part, results), table(header, rows)]
+        blocks += [suites_table(part, results), table(header, rows)]
         blocks += ["### Tests that fail", reasons_table(part, results, {"failed"})]
+        blocks += kraft_section(part, results)
         blocks += ["### Tests that do not count", reasons_table(part, results, {"internals", "left out"})]
     left_out = [[", ".join(map(short, titles.split())), why] for why, titles in part.classes_left_out.items()]
     blocks += ["### Classes that do not count", table(["classes", "reason"], left_out)]
@@ -115,7 +117,7 @@ def classes_section(name: str, part: Classes) -> list[str]:
 def summary(results: list[Result], confirmed: set[str], classes: str) -> list[str]:
     passes, failures, others = tally(results)
     rate = (
-        f"**{passes} of {passes + failures} tests pass ({passes / (passes + failures):.1%})**, in {classes} "
+        f"The {passes + failures} tests are in {classes} "
         f"classes. Another {others} do not count, because they need Kafka's internals or a feature that is "
         "left out, start no broker, or failed on Kafka too."
     )
@@ -138,14 +140,36 @@ def summary(results: list[Result], confirmed: set[str], classes: str) -> list[st
     return [paragraph(rate), paragraph(baseline)]
 
 
-def rate_without_kraft(part: Classes, results: list[Result]) -> str:
-    others = [result for result in results if result.title.rpartition(".")[2] not in part.about_kraft]
-    passes, failures, _ = tally(others)
-    return paragraph(
-        "These figures include the classes about Kafka's own feature levels and controllers: "
-        f"{', '.join(map(short, part.about_kraft))}. Without them, {passes} of {passes + failures} tests "
-        f"pass ({passes / (passes + failures):.1%})."
+def kraft_reason(part: Classes, result: Result) -> str | None:
+    return next((why for why, patterns in part.about_kraft.items() if matches(result.test, patterns)), None)
+
+
+def rates_table(part: Classes, results: list[Result]) -> str:
+    def rate(chosen: list[Result]) -> str:
+        passes, failures, _ = tally(chosen)
+        return f"{passes} of {passes + failures} (**{passes / (passes + failures):.1%}**)"
+
+    def row(title: str, chosen: list[Result]) -> list[str]:
+        return [title, rate(chosen), rate([result for result in chosen if not kraft_reason(part, result)])]
+
+    others = [result for result in results if not matches(result.test, part.about_sessions_and_followers)]
+    rows = [row("All features", results), row("Without fetch sessions and follower reads", others)]
+    return table(["tests that pass", "with [those about KRaft](#tests-about-kraft)", "without them"], rows)
+
+
+def kraft_section(part: Classes, results: list[Result]) -> list[str]:
+    found = Counter(
+        (short(result.test.partition("[")[0]), result.outcome, why)
+        for result in results
+        if result.outcome in ("passed", "failed") and (why := kraft_reason(part, result))
     )
+    rows = [[test, size, outcome, why] for (test, outcome, why), size in found.items()]
+    about = (
+        "These use Kafka's public protocol, but their subject or set-up is KRaft's log or its controllers, "
+        "which Malachi does not have. One column of pass rates omits them, whether they pass or fail. "
+        "Every other figure includes them."
+    )
+    return ["### Tests about KRaft", paragraph(about), table(["test", "variants", "result", "reason"], rows)]
 
 
 def suites_table(part: Classes, results: list[Result]) -> str:

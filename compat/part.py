@@ -117,8 +117,10 @@ class Classes:
     """Patterns of the tests that neither run nor count, each with its reason."""
     classes_left_out: dict[str, str]
     """For the page: each reason, with the names of the classes that it keeps out of `suites`."""
-    about_kraft: tuple[str, ...]
-    """For the page: the classes about Kafka's own feature levels and controllers."""
+    about_kraft: dict[str, tuple[str, ...]]
+    """For the page: each way to depend on KRaft's internals, with the patterns of those tests."""
+    about_sessions_and_followers: tuple[str, ...]
+    """For the page: patterns of the tests of fetch sessions and follower reads."""
     exceptions: dict[str, str]
     """Patterns of the tests that are known to fail, each with its reason. They lower the pass rate."""
 

@@ -101,5 +101,6 @@ PART = Classes(
     left_out=reasons.LEFT_OUT,
     classes_left_out=reasons.CLASSES_LEFT_OUT,
     about_kraft=reasons.ABOUT_KRAFT,
+    about_sessions_and_followers=reasons.ABOUT_SESSIONS_AND_FOLLOWERS,
     exceptions=reasons.EXCEPTIONS,
 )

@@ -55,12 +55,34 @@ METRIC = "Reads a metric from the registry in Kafka's process."
 CONTROLLER_PROCESS = "Calls the controller in Kafka's process."
 LOG_FILES = "Edits Kafka's log files."
 
-# They count, but the page also gives the pass rate without them.
-ABOUT_KRAFT = (
-    "ApiVersionsResponseIntegrationTest",
-    "FeatureCommandTest",
-    "KRaftClusterTest",
-    "MetadataVersionIntegrationTest",
+# They run, and the page gives the pass rate with and without them. What a test does decides, not its result.
+ABOUT_KRAFT = {
+    "Asserts a level of `metadata.version` or `kraft.version`, the formats of KRaft's own log.": (
+        "*.ApiVersionsResponseIntegrationTest.*",
+        "*.FeatureCommandTest.*",
+        "*.MetadataVersionIntegrationTest.*",
+        "*.testDescribeKRaftVersion[*",
+        "*.testUpdateMetadataVersion[*",
+    ),
+    "Starts from a KRaft log in an older format.": (
+        "*.ConfigCommandIntegrationTest.testUnsupportedVersionException[*",
+        "*.KRaftClusterTest.testCreatePartitions[*",
+        "*.testMetadataVersionTooLow[*",
+        "*.testSingleControllerSingleBrokerCluster[*",
+        "*.testUniqueProducerIds[*",
+    ),
+    "Examines the quorum of KRaft's controller processes.": (
+        "*.DescribeQuorumRequestTest.*",
+        "*.MetadataQuorumCommandTest.*",
+        "*.testDescribeQuorumRequestToBrokers[*",
+    ),
+}
+
+# The target of 95% was set without these features.
+ABOUT_SESSIONS_AND_FOLLOWERS = (
+    "*.FetchFromFollowerIntegrationTest.*",
+    "*.FetchRequestTest.testCreateIncrementalFetch*",
+    "*.FetchRequestTest.testEpochValidationWithinFetchSession*",
 )
 
 # The other published classes that start a broker.
@@ -145,7 +167,6 @@ MAJORITY = "Stops half or more of the nodes. Malachi needs a majority, and has n
 OFFSETS_TOPIC = "Needs the topic `__consumer_offsets`. Malachi keeps offsets in its metadata."
 KRAFT_FEATURES = "Expects the levels of `metadata.version` or `kraft.version`, which are Kafka's own formats."
 TRANSACTIONS_TOPIC = "Needs the topic `__transaction_state`, which Malachi does not have."
-MIXED_LISTENERS = "Needs a port with TLS and one without. Malachi's TLS settings apply to both Kafka ports."
 KEYSTORES = "Sets a listener's Java keystore. Malachi refuses that, and has its own TLS settings."
 REGEX_AT_ONCE = "Expects no partitions in the first answer to a regex subscription. Malachi assigns at once."
 CONTROLLERS = "Expects separate controllers as the quorum's voters. In Malachi, the brokers vote."
@@ -188,7 +209,7 @@ EXCEPTIONS = {
     "*.testElectUncleanLeadersWhenNoLiveBrokers[*": MAJORITY,
     "*.testSetLog4jConfigurations[*": LOGGERS,
     "*.KRaftClusterTest.testIncrementalAlterConfigs[*": (
-        "Changes `max.connections.per.ip` while the broker runs. Malachi's limit is set at its start."
+        "Expects the live `min.insync.replicas` that Kafka sets for eligible leader replicas (KIP-966)."
     ),
     # Features.
     "*.ApiVersionsResponseIntegrationTest.*": KRAFT_FEATURES,
@@ -246,13 +267,8 @@ EXCEPTIONS = {
         "Expects a part of a batch to fill the fetch up to its limit. Malachi sends whole batches only."
     ),
     "*.ProducerFailureHandlingTest.testCannotSendToInternalTopic*": OFFSETS_TOPIC,
-    "*.SslProducerSendTest.testSendToPartition[*": MIXED_LISTENERS,
-    "*.SslProducerSendTest.testCloseWithZeroTimeoutFromSenderThread[*": MIXED_LISTENERS,
     # Quotas and SCRAM.
     "*.testMetadataVersionTooLow*": "Expects a `metadata.version` that is too old for SCRAM.",
-    "*.SaslApiVersionsRequestTest.*AfterSaslHandshakeRequest[*": (
-        "Expects PLAIN as the only mechanism. Malachi always offers SCRAM too."
-    ),
     # Streams.
     "*.PurgeRepartitionTopicIntegrationTest.*": "Sets `segment.bytes` to 2,000. Malachi's minimum is 1 MiB.",
     # Topics and placement.
