@@ -111,7 +111,7 @@ const GENERAL: &[Setting] = &[
     advanced("PRODUCE_BYTE_RATE_BY_USER", Pairs, "", "Overrides `MALACHI_PRODUCE_BYTE_RATE` for some users, as in `etl=10MB,billing=0`."),
     basic("CONSUME_BYTE_RATE", BYTES, "0", "Uncompressed record bytes per second that each user may read through one node. Fetches and pushes beyond it are delayed. 0 means no limit. A live quota (`malachi quota`) overrides it."),
     advanced("CONSUME_BYTE_RATE_BY_USER", Pairs, "", "Overrides `MALACHI_CONSUME_BYTE_RATE` for some users, as in `etl=10MB,billing=0`."),
-    advanced("MAX_CONN_PER_IP", COUNT, "1000", "Maximum client connections per IP address. A live `max.connections.per.ip` replaces it.").needs("CONNECTION_LIMIT_ENABLED"),
+    advanced("MAX_CONN_PER_IP", COUNT, "1000", "Maximum client connections per IP address. A live `max.connections.per.ip` replaces it, even if the limits are off. If that locks the CLI out, unset it over HTTP.").needs("CONNECTION_LIMIT_ENABLED"),
     advanced("MAX_TOTAL_CONN", COUNT, "10000", "Maximum client connections in total, and at most one per 256 KiB of `MALACHI_MEMORY_LIMIT`. One user may hold seven eighths of them. A low limit on open files lowers it.").needs("CONNECTION_LIMIT_ENABLED"),
     advanced("CONNECTION_LIMIT_ENABLED", Bool, "true", "Enforces `MALACHI_MAX_CONN_PER_IP` and `MALACHI_MAX_TOTAL_CONN`."),
     advanced("SHUTDOWN_GRACE_MS", MILLIS, "5s", "Time allowed at shutdown for in-flight requests and leadership transfer."),
@@ -145,7 +145,7 @@ const KAFKA: &[Setting] = &[
 
 #[rustfmt::skip]
 const TLS: &[Setting] = &[
-    basic("REQUIRE_TLS", Bool, "", "Requires TLS on the client port in production, where it defaults to `true`. Outside production, use `MALACHI_ENABLE_TLS`."),
+    basic("REQUIRE_TLS", Bool, "", "Requires TLS on the client port in production, where it defaults to `true`. Outside production, use `MALACHI_ENABLE_TLS`. The Kafka ports follow, unless `MALACHI_KAFKA_TLS` or `MALACHI_KAFKA_INTERNAL_TLS` is `false`."),
     advanced("ENABLE_TLS", Bool, "false", "Enables TLS on the client port outside production. Ignored in production."),
     basic("TLS_CERTFILE", Text, "", "PEM file with the server certificate chain."),
     basic("TLS_KEYFILE", Text, "", "PEM file with the server private key."),
