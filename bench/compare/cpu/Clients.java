@@ -31,7 +31,7 @@ public final class Clients {
 
     public static void main(String[] words) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> fail(error));
-        for (String word : words) ARGUMENTS.put(word.split("=")[0], word.split("=")[1]);
+        for (String word : words) ARGUMENTS.put(word.split("=")[0], word.split("=", 2)[1]);
         var clients = new Clients();
         var admin = Admin.create(settings());
         clients.createTopic(admin);
@@ -74,6 +74,10 @@ public final class Clients {
         report();
         sendAtOnce(number("records"));
         report();
+        readBack();
+    }
+
+    void readBack() {
         readers.add(new JavaReader("java", partitions.size()));
         readers.forEach(Thread::start);
     }
@@ -82,6 +86,7 @@ public final class Clients {
     void follow() throws Exception {
         int followed = number("followed");
         for (String kind : ARGUMENTS.get("readers").split(",")) {
+            if (kind.isEmpty()) continue;
             readers.add(kind.equals("kcat") ? new KcatReader(followed) : new JavaReader(kind, followed));
         }
         readers.forEach(Thread::start);
@@ -92,6 +97,7 @@ public final class Clients {
         report();
         // Shows that idle readers were still following.
         send(0);
+        if (readers.isEmpty()) readBack();
     }
 
     void sendAtOnce(int records) {

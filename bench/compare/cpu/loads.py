@@ -164,8 +164,8 @@ def java_clients(run: Round, **arguments: object) -> Figures:
     return figures
 
 
-def groups(count: int, rate: int) -> Callable[[Round], Figures]:
-    readers = ",".join(["group"] * count)
+def wide(reader: str, count: int, rate: int) -> Callable[[Round], Figures]:
+    readers = ",".join([reader] * count)
     return partial(java_clients, partitions=WIDE, readers=readers, followed=WIDE, busy=WIDE, rate=rate)
 
 
@@ -185,9 +185,11 @@ class Load:
 LOADS = {
     "read": Load("kcat reads fresh records", partial(kcat_readers, readers=1)),
     "read-4": Load("Four such readers at once", partial(kcat_readers, readers=4)),
-    "groups-2": Load("Two Java groups on 1,000 partitions, 500 records/s", groups(2, 500)),
-    "groups-20": Load("The same with 20 groups", groups(20, 500)),
-    "idle": Load("Five idle Java groups on 1,000 partitions", groups(5, 0)),
+    "groups-0": Load("500 records/s into 1,000 partitions, read only afterwards", wide("group", 0, 500)),
+    "groups-2": Load("Two Java groups on 1,000 partitions, 500 records/s", wide("group", 2, 500)),
+    "groups-20": Load("The same with 20 groups", wide("group", 20, 500)),
+    # The commits of a group would be nearly all of the traffic, and hide that of its fetches.
+    "idle": Load("Five idle Java consumers on 1,000 partitions", wide("java", 5, 0)),
     "kcat-1": Load("kcat follows one partition, 100 records/s", one_busy("kcat", 1)),
     "kcat-1000": Load("kcat also follows 999 quiet partitions", one_busy("kcat", WIDE)),
     "java-1": Load("A Java consumer follows one partition, 100 records/s", one_busy("java", 1)),

@@ -17,7 +17,7 @@ TRAFFIC = "consumers' traffic, KB/s"
 # Each metric is one figure divided by another, times a factor.
 METRICS = {
     TIME: ("seconds", "bytes", 1e9),
-    CPU: ("cpu", "bytes", 1e9),
+    CPU: ("work", "bytes", 1e9),
     "JIT, %": ("jit", "cpu", 100),
     SHARE: ("core", "cpu", 100),
     BUSY: ("core", "seconds", 100),
@@ -79,6 +79,8 @@ def value(results: Results, load: str, arm: str, metric: str) -> float:
     dividend, divisor, factor = METRICS[metric]
 
     def of(measured: Figures) -> float:
+        # A JVM that has run for days no longer compiles.
+        measured = measured | {"work": measured["cpu"] - measured.get("jit", 0)}
         return factor * measured.get(dividend, 0) / measured[divisor] if measured.get(divisor) else 0
 
     return results.median(load, arm, of)
@@ -111,8 +113,12 @@ def ceiling(results: Results, load: str) -> list[str]:
 
 def figures(results: Results) -> str:
     measured = [(load, arm) for load in LOADS for arm in ARMS if (load, arm) in results.entries]
-    rows = [[it, ARMS[arm] + mark(results, (it, arm)), *cells(results, it, arm)] for it, arm in measured]
-    return table(["load", "arm", *METRICS], rows) if rows else "Nothing has run yet."
+    rows = [[it, ARMS[arm], effort(results, it, arm), *cells(results, it, arm)] for it, arm in measured]
+    return table(["load", "arm", "rounds", *METRICS], rows) if rows else "Nothing has run yet."
+
+
+def effort(results: Results, load: str, arm: str) -> str:
+    return "{warm_up}+{rounds} at {scale:.0%}".format(**results.entries[load, arm]["effort"])
 
 
 def cells(results: Results, load: str, arm: str) -> list[str]:

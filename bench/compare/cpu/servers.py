@@ -19,9 +19,10 @@ PARTITIONS = 12
 # Malachi's administrator in development mode. Kafka gets the same user.
 USER = "admin"
 PASSWORD = "admin123"
-# The options of `kafka-server-start.sh`, without JMX and the GC log.
+# The options of `kafka-server-start.sh`, without JMX and the GC log. The last is ours: a compiler thread that
+# ended would take its clock with it.
 KAFKA_JVM = """-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35
-    -XX:+ExplicitGCInvokesConcurrent -XX:MaxInlineLevel=15"""
+    -XX:+ExplicitGCInvokesConcurrent -XX:MaxInlineLevel=15 -XX:-UseDynamicNumberOfCompilerThreads"""
 
 
 @dataclass(frozen=True)

@@ -40,6 +40,12 @@ class Tests(unittest.TestCase):
             self.save("gzip", "kafka", cpu, effort)
             self.assertEqual(report.verdict(Results(self.results.file), target), expected)
 
+    def test_compiling_does_not_count_against_kafka(self) -> None:
+        rounds = [{"bytes": 1e9, "cpu": 4, "jit": 1}]
+        self.results.save({"load": "lz4", "arm": "kafka", "build": "", "effort": FULL, "rounds": rounds})
+        self.assertEqual(report.value(self.results, "lz4", "kafka", report.CPU), 3)
+        self.assertEqual(report.value(self.results, "lz4", "kafka", "JIT, %"), 25)
+
     def test_the_ceiling_is_per_node_and_the_lower_of_two_limits(self) -> None:
         self.save("produce", "malachi", [4])
         self.save("replicated", "malachi", [24])
