@@ -1,7 +1,7 @@
 //! Refers a consumer with `client.rack` to a replica in its zone (KIP-392).
 //!
-//! Only a node outside the zone refers, so two nodes that disagree cannot pass a client back and forth. A node inside
-//! it that has lost the partition keeps serving until [`redirects`](super::redirects) sends the client to the leader.
+//! Only a node outside the zone refers at once, so two nodes that disagree cannot pass a client back and forth. One
+//! inside it that has lost the partition serves it until [`redirects`](super::redirects) sends the client to the leader.
 //!
 //! A client may be unable to use the replica, or not have it in its metadata yet. If it returns without progress, it
 //! is served here for a while, which is longer each time.

@@ -93,7 +93,8 @@ fn only_a_node_outside_the_zone_refers_and_only_to_a_live_replica() {
     let broker = zoned.cluster.nodes[0].node.ctx.meta.cluster().broker_id(id(follower)).unwrap();
     assert_eq!(zoned.read_replica(primary, rack), Some(ReadReplica::Other(broker)));
     assert_eq!(zoned.read_replica(follower, rack), Some(ReadReplica::Local));
-    assert_eq!(zoned.read_replica(neighbor, rack), None);
+    let leader = zoned.cluster.nodes[0].node.ctx.meta.cluster().broker_id(id(primary)).unwrap();
+    assert_eq!(zoned.read_replica(neighbor, rack), Some(ReadReplica::AskLeader { leader }));
     assert_eq!(zoned.read_replica(primary, "unknown"), None);
     zoned.cluster.isolate(follower);
     zoned.cluster.deliver_all();

@@ -24,6 +24,9 @@ pub(super) enum Unserved {
     Failed(ErrorCode),
     /// The client should fetch from this broker, which is in its rack.
     Referred(i32),
+    /// `NOT_LEADER_OR_FOLLOWER`, with a referral to this leader. After the error alone, franz-go would stay with its
+    /// follower until the leader or its epoch changes.
+    SentBack(i32),
 }
 
 impl From<ErrorCode> for Unserved {
@@ -85,6 +88,11 @@ impl Body {
             Err(Unserved::Referred(broker)) => {
                 read_replica = broker;
                 (0, -1, -1, -1, Vec::new())
+            }
+            Err(Unserved::SentBack(leader)) => {
+                read_replica = leader;
+                self.errors.push(ErrorCode::NotLeaderOrFollower);
+                (ErrorCode::NotLeaderOrFollower.code(), -1, -1, -1, Vec::new())
             }
         };
         self.fields.put_i32(partition);

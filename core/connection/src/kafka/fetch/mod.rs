@@ -253,14 +253,13 @@ fn find_redirect(cx: &Call, topic: &TopicName, asked: Asked, has_rack: bool) -> 
     let number = asked.partition.cast_unsigned();
     cx.state(|state| {
         let replica = if has_rack { state.zones.route(now, topic, number, asked.offset) } else { None };
-        match replica {
-            Some(ReadReplica::Local) => None,
-            Some(ReadReplica::Other(broker)) => Some(Unserved::Referred(broker)),
-            None => {
-                let is_due = state.redirects.redirects(now, topic, number);
-                is_due.then_some(Unserved::Failed(ErrorCode::NotLeaderOrFollower))
-            }
-        }
+        let to_leader = match replica {
+            Some(ReadReplica::Local) => return None,
+            Some(ReadReplica::Other(broker)) => return Some(Unserved::Referred(broker)),
+            Some(ReadReplica::AskLeader { leader }) => Unserved::SentBack(leader),
+            None => Unserved::Failed(ErrorCode::NotLeaderOrFollower),
+        };
+        state.redirects.redirects(now, topic, number).then_some(to_leader)
     })
 }
 

@@ -345,6 +345,10 @@ pub enum ReadReplica {
     Local,
     /// A broker id.
     Other(i32),
+    /// This node is in the rack, but has no in-sync replica. It leaves the choice to the broker `leader`.
+    AskLeader {
+        leader: i32,
+    },
 }
 
 impl Cluster {
@@ -421,7 +425,7 @@ impl Cluster {
         ring_from(*primary, range, &nodes, &Domains::new(racks))
     }
 
-    /// An in-sync replica in `rack`. A node in that rack names only itself.
+    /// An in-sync replica in `rack`. A node in that rack names only itself or the leader.
     ///
     /// The offset plays no part, because Java uses only a broker that Metadata lists for the partition.
     #[must_use]
@@ -429,7 +433,10 @@ impl Cluster {
         let local = self.brokers.get(&self.local)?;
         let is_in_rack = |broker: &Broker| broker.rack.as_deref() == Some(rack);
         if is_in_rack(local) {
-            return replicas.in_sync.contains(&local.id).then_some(ReadReplica::Local);
+            if replicas.in_sync.contains(&local.id) {
+                return Some(ReadReplica::Local);
+            }
+            return replicas.leader.map(|leader| ReadReplica::AskLeader { leader });
         }
         // Behind one shared address, a client could not choose the replica.
         let has_own_address = |broker: &Broker| broker.host != local.host || broker.port != local.port;

@@ -79,12 +79,13 @@ fn idle_partition_of_a_session_is_referred_once_its_rack_has_a_replica() {
 #[test]
 fn follower_keeps_the_consumers_of_its_rack_until_it_loses_the_partition() {
     let mut it = Fixture::new(1);
-    let count_redirects = |it: &mut Fixture| {
-        let codes: Vec<i16> = (0..40).map(|_| fetch_first(it, 0).error_code).collect();
-        codes.iter().filter(|code| **code == E::NotLeaderOrFollower.code()).count()
+    let redirects = |it: &mut Fixture| -> Vec<(i16, i32)> {
+        let results = (0..40).map(|_| fetch_first(it, 0));
+        let results = results.map(|data| (data.error_code, data.preferred_read_replica.0));
+        results.filter(|result| *result != (0, -1)).collect()
     };
     it.broker.edit = |reply| with_replica(led_elsewhere(reply), ReadReplica::Local);
-    assert_eq!(count_redirects(&mut it), 0);
-    it.broker.edit = led_elsewhere;
-    assert_eq!(count_redirects(&mut it), 1);
+    assert!(redirects(&mut it).is_empty());
+    it.broker.edit = |reply| with_replica(led_elsewhere(reply), ReadReplica::AskLeader { leader: OTHER });
+    assert_eq!(redirects(&mut it), [(E::NotLeaderOrFollower.code(), OTHER)]);
 }
