@@ -255,6 +255,7 @@ EXCEPTIONS = {
     "*.GetOffsetShellTest.testTopicPartitionsArgWithInternalIncluded*": OFFSETS_TOPIC,
     "*.testSendToPartitionWithFollowerShutdown*": MAJORITY,
     "*.testFetchFromFollowerWithRoll[*": MAJORITY,
+    "*.testFetchFromLeaderWhilePreferredReadReplicaIsUnavailable[*": MAJORITY,
     "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
     "*.ListOffsetsRequestTest.testListOffsetsErrorCodes*": ANY_NODE,
     "*.OffsetsForLeaderEpochRequestTest.testOffsetsForLeaderEpochErrorCodes*": ANY_NODE,
