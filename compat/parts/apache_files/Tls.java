@@ -34,8 +34,8 @@ class Tls {
 
     /** For the adapter's own connections to the first port of a node with these settings. */
     static SocketFactory sockets(Map<String, Object> settings) throws Exception {
-        if (!Boolean.TRUE.equals(settings.get("KAFKA_TLS"))) return SocketFactory.getDefault();
-        var file = (Path) settings.get("TLS_CERTFILE");
+        if (Boolean.FALSE.equals(settings.get("KAFKA_TLS"))) return SocketFactory.getDefault();
+        if (!(settings.get("TLS_CERTFILE") instanceof Path file)) return SocketFactory.getDefault();
         var trusted = KeyStore.getInstance("JKS");
         trusted.load(null);
         try (var input = Files.newInputStream(file)) {

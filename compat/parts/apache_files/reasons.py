@@ -157,9 +157,6 @@ LEFT_OUT = {
     "*.AddPartitionsToTxnRequestServerTest.test*": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[5]": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[6]": BETWEEN_BROKERS,
-    "*.SslProducerSendTest.testCloseWithZeroTimeoutFromCallerThread[*": (
-        "Would pass without proving anything: it expects no records from a consumer that cannot connect."
-    ),
     "*ShareGroup*": SHARE_GROUPS,
 }
 
