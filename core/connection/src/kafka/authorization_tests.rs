@@ -539,5 +539,7 @@ fn change_of_too_many_acls_is_refused_whole() {
     }
     let deleted = fixture.call(3, new!(DeleteAclsRequest { filters: vec![everything()] }));
     assert_eq!(deleted.filter_results[0].error_code, invalid);
+    let short = vec![acl(&Rule::allow(USER, Operation::Read, TOPIC)); 10_001];
+    assert_eq!(fixture.call(3, new!(CreateAclsRequest { creations: short })).results[0].error_code, invalid);
     assert_eq!(fixture.list().len(), count);
 }

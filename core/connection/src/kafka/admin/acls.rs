@@ -30,6 +30,8 @@ const ANY: i8 = 1;
 const MATCH: i8 = 2;
 /// The approximate memory of an ACL in a response, without its strings.
 const ACL_BYTES: usize = 150;
+/// Each rule takes the core thread time to index, however short it is.
+const CHANGED_MAX: usize = 10_000;
 
 pub(in crate::kafka) async fn describe_acls(cx: &Call, request: DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = DeleteAclsFilter::default()
@@ -136,11 +138,12 @@ async fn remove(cx: &Call, selected: &[Result<Vec<Rule>, Failure>]) -> Result<()
 
 async fn apply(cx: &Call, rules: Vec<Rule>, request: fn(Vec<Rule>) -> wire::Request) -> Result<(), Failure> {
     // The node's refusal could not be told from that of a full table.
-    let fits = rules.iter().map(Rule::encoded_len).sum::<usize>() <= limits::ACL_CHANGE_BYTES_MAX;
+    let fits = rules.len() <= CHANGED_MAX
+        && rules.iter().map(Rule::encoded_len).sum::<usize>() <= limits::ACL_CHANGE_BYTES_MAX;
     ensure(
         fits,
         ErrorCode::InvalidRequest,
-        "A request changes at most 2 MiB of ACLs. Send fewer at a time.",
+        "A request changes at most 10000 ACLs, or 2 MiB. Send fewer at a time.",
     )?;
     change(cx, deadline(cx, RETRY_MS_MAX), request(rules)).await.map_err(failure)
 }
