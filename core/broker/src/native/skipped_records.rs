@@ -19,15 +19,24 @@ pub(crate) fn count_skips_at_start(
     group: Option<GroupName>,
 ) {
     let Ok(live) = ctx.meta.resolve(topic) else { return };
-    let skips = live.ranges().filter_map(|(id, range)| {
-        let to = live.start_of(id.seq);
-        let from = SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
-        (to > from.next).then(|| (from, Gap::absent(live.vnode(), id, from.next..to)))
-    });
     let start = positions::resolve(&[], &[], &[live.full_span()]);
     let removed = live.row().unread_removed(&start);
-    let skips = removed.map(|(from, to)| (from, Gap::expired(from.next..to))).chain(skips);
-    for (from, gap) in skips.collect::<Vec<_>>() {
+    let mut skips = Vec::from_iter(removed.map(|(from, to)| (from, Gap::expired(from.next..to))));
+    for (id, range) in live.ranges() {
+        let first = live.start_of(id.seq);
+        if first > Offset::ZERO {
+            let from = SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
+            skips.push((from, Gap::absent(live.vnode(), id, Offset::ZERO..first)));
+        }
+        // Some keys may have expired in the rest of the range, because a descendant has lost records.
+        for span in range.expired_keys.divide(range.span) {
+            let to = live.start_of_keys(id.seq, span);
+            if to > first {
+                skips.push((SpanPosition { range: id.seq, span, next: first }, Gap::expired(first..to)));
+            }
+        }
+    }
+    for (from, gap) in skips {
         tracker.log_skip(ctx, (topic, group.clone(), None), SkipOrigin::Start, from, gap);
     }
 }

@@ -8,6 +8,7 @@ use super::kafka_fetch::{at, kafka_fetch, results};
 use super::retention::new_broker;
 use super::*;
 use crate::api::kafka::fetch::{self as api, Error, PartitionFetch};
+use crate::api::maintenance_config::SkipOrigin;
 
 const SWEEPS: Duration = Duration::from_secs(180);
 
@@ -77,6 +78,7 @@ fn range_that_loses_a_record_expires_its_keys_in_its_ancestors() {
         broker.restart();
 
         assert_eq!(read(broker, fetch("t")), ("a3 a4 a5 b1 b2".to_owned(), false));
+        assert_eq!(broker.skips(), [(3, None, SkipOrigin::Start, false), (1, None, SkipOrigin::Start, true)]);
         let slow = Fetch { group: name("slow"), ..fetch("t") };
         assert_eq!(read(broker, slow), ("a3 a4 a5 b2".to_owned(), true));
         for offset in 0..4 {

@@ -65,7 +65,7 @@ impl TestBroker {
     }
 
     /// Each logged skip: offset count, group, origin, and whether the count is exact for that reader.
-    fn skips(&self) -> Vec<(u64, Option<String>, SkipOrigin, bool)> {
+    pub(super) fn skips(&self) -> Vec<(u64, Option<String>, SkipOrigin, bool)> {
         let skip = |log_event: &MaintenanceEvent| match log_event {
             MaintenanceEvent::Skipped { offsets, group, origin, exact, .. } => {
                 Some((*offsets, group.clone(), *origin, *exact))
