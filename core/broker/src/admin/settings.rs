@@ -19,6 +19,7 @@ use crate::api::event::RequestId;
 use crate::api::settings::ReportedSetting;
 pub(super) use crate::api::settings::parse;
 use crate::context::Context;
+use crate::control::matching_node;
 use crate::metadata::{Catalog, placement_rules, redundancy};
 use crate::runtime::tags::admin::{ClusterChange, TopicChange};
 
@@ -102,7 +103,7 @@ fn checked_scope(meta: &Catalog, scope: &ConfigScope, changes: &Changes) -> Resu
 fn node_of(meta: &Catalog, broker: &Str) -> Result<NodeId, Reason> {
     let text = broker.as_ref().map(lossy).unwrap_or_default();
     let by_id = text.parse().ok().and_then(|id| meta.cluster().node_of_broker(id));
-    by_id.or_else(|| Some(meta.cluster().node_by_name(&text)?.0)).ok_or(Reason::NoSuchNode)
+    by_id.or_else(|| matching_node(meta.cluster(), &text)).ok_or(Reason::NoSuchNode)
 }
 
 fn group_of(name: &Str) -> Result<GroupName, Reason> {

@@ -21,6 +21,7 @@ mod vnode_placer;
 
 use std::time::Duration;
 
+use metadata::cluster::Cluster;
 use types::NodeId;
 use wire::Reason;
 
@@ -41,6 +42,15 @@ pub(crate) use vnode_placer::rebalance_plan;
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to check whether the leadership transfers of a shutdown have completed.
 const HANDOFF_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The node that an operator means by an id, a name, or either side of a name's `@`.
+pub(crate) fn matching_node(cluster: &Cluster, query: &str) -> Option<NodeId> {
+    let mut matches = cluster.nodes().filter(|(id, row)| {
+        id.to_string() == query || row.name.as_str().split('@').any(|part| part == query)
+    });
+    let found = cluster.node_by_name(query).or_else(|| matches.next().filter(|_| matches.next().is_none()));
+    found.map(|(id, _)| id)
+}
 
 #[derive(Debug)]
 pub(crate) struct Control {

@@ -148,6 +148,14 @@ fn log_level_changes_while_the_node_runs() {
 }
 
 #[test]
+fn node_is_selected_by_its_short_name() {
+    let fixture = &Fixture::new().with("MALACHI_NODE_NAME", "n1@127.0.0.1");
+    let _broker = fixture.start();
+    let set = ok(fixture, "config set --node n1 max.connections.per.ip=50");
+    assert_eq!(set, "max.connections.per.ip\t50\tbroker\n");
+}
+
+#[test]
 fn topic_inherits_broker_configs_and_marks_those_without_effect() {
     let fixture =
         &Fixture::new().with("MALACHI_KAFKA_BROKER_CONFIG", "log.retention.hours=1 log.retention.bytes=9");

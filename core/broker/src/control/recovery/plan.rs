@@ -12,6 +12,7 @@ use types::{NodeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 use super::survey::Reports;
 use super::{Halt, Summary};
 use crate::context::Context;
+use crate::control::matching_node;
 use crate::metadata::forced::Remains;
 use crate::metadata::recovery::Evidence;
 use crate::metadata::{CLUSTER, group_name};
@@ -371,13 +372,8 @@ fn unusable(group: VnodeId, reason: &str) -> Halt {
     Halt::Refused(format!("cannot rebuild {}: {reason}; see `malachi data recover`", group_name(group)))
 }
 
-/// Accepts an id, a name, or either side of a name's `@`.
 fn find_node(cluster: &Cluster, query: &str) -> Result<NodeId, Halt> {
-    let mut matches = cluster.nodes().filter(|(id, row)| {
-        id.to_string() == query || row.name.as_str().split('@').any(|part| part == query)
-    });
-    let found = cluster.node_by_name(query).or_else(|| matches.next().filter(|_| matches.next().is_none()));
-    found.map(|(id, _)| id).ok_or_else(|| {
+    matching_node(cluster, query).ok_or_else(|| {
         let names = cluster.nodes().map(|(_, row)| row.name.as_str()).collect::<Vec<_>>().join(", ");
         Halt::Refused(format!("{query:?} is not one of {names}; leave out nodes that were already removed"))
     })
