@@ -45,7 +45,8 @@ record Topics(Job job, Admin admin) {
         admin.createTopics(wanted.map(topic -> topic.configs(configs)).toList()).all().get();
         // Only a leader that has opened its log answers this.
         expired();
-        fill(retention, segment);
+        // Malachi counts only sealed segments toward the limit, so it keeps two whole ones.
+        fill(isKafka() ? retention : 2 * segment, segment);
         for (var topic : admin.describeTopics(job.topics).allTopicNames().get().values()) {
             if (topic.partitions().stream().anyMatch(partition -> partition.isr().size() < replicas)) {
                 throw new IllegalStateException("a partition is under-replicated");
