@@ -94,7 +94,9 @@ PART = Classes(
     "starts is a process of Malachi, and each that it stops gets SIGKILL. "
     "The nodes get Kafka's defaults, and four configs are raised to "
     "[Malachi's minima](../../compat/parts/apache_files/Settings.java). A test with variants for separate "
-    "and for combined controllers runs once.",
+    "and for combined controllers runs once. The tests of follower reads stop one of two brokers, so they "
+    "get a third node in place of Kafka's controller, in a rack of its own. Unlike a controller, it is also "
+    "a broker, and stores the second copy while the follower is down. Four of them fail without it.",
     suites=CLASSES,
     run=run,
     quick=reasons.QUICK,

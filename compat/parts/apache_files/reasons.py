@@ -251,8 +251,6 @@ EXCEPTIONS = {
     "*.GetOffsetShellTest.testTopicPartitionsArg[*": OFFSETS_TOPIC,
     "*.GetOffsetShellTest.testTopicPartitionsArgWithInternalIncluded*": OFFSETS_TOPIC,
     "*.testSendToPartitionWithFollowerShutdown*": MAJORITY,
-    "*.testFetchFromFollowerWithRoll[*": MAJORITY,
-    "*.testFetchFromLeaderWhilePreferredReadReplicaIsUnavailable[*": MAJORITY,
     "*.FetchRequestTest.testFetchRequestToNonReplica*": ANY_NODE,
     "*.ListOffsetsRequestTest.testListOffsetsErrorCodes*": ANY_NODE,
     "*.OffsetsForLeaderEpochRequestTest.testOffsetsForLeaderEpochErrorCodes*": ANY_NODE,

@@ -14,10 +14,11 @@ import org.apache.kafka.common.utils.Utils;
 import org.apache.kafka.metadata.authorizer.StandardAuthorizer;
 import scala.jdk.javaapi.CollectionConverters;
 
-/** The current test's cluster: a node for each of its brokers, and none for its controllers. */
+/** The current test's cluster: a node for each of its brokers, and usually none for its controllers. */
 public class Cluster {
     /** How the settings of each port begin. */
     private static final String[] PORTS = {"KAFKA_", "KAFKA_INTERNAL_"};
+    private static final int STAND_IN_ID = 1000;
     private static final Map<Integer, Member> MEMBERS = new ConcurrentHashMap<>();
     private static final Set<String> USERS = new HashSet<>();
     private static Map<String, Object> controllerConfigs = Map.of();
@@ -66,9 +67,23 @@ public class Cluster {
         if (!hasScram) settings.put("KAFKA_SASL_MECHANISMS", "PLAIN");
         openListeners(member, config, settings);
         member.node.start(settings);
+        boolean testsFollowerReads = config.originals().containsKey("replica.selector.class");
+        if (testsFollowerReads && MEMBERS.size() == 2) startStandIn(config, new HashMap<>(settings));
         if (hasMajority()) Node.awaitMembers(running());
         // A user who only has a SCRAM credential or a certificate has no permissions.
         if ((hasScram || settings.containsKey("MTLS_AUTH")) && !hasAuthorizer(config)) Views.allowEveryone();
+    }
+
+    /**
+     * Takes the controller's place, so that one of two brokers can stop. It needs a Kafka port, because any node may
+     * coordinate a group.
+     */
+    private static void startStandIn(KafkaConfig config, Map<String, Object> settings) throws Exception {
+        var member = new Member(new Node(STAND_IN_ID, founder), new ConcurrentHashMap<>(), new ArrayList<>());
+        MEMBERS.put(STAND_IN_ID, member);
+        settings.put("NODE_ATTRIBUTES", "rack=controller");
+        openListeners(member, config, settings);
+        member.node.start(settings);
     }
 
     /** Kafka's shutdown returns once the cluster knows of it. */
@@ -83,7 +98,7 @@ public class Cluster {
 
     /** At the end of a test, nothing needs to wait for the survivors. */
     public static synchronized void killIfAll(int brokers) throws Exception {
-        if (brokers >= MEMBERS.size()) killAll();
+        if (brokers >= MEMBERS.keySet().stream().filter(id -> id != STAND_IN_ID).count()) killAll();
     }
 
     public static synchronized void killAll() throws Exception {
