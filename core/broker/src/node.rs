@@ -400,7 +400,7 @@ impl Node {
                 ctx.rt.respond(node, call, crate::maintenance::confirm_closed(ctx, topic, undeletes))
             }
             Message::Transaction(question) => self.transactions.on_question(ctx, node, call, question),
-            Message::Tier { .. } => self.tier.on_request(ctx, node, call, message),
+            Message::Job { .. } => self.tier.on_request(ctx, node, call, message),
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
             _ => ctx.dispatcher().on_request(node, call, message),

@@ -438,8 +438,8 @@ fn message() -> impl Strategy<Value = Message> {
             Kind::Raft => Message::Raft(batch),
             Kind::RaftBulk => Message::RaftBulk(batch[0].clone()),
             Kind::Forward => Message::Forward(Forward { session: a, user: short, revision: b, body: long }),
-            Kind::Tier => Message::Tier { leader_of: hint.map(|_| vnode), kind: variant, body: long },
-            Kind::TierReply => Message::TierReply(ForwardReply::Response(long)),
+            Kind::Job => Message::Job { leader_of: hint.map(|_| vnode), kind: variant, body: long },
+            Kind::JobReply => Message::JobReply(ForwardReply::Response(long)),
             Kind::Observe => {
                 let snapshot_progress = hint.map(|_| (index, b));
                 Message::Observe(Observe { vnode, from: index, snapshot_progress, wait_ms: variant.into() })

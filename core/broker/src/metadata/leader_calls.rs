@@ -329,7 +329,7 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         | Message::TransactionReply(Answer::NotCoordinator { hint })
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
         | Message::EvictReply(EvictReply::NotCoordinator { hint })
-        | Message::TierReply(ForwardReply::NotServed { hint })
+        | Message::JobReply(ForwardReply::NotServed { hint })
         | Message::ForwardReply(ForwardReply::NotServed { hint }) => Err(hint),
         Message::PositionsReply(None) => Err(None),
         Message::MemberHeartbeatReply(ref statuses) => {

@@ -47,8 +47,8 @@ async fn answer(job: &JobContext, kind: u8, body: Bytes) -> Option<Bytes> {
 }
 
 pub(super) async fn respond(job: JobContext, (node, call): (NodeId, CallId), kind: u8, body: Bytes) {
-    let reply = answer(&job, kind, body).await.map(|body| Message::TierReply(ForwardReply::Response(body)));
-    let reply = reply.filter(Message::fits_stream).unwrap_or(Message::TierReply(ForwardReply::Overloaded));
+    let reply = answer(&job, kind, body).await.map(|body| Message::JobReply(ForwardReply::Response(body)));
+    let reply = reply.filter(Message::fits_stream).unwrap_or(Message::JobReply(ForwardReply::Overloaded));
     job.with(move |ctx| ctx.rt.respond(node, call, reply)).await;
 }
 
@@ -86,10 +86,10 @@ impl JobContext {
 }
 
 fn encode<C: Call>(leader_of: Option<VnodeId>, request: &C) -> Option<Message> {
-    Some(Message::Tier { leader_of, kind: C::KIND, body: request.to_bytes() }).filter(Message::fits_stream)
+    Some(Message::Job { leader_of, kind: C::KIND, body: request.to_bytes() }).filter(Message::fits_stream)
 }
 
 fn decode<C: Call>(reply: Message) -> Option<C::Reply> {
-    let Message::TierReply(ForwardReply::Response(body)) = reply else { return None };
+    let Message::JobReply(ForwardReply::Response(body)) = reply else { return None };
     C::Reply::from_bytes(body).ok()
 }

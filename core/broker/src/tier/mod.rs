@@ -90,12 +90,12 @@ impl Tier {
     }
 
     pub(crate) fn on_request(&mut self, ctx: &mut Context, node: NodeId, call: CallId, message: Message) {
-        let Message::Tier { leader_of, kind, body } = message else { return };
+        let Message::Job { leader_of, kind, body } = message else { return };
         if ctx.rt.is_serving() && leader_of.is_none_or(|group| ctx.raft.leads(group)) {
             return self.spawn(|job| calls::respond(job, (node, call), kind, body));
         }
         let hint = leader_of.and_then(|group| ctx.raft.leader_hint(&ctx.meta, group));
-        ctx.rt.respond(node, call, Message::TierReply(ForwardReply::NotServed { hint }));
+        ctx.rt.respond(node, call, Message::JobReply(ForwardReply::NotServed { hint }));
     }
 
     /// Starts a job within this step. The caller bounds their number.

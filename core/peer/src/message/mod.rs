@@ -115,14 +115,14 @@ pub enum Message {
     /// Asks whether a Kafka producer is too new to have a batch in some sealed records.
     Newcomer(primary::Newcomer) = 0x20a7,
     NewcomerReply(bool) = 0x30a7,
-    /// A step of tiered storage, such as an upload. The broker defines the kinds and their bodies.
-    Tier {
+    /// A request from a job, such as an upload or a census. The broker defines the kinds and their bodies.
+    Job {
         /// The Raft group that the receiver must lead.
         leader_of: Option<VnodeId>,
         kind: u8,
         body: Bytes,
     } = 0x20b0,
-    TierReply(ForwardReply) = 0x30b0,
+    JobReply(ForwardReply) = 0x30b0,
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(#[codec(len = 1..=limits::LOADS_PER_MESSAGE_MAX)] Vec<load::Load>) = 0x1005,
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.
@@ -374,7 +374,7 @@ impl Message {
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
             Self::Forward(forward) => StreamId::for_key(Class::Request, forward.session),
             Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),
-            Self::Tier { .. } => StreamId::for_key(Class::Request, 1),
+            Self::Job { .. } => StreamId::for_key(Class::Request, 1),
             Self::Follow(follow) => request_stream(follow.vnode),
             Self::Propose(propose) => request_stream(propose.vnode),
             Self::ReadIndex { vnode } => request_stream(*vnode),

@@ -14,7 +14,7 @@ use super::races::make_leader;
 use super::*;
 
 const A_WHILE: Duration = Duration::from_secs(3);
-/// Kinds of [`peer::Message::Tier`].
+/// Kinds of [`peer::Message::Job`].
 const CUT: u8 = 21;
 const ENDS: u8 = 23;
 
@@ -86,7 +86,7 @@ fn back_up(cluster: &mut Cluster) -> Manifest {
 
 /// Starts a round, and stops it at a request of this kind.
 fn pause_round(cluster: &mut Cluster, at: u8) {
-    cluster.hold(move |_, _, message| matches!(message, peer::Message::Tier { kind, .. } if *kind == at));
+    cluster.hold(move |_, _, message| matches!(message, peer::Message::Job { kind, .. } if *kind == at));
     step(cluster, Step::BackUpNow);
     cluster.wait_until("the round is paused", |cluster| !cluster.held.is_empty());
 }
@@ -420,7 +420,7 @@ fn unavailable_vnode_keeps_its_topics_and_stops_the_sweep() {
     let other = (cluster.leader(added).unwrap() + 1) % 3;
     make_leader(&mut cluster, CLUSTER, other);
     cluster.hold(
-        move |_, _, it| matches!(it, peer::Message::Tier { leader_of, .. } if *leader_of == Some(added)),
+        move |_, _, it| matches!(it, peer::Message::Job { leader_of, .. } if *leader_of == Some(added)),
     );
     step(&mut cluster, Step::BackUpNow);
     time_out_round(&mut cluster);
