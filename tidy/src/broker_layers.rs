@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["metadata"],
     &["replica"],
     &["context"],
-    &["deferred"],
+    &["deferred", "jobs"],
     &["auth"],
     &["write"],
     &["read"],

@@ -24,6 +24,7 @@
 //! | `read` | Fetch, long polls, high watermarks and seek. |
 //! | `write` | Append: admission, forwarding, offset assignment, replication and sealing. |
 //! | `auth` | Logins and permission checks. |
+//! | `jobs` | Runs the async functions of `tier` and `admin`, and their requests to other nodes. |
 //! | `deferred` | Holds requests until a read barrier has passed. |
 //! | `context` | Bundles the next three into one argument. |
 //! | `replica` | The segment store, and one interface to local and remote replicas. |
@@ -43,6 +44,7 @@ pub mod control;
 mod deferred;
 mod groups;
 mod health;
+mod jobs;
 mod kafka;
 mod kafka_groups;
 mod maintenance;

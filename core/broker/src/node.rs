@@ -6,6 +6,7 @@
 //!   or failed.
 //! - New metadata is bootstrapped only if the log directory holds no replicas.
 
+use std::any::Any;
 use std::time::Duration;
 
 use peer::Message;
@@ -28,6 +29,8 @@ use crate::control::Control;
 use crate::control::recovery::Recovery;
 use crate::groups::{self, Groups};
 use crate::health::Health;
+use crate::jobs::Host;
+use crate::jobs::calls::FIRST_ADMIN_KIND;
 use crate::kafka::{self, Kafka};
 use crate::kafka_groups::KafkaGroups;
 use crate::maintenance::{self, Maintenance};
@@ -81,7 +84,10 @@ pub struct Node {
 /// Borrows the lower owners that a module may call.
 macro_rules! deps {
     ($node:ident, admin) => {
-        &mut admin::Deps {
+        &mut deps!($node, admin by value)
+    };
+    ($node:ident, admin by value) => {
+        admin::Deps {
             ctx: &mut $node.ctx,
             writer: &$node.writer,
             reader: &mut $node.reader,
@@ -164,6 +170,8 @@ impl Node {
         loop {
             if let Some(completion) = self.ctx.next_completion().or_else(|| self.try_start_serving()) {
                 self.on_completion(completion);
+            } else if self.admin.jobs.is_runnable() {
+                self.admin.run_jobs(deps!(self, admin by value));
             } else if !self.tier.run(
                 &mut self.ctx,
                 &mut self.writer,
@@ -173,6 +181,14 @@ impl Node {
                 return any;
             }
             any = true;
+        }
+    }
+
+    fn complete_job(&mut self, tag: JobTag, result: impl Any) {
+        if tag >= Admin::FIRST_TAG {
+            self.admin.jobs.complete(tag, Box::new(result));
+        } else {
+            self.tier.jobs.complete(tag, Box::new(result));
         }
     }
 
@@ -242,12 +258,12 @@ impl Node {
                 crate::api::task::Output::Download(number, output) => {
                     ctx.replicas.remote.on_decoded(&mut ctx.rt, &ctx.meta, number, output);
                 }
-                crate::api::task::Output::Job(tag, output) => self.tier.complete(JobTag(tag), output),
+                crate::api::task::Output::Job(tag, output) => self.complete_job(JobTag(tag), output),
                 output => ctx.dispatcher().on_computed(output),
             },
             Event::Object { id, result } => match ctx.rt.finish_object(id, &result) {
                 Some(Object::Read(tag)) => ctx.on_download(tag, result),
-                Some(Object::Job(tag)) => self.tier.complete(tag, result),
+                Some(Object::Job(tag)) => self.complete_job(tag, result),
                 None => {}
             },
             Event::VolumeMeasured(volume, space) => {
@@ -400,6 +416,9 @@ impl Node {
                 ctx.rt.respond(node, call, crate::maintenance::confirm_closed(ctx, topic, undeletes))
             }
             Message::Transaction(question) => self.transactions.on_question(ctx, node, call, question),
+            Message::Job { kind, .. } if kind >= FIRST_ADMIN_KIND => {
+                self.admin.on_job_request(ctx, node, call, message)
+            }
             Message::Job { .. } => self.tier.on_request(ctx, node, call, message),
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
@@ -419,7 +438,7 @@ impl Node {
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), tag, response),
             Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),
             Some(Rpc::Recovery) => self.recovery.on_rpc(ctx, node, rpc, response),
-            Some(Rpc::Job(tag)) => self.tier.complete(tag, response),
+            Some(Rpc::Job(tag)) => self.complete_job(tag, response),
             Some(Rpc::Admin(tag)) => self.admin.on_rpc(deps!(self, admin), node, tag, response),
             None => {}
         }
@@ -446,7 +465,7 @@ impl Node {
             // Nothing may be sealed or deleted because of metadata that no longer advances.
             Timer::Maintenance(_) if ctx.rt.is_suspended() => {}
             Timer::Maintenance(tag) => self.maintenance.on_timer(deps!(self, maintenance), tag),
-            Timer::Job(tag) => self.tier.complete(tag, ()),
+            Timer::Job(tag) => self.complete_job(tag, ()),
             Timer::Admin(tag) => self.admin.on_timer(deps!(self, admin), tag),
             Timer::Control => self.control.on_timer(ctx),
             Timer::Recovery(tag) => self.recovery.on_timer(ctx, tag),
@@ -473,7 +492,7 @@ impl Node {
                     self.maintenance.on_replica(deps!(self, maintenance), source, tag, response)
                 }
                 Io::Recovery(segment) => self.recovery.on_replica(ctx, segment, &response.into_store_reply()),
-                Io::Job(tag) => self.tier.complete(tag, response),
+                Io::Job(tag) => self.complete_job(tag, response),
                 Io::Admin(tag) => self.admin.on_replica(ctx, source.expect_node(), tag, response),
             },
             Completion::Append(Requester::Client(id), result) => {
@@ -508,14 +527,14 @@ impl Node {
                     self.maintenance.on_proposal(deps!(self, maintenance), tag, result)
                 }
                 Proposal::Control(tag) => self.control.on_proposal(ctx, tag, result),
-                Proposal::Job(tag) => self.tier.complete(tag, result),
+                Proposal::Job(tag) => self.complete_job(tag, result),
                 Proposal::Admin(tag) => self.admin.on_proposal(ctx, tag, result),
             },
             Completion::ClusterProposal(tag, result) => match tag {
                 ClusterProposal::Ignore => {}
                 ClusterProposal::Auth(tag) => self.auth.on_cluster_proposal(ctx, tag, result),
                 ClusterProposal::Control(tag) => self.control.on_cluster_proposal(ctx, tag, result),
-                ClusterProposal::Job(tag) => self.tier.complete(tag, result),
+                ClusterProposal::Job(tag) => self.complete_job(tag, result),
                 ClusterProposal::Admin(tag) => admin::on_cluster_proposal(ctx, tag, result),
             },
             Completion::LocalRequest(call, it) => self.on_peer_request(self.ctx.rt.config.node, call, *it),
@@ -528,7 +547,7 @@ impl Node {
                 (Call::Overdue(tag), result) => self.kafka.ledgers.on_call(deps!(self, kafka), tag, result),
                 (Call::Transactions(tag), result) => self.transactions.on_call(ctx, tag, result),
                 (Call::Groups(tag), result) => self.groups.on_call(deps!(self, groups), tag, result),
-                (Call::Job(call), result) => self.tier.complete(call.tag, result),
+                (Call::Job(call), result) => self.complete_job(call.tag, result),
                 (Call::Admin(tag), result) => self.admin.on_call(deps!(self, admin), tag, result),
             },
             Completion::Read(tag, outcome) => match tag {
@@ -537,6 +556,7 @@ impl Node {
                 ReadTag::Ledger(range) => self.kafka.ledgers.scans.on_read(deps!(self, kafka), range),
                 ReadTag::Groups(tag) => self.groups.on_read(deps!(self, groups), tag, outcome),
             },
+            Completion::Measured(tag, result) => self.complete_job(tag, result),
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
             Completion::Barrier { tag, confirmed } => match tag {
                 Barrier::Quorum(_) => {}
@@ -568,7 +588,7 @@ impl Node {
                     self.groups.on_barrier(deps!(self, groups), scope, confirmed)
                 }
                 Barrier::Retention | Barrier::OrphanGc => self.maintenance.on_barrier(ctx, tag, confirmed),
-                Barrier::Job(tag) => self.tier.complete(tag, confirmed),
+                Barrier::Job(tag) => self.complete_job(tag, confirmed),
                 Barrier::Growth(node, call) => admin::growth::on_barrier(ctx, node, call, confirmed),
                 Barrier::Census(job) => self.admin.on_census_barrier(deps!(self, admin), job, confirmed),
                 Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),

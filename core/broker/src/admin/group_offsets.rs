@@ -15,7 +15,7 @@ use wire::Reason;
 
 use super::census::{Barriers, Findings, Question, Tally};
 use super::cluster_wide::Waiter;
-use super::kafka::native_members::Wanted;
+use super::kafka::native_members::{self, Wanted};
 use super::{Admin, Deps, Outcome, PENDING, ready, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
@@ -137,7 +137,12 @@ impl Admin {
         match request {
             Request::NativeMembers(groups) => {
                 let wanted = groups.map_or_else(|| Wanted::Groups(led_coordinators(ctx)), Wanted::Members);
-                return self.native_members.start(ctx, id, session, &wanted, slot);
+                let session = session.clone();
+                let outcome = self.serve(id, move |job| async move {
+                    let _slot = slot;
+                    native_members::find(&job, session, wanted).await
+                });
+                return super::finish(ctx, id, outcome);
             }
             Request::Groups => {
                 let led = led_coordinators(ctx);

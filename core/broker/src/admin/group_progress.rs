@@ -1,51 +1,56 @@
 //! Answers `group_progress`. Only the group's coordinator has the history that a state needs.
 
-use bytes::Bytes;
-use peer::Message;
-use peer::message::ForwardReply;
-use types::{Codec, NodeId};
+use types::Codec;
 use wire::response::GroupProgress;
 use wire::{Payload, Reason};
 
-use super::{Deps, Outcome, PENDING, forward, respond, response_body};
-use crate::api::event::{CallId, RequestId};
-use crate::context::Context;
+use super::job::{Job, NODE_TIMEOUT};
+use super::{Admin, Outcome, ready};
 use crate::groups::GroupKey;
-use crate::metadata::leader_calls::{Retry, Target};
-use crate::runtime::CallResult;
-use crate::runtime::tags::admin::AdminCall;
-use crate::runtime::tags::groups::LagRequester;
+use crate::groups::lag::coordinates;
+use crate::jobs::calls::Call;
+use crate::metadata::leader_calls::Retry;
+use crate::runtime::Completion;
+use crate::runtime::tags::groups::{LagRequester, Measured};
 
-/// First byte of the forwarded body, followed by the group's key.
-pub(super) const TAG: u8 = 0x91;
-
-pub(super) fn start(ctx: &mut Context, id: RequestId, key: GroupKey) -> Outcome {
-    let target = Target::Topic(key.topic);
-    let request = forward((TAG, key).to_bytes());
-    ctx.call_leader(target, request, Retry::Idempotent, AdminCall::GroupProgress(id));
-    PENDING
+#[derive(Debug, Codec)]
+pub(super) struct Measure {
+    key: GroupKey,
 }
 
-pub(super) fn on_call(ctx: &mut Context, id: RequestId, result: CallResult) {
-    let body = result.map_or(Err(Reason::Unavailable), |(_, response)| response_body(response));
-    let progress = body.and_then(|body| GroupProgress::from_bytes(body).map_err(|_| Reason::Unavailable));
-    ctx.reply(id, progress.map(|progress| Payload::GroupProgress(Box::new(progress))));
+impl Call for Measure {
+    const KIND: u8 = 130;
+    const RETRY: Retry = Retry::Idempotent;
+    type Host = Admin;
+    type Reply = Measured;
+
+    async fn serve(self, job: &Job) -> Measured {
+        let key = self.key;
+        job.wait(move |env, tag| {
+            let requester = LagRequester::Job(tag);
+            let refusal = if !coordinates(env.deps.ctx, key.topic) {
+                Measured::Unavailable
+            } else if env.deps.with_groups(|groups, deps| groups.measure_lag(deps, key, requester)).is_err() {
+                Measured::Overloaded
+            } else {
+                return;
+            };
+            env.deps.ctx.rt.complete(Completion::Measured(tag, refusal));
+        })
+        .await
+    }
 }
 
-pub(super) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
-    let key = <(u8, GroupKey)>::from_bytes(body).ok().filter(|_| deps.ctx.rt.is_serving());
-    let Some((vnode, key)) = key.and_then(|(_, key)| Some((deps.ctx.meta.owner_of(key.topic)?, key))) else {
-        return respond(deps.ctx, node, call, None);
-    };
-    let refusal = if !deps.ctx.raft.leads(vnode) || !deps.ctx.meta.holds_positions(key.topic) {
-        ForwardReply::NotServed { hint: deps.ctx.raft.leader_hint(&deps.ctx.meta, vnode) }
-    } else if deps
-        .with_groups(|it, deps| it.measure_lag(deps, key, LagRequester::Progress(node, call)))
-        .is_err()
-    {
-        ForwardReply::Overloaded
-    } else {
-        return;
-    };
-    deps.ctx.rt.respond(node, call, Message::ForwardReply(refusal));
+pub(super) async fn report(job: Job, key: GroupKey) -> Outcome {
+    ready(Payload::GroupProgress(measure(&job, key).await?))
+}
+
+pub(super) async fn measure(job: &Job, key: GroupKey) -> Result<Box<GroupProgress>, Reason> {
+    let topic = key.topic;
+    let vnode = job.with(move |ctx| ctx.meta.owner_of(topic)).await.ok_or(Reason::Unavailable)?;
+    match job.call_leader(vnode, Measure { key }, NODE_TIMEOUT).await {
+        Some((_, Measured::Progress(progress))) => Ok(progress),
+        Some((_, Measured::Overloaded)) => Err(Reason::Overloaded),
+        Some((_, Measured::Unavailable)) | None => Err(Reason::Unavailable),
+    }
 }

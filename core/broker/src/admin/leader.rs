@@ -2,79 +2,71 @@
 //!
 //! The CLI reconnects to the leader instead. A browser cannot, because its session exists on one node only.
 
-use bytes::{Buf, Bytes, BytesMut};
-use peer::Message;
-use peer::message::ForwardReply;
-use types::NodeId;
-use wire::request::Envelope;
-use wire::{ApiKey, Payload, Reason, Request, Response, VectoredBuf};
+use bytes::{Buf, Bytes};
+use types::Codec;
+use wire::{Payload, Reason, Request, Response, VectoredBuf};
 
-use super::{Deps, Outcome, PENDING, forward, respond, response_body, ring};
-use crate::api::event::{CallId, RequestId};
+use super::job::{Job, NODE_TIMEOUT};
+use super::{Admin, Deps, Outcome, ready, ring};
+use crate::jobs::calls::Call;
 use crate::metadata::CLUSTER;
-use crate::metadata::leader_calls::{Retry, Target};
-use crate::runtime::tags::admin::AdminCall;
-use crate::runtime::{CallError, CallResult};
+use crate::runtime::CallError;
 
-/// First byte of the forwarded body, followed by a request frame of the client protocol.
-pub(super) const TAG: u8 = 0x81;
 /// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-pub(super) fn start(deps: &mut Deps<'_>, id: RequestId, request: Request) -> Outcome {
-    let mut body = BytesMut::from(&[TAG][..]);
-    request.encode(0, &mut body);
-    // A repetition could undo another operator's later reshard.
-    deps.ctx.call_leader(
-        Target::Group(CLUSTER),
-        forward(body.freeze()),
-        Retry::IfNotExecuted,
-        AdminCall::Leader(id, Box::new(request)),
-    );
-    PENDING
+/// It is never repeated, because that could undo another operator's later reshard.
+#[derive(Clone, Copy, Debug, Codec)]
+pub(super) struct ChangeRing {
+    /// `None` for a rebalance.
+    vnode_count: Option<u32>,
+    dry_run: bool,
 }
 
-pub(super) fn on_call(deps: &mut Deps<'_>, id: RequestId, request: &Request, result: CallResult) {
-    let decode = |body| match wire::response::Reply::split(body).and_then(|it| it.decode(request.api_key())) {
-        Ok(Response::Ok(plan)) => Ok(plan),
+impl Call for ChangeRing {
+    const KIND: u8 = 129;
+    type Host = Admin;
+    /// A response of the client protocol.
+    type Reply = Bytes;
+
+    async fn serve(self, job: &Job) -> Bytes {
+        let result = job.with_env(move |env| self.run(&mut env.deps)).await;
+        let mut frame = VectoredBuf::new();
+        result.map_or_else(Response::Error, Response::Ok).encode(0, &mut frame);
+        frame.advance(LENGTH_BYTES);
+        frame.copy_to_bytes(frame.remaining())
+    }
+}
+
+pub(super) async fn forward(job: Job, request: Request) -> Outcome {
+    let change = ChangeRing::of(&request)?;
+    let body = match job.try_call_leader(CLUSTER, change, NODE_TIMEOUT).await {
+        Ok((_, body)) => body,
+        // Any node can show a dry run's plan, along with the refusal.
+        Err(CallError::NoLeader) => change.serve(&job).await,
+        Err(CallError::Overloaded) => return Err(Reason::Overloaded),
+        Err(CallError::Unknown) => return Err(Reason::Timeout),
+    };
+    match wire::response::Reply::split(body).and_then(|reply| reply.decode(request.api_key())) {
+        Ok(Response::Ok(plan)) => ready(plan),
         Ok(Response::Error(reason)) => Err(reason),
         _ => Err(Reason::InternalError),
-    };
-    let result = match result {
-        Ok((_, response)) => response_body(response).and_then(decode),
-        // Any node can show a dry run's plan, along with the refusal.
-        Err(CallError::NoLeader) => run(deps, request),
-        Err(CallError::Overloaded) => Err(Reason::Overloaded),
-        Err(CallError::Unknown) => Err(Reason::Timeout),
-    };
-    deps.ctx.reply(id, result);
-}
-
-pub(super) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, body: &Bytes) {
-    if let Some(leader) = deps.ctx.raft.leader(CLUSTER).filter(|leader| *leader != deps.ctx.rt.config.node) {
-        let redirect = ForwardReply::NotServed { hint: Some(leader) };
-        return deps.ctx.rt.respond(node, call, Message::ForwardReply(redirect));
-    }
-    let result = match decode_request(body) {
-        _ if !deps.ctx.rt.is_serving() => Err(Reason::Unavailable),
-        Some(request) => run(deps, &request),
-        None => Err(Reason::Unsupported),
-    };
-    let mut frame = VectoredBuf::new();
-    result.map_or_else(Response::Error, Response::Ok).encode(0, &mut frame);
-    frame.advance(LENGTH_BYTES);
-    respond(deps.ctx, node, call, Some(frame.copy_to_bytes(frame.remaining())));
-}
-
-pub(super) fn run(deps: &mut Deps<'_>, request: &Request) -> Result<Payload, Reason> {
-    match *request {
-        Request::Reshard { to, dry_run } => ring::reshard(deps.ctx, deps.control, to, dry_run),
-        Request::Rebalance { dry_run } => ring::rebalance(deps.ctx, deps.control, dry_run),
-        _ => Err(Reason::Unsupported),
     }
 }
 
-fn decode_request(body: &Bytes) -> Option<Request> {
-    let (envelope, payload) = Envelope::split(body.slice_ref(body.get(1 + LENGTH_BYTES..)?))?;
-    Request::decode(ApiKey::from_number(envelope.api_key)?, payload).ok()
+impl ChangeRing {
+    pub(super) fn of(request: &Request) -> Result<Self, Reason> {
+        match *request {
+            Request::Reshard { to, dry_run } => Ok(Self { vnode_count: Some(to), dry_run }),
+            Request::Rebalance { dry_run } => Ok(Self { vnode_count: None, dry_run }),
+            _ => Err(Reason::Unsupported),
+        }
+    }
+
+    pub(super) fn run(self, deps: &mut Deps<'_>) -> Result<Payload, Reason> {
+        match self.vnode_count {
+            Some(to) => ring::reshard(deps.ctx, deps.control, to, self.dry_run),
+            None => ring::rebalance(deps.ctx, deps.control, self.dry_run),
+        }
+    }
 }

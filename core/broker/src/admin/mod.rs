@@ -7,6 +7,7 @@
 mod accept_loss;
 mod acls;
 mod backup;
+mod calls;
 mod capacity;
 mod census;
 mod cluster;
@@ -20,6 +21,7 @@ mod group_progress;
 pub(crate) mod growth;
 mod import;
 mod inspect;
+mod job;
 mod kafka;
 mod leader;
 mod overview;
@@ -60,6 +62,7 @@ use crate::control::{Control, JoinCheck};
 use crate::deferred::Deferred;
 use crate::groups::{self, GroupKey, Groups};
 use crate::health::Health;
+use crate::jobs::Jobs;
 use crate::kafka_groups::KafkaGroups;
 use crate::maintenance::Maintenance;
 use crate::metadata::{Catalog, cluster_error_reason};
@@ -90,6 +93,7 @@ const PENDING: Outcome = Ok(None);
 
 #[derive(Debug)]
 pub(crate) struct Admin {
+    pub(crate) jobs: Jobs<Admin>,
     deferred: Deferred<(Session, Request)>,
     /// Like `deferred`, but these run even if their barrier fails.
     reports: Deferred<(Session, Request)>,
@@ -100,7 +104,6 @@ pub(crate) struct Admin {
     census: census::Census<Waiter>,
     directory: kafka::directory::Directory,
     topic_ids: kafka::topic_ids::TopicIds,
-    native_members: kafka::native_members::Queries,
     overview: overview::Overview,
     growths: growth::Growths,
     /// Each user's share of the queries about Kafka's groups.
@@ -141,6 +144,7 @@ impl Deps<'_> {
 impl Admin {
     pub(crate) fn new() -> Self {
         Self {
+            jobs: Jobs::default(),
             deferred: Deferred::new(Barrier::DeferredAdmin),
             reports: Deferred::new(Barrier::Report),
             capacity: capacity::Capacity::default(),
@@ -150,7 +154,6 @@ impl Admin {
             census: census::Census::new(),
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
-            native_members: kafka::native_members::Queries::default(),
             overview: overview::Overview::default(),
             growths: growth::Growths::default(),
             group_queries: Pool::new(census::QUERIES_MAX / 2),
@@ -245,7 +248,6 @@ impl Admin {
             AdminTimer::CensusStep => self.census.on_timer(deps.ctx),
             AdminTimer::Growth(id) => self.growths.acknowledge(deps.ctx, id),
             AdminTimer::Capacity => self.capacity.on_timer(deps.ctx),
-            AdminTimer::OverviewStep => self.overview.on_timer(deps),
             AdminTimer::TopicIds => self.topic_ids.on_timer(deps.ctx, &mut self.census),
             _ if deps.ctx.rt.is_suspended() => {}
             AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
@@ -267,9 +269,9 @@ impl Admin {
             Request::Wire(request) => request,
             Request::Kafka(request) => return self.dispatch_kafka(ctx, deps.health, id, session, *request),
             Request::Overview(request) => {
-                return self.overview.start(ctx, &mut self.census, id, session, *request);
+                return self.report_overview(ctx, id, session, *request);
             }
-            Request::AtLeader(request) => return leader::start(deps, id, request),
+            Request::AtLeader(request) => return self.serve(id, move |job| leader::forward(job, request)),
             Request::CheckAdmin => return ready(Payload::Empty),
             Request::DefinePolicy { name, policy } => return policies::define(ctx, id, name, policy),
             Request::SetPassword { change, hash } => {
@@ -406,7 +408,7 @@ impl Admin {
             }
             R::GroupProgress { topic, group } => {
                 let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
-                group_progress::start(ctx, id, key)
+                self.serve(id, move |job| group_progress::report(job, key))
             }
             R::GroupLag { topic, group, from_range, max } => {
                 let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
@@ -469,7 +471,7 @@ impl Admin {
                 let status = Box::new(cluster::status_page(ctx, after, max)?);
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
             }
-            R::Reshard { .. } | R::Rebalance { .. } => ready(leader::run(deps, &request)?),
+            R::Reshard { .. } | R::Rebalance { .. } => ready(leader::ChangeRing::of(&request)?.run(deps)?),
             R::Tier(step) => tier::serve(deps, id, session.clone(), step),
             R::TierStatus => {
                 deps.tier.report_status(ctx, id);
@@ -510,7 +512,7 @@ impl Admin {
                 self.inspections.forget(*connection);
                 self.raft_queries.forget(*connection);
                 self.directory.forget(*connection);
-                self.overview.forget(*connection);
+                self.jobs.cancel(*connection);
                 self.topic_ids.forget(*connection);
                 self.census
                     .forget(|waiter| matches!(waiter, Waiter::Client(id, _) | Waiter::Offsets(id, _) | Waiter::Listing(id) | Waiter::Unsettled(id) if id.connection == *connection));
@@ -538,20 +540,12 @@ impl Admin {
 
     /// Answers a request forwarded by a peer, which has already authorized the client.
     pub(crate) fn on_forward(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
-        let body = if forward.body.first() == Some(&leader::TAG) {
-            return leader::answer(deps, node, call, &forward.body);
-        } else if forward.body.first() == Some(&group_progress::TAG) {
-            return group_progress::answer(deps, node, call, forward.body);
-        } else if forward.body.first() == Some(&growth::TAG) {
+        let body = if forward.body.first() == Some(&growth::TAG) {
             return growth::answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&capacity::TAG) {
             return self.capacity.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&census::TAG) {
             return self.census.answer(deps.ctx, node, call, forward.body);
-        } else if forward.body.first() == Some(&kafka::native_members::TAG) {
-            return kafka::native_members::answer(deps, node, call, forward.body);
-        } else if forward.body.first() == Some(&overview::TAG) {
-            return self.overview.answer(deps, node, call, forward.body);
         } else if forward.body.first() == Some(&JoinCheck::TAG) {
             let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
             return respond(deps.ctx, node, call, body);
@@ -565,16 +559,13 @@ impl Admin {
 
     pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
         match tag {
-            AdminCall::Leader(id, request) => leader::on_call(deps, id, &request, result),
             AdminCall::Capacity => {
                 self.capacity.on_call(deps.ctx, &mut self.census, result);
                 self.drain_census(deps);
             }
             AdminCall::ImportedGroup(id, commit) => import::on_group(deps.ctx, id, commit, result),
             AdminCall::ImportedOffsets(id) => deps.ctx.reply(id, import::outcome_of_offsets(result)),
-            AdminCall::GroupProgress(id) => group_progress::on_call(deps.ctx, id, result),
             AdminCall::ExplainGroup(id) => self.explainer.on_call(deps, id, result),
-            AdminCall::NativeMembers(id) => self.native_members.on_call(deps.ctx, id, result),
         }
     }
 
@@ -593,7 +584,6 @@ impl Admin {
                 self.census.on_reply(deps.ctx, id, node, body);
                 self.drain_census(deps);
             }
-            AdminRpc::Overview(id) => self.overview.on_reply(deps.ctx, id, node, body),
             AdminRpc::Growth(id) => self.growths.on_reply(deps.ctx, id, body.is_some()),
             AdminRpc::Canary => {}
         }

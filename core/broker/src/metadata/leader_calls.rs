@@ -83,11 +83,17 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         tags::Call::KafkaGroups(KafkaGroupsCall::Confirm(_)) | tags::Call::Transactions(_) => {
             (seconds(2), seconds(5))
         }
-        tags::Call::Job(call) => (seconds(5), call.timeout),
+        tags::Call::Job(call) => (call.search, call.timeout),
         // Outlasts a lag measurement and the call to the Kafka coordinator that follows it.
         Admin(AdminCall::ExplainGroup(_)) => (3 * BACKOFF, seconds(4)),
         Admin(_) => (3 * BACKOFF, seconds(2)),
     }
+}
+
+/// Jobs share one message, which has kinds of its own.
+fn kind_of(request: &Message) -> (u16, u8) {
+    let inner = if let Message::Job { kind, .. } = request { *kind } else { 0 };
+    (request.kind().number(), inner)
 }
 
 /// A client connection's commits on one topic, of which the last must win.
@@ -101,7 +107,7 @@ pub(crate) struct LeaderCalls {
     idle: SortedSet<CallNumber>,
     lanes: SortedSet<(Lane, CallNumber)>,
     /// The number of calls of each message kind, so that a flood of one kind starves no other.
-    counts: SortedMap<u16, usize>,
+    counts: SortedMap<(u16, u8), usize>,
     /// The node that last failed each group's calls. New calls search from the next one.
     misses: SortedMap<VnodeId, NodeId>,
 }
@@ -143,7 +149,7 @@ impl LeaderCalls {
     ) -> CallNumber {
         self.last.0 += 1;
         let number = self.last;
-        let count = self.counts.entry(request.kind().number()).or_default();
+        let count = self.counts.entry(kind_of(&request)).or_default();
         if *count >= limits::LEADER_CALLS_MAX {
             env.rt.continue_with(Completion::Call(Box::new((tag, Err(CallError::Overloaded)))));
             return number;
@@ -254,7 +260,7 @@ impl LeaderCalls {
     fn remove(&mut self, number: CallNumber) -> Option<Call> {
         let call = self.calls.remove(&number)?;
         self.idle.remove(&number);
-        self.counts.entry(call.request.kind().number()).and_modify(|count| *count -= 1);
+        self.counts.entry(kind_of(&call.request)).and_modify(|count| *count -= 1);
         if let Some(lane) = call.lane() {
             self.lanes.remove(&(lane, number));
         }

@@ -173,6 +173,7 @@ pub(crate) enum Completion {
     Proposal(tags::Proposal, VnodeResult),
     ClusterProposal(tags::ClusterProposal, ClusterResult),
     Read(tags::read::ReadTag, tags::read::ReadOutcome),
+    Measured(tags::JobTag, tags::groups::Measured),
     /// A consumer group's position commit.
     Commit(RequestId, Result<(), ProposalError<vnode::Refusal>>),
     /// `confirmed` is false if the read barrier timed out.

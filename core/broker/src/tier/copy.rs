@@ -10,7 +10,7 @@ use types::collections::SharedSort;
 use types::{NodeId, Offset, SegmentId};
 
 use super::JobContext;
-use super::jobs::JobStore;
+use super::store::JobStore;
 use crate::payload;
 use crate::replica::{Attempts, Source, Verdict};
 use crate::runtime::ReplicaResponse;

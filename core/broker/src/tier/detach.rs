@@ -11,9 +11,9 @@ use types::collections::SortedMap;
 use types::{SegmentId, limits};
 
 use super::JobContext;
-use super::calls::Call;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
+use crate::jobs::calls::Call;
 use crate::maintenance::quarantine_replica;
 use crate::replica::Source;
 
@@ -28,6 +28,7 @@ pub(super) struct Confirm(SegmentId);
 
 impl Call for Confirm {
     const KIND: u8 = 3;
+    type Host = super::Tier;
     type Reply = Option<bool>;
 
     async fn serve(self, job: &JobContext) -> Option<bool> {

@@ -12,11 +12,11 @@ use types::codec::Codec;
 use types::collections::SortedMap;
 use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
 
-use super::calls::Call;
 use super::export::{States, states};
 use super::pack::Draft;
 use super::round::CALL_TIMEOUT;
 use super::{Env, JobContext};
+use crate::jobs::calls::Call;
 use crate::read::high_watermark::locate::Location;
 
 const SEGMENTS_PER_CALL: usize = 1024;
@@ -41,6 +41,7 @@ enum End {
 
 impl Call for Ends {
     const KIND: u8 = 23;
+    type Host = super::Tier;
     type Reply = SortedMap<SegmentId, Offset>;
 
     async fn serve(self, job: &JobContext) -> Self::Reply {

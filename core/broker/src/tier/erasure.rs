@@ -11,8 +11,8 @@ use metadata::vnode::{AttachRemote, Command, Remote, RemoteChange, Sharing, Uplo
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, RangeId, SegmentSeq, VnodeId, WallTime};
 
-use super::jobs::JobStore;
 use super::ownership::failure;
+use super::store::JobStore;
 use super::{Env, JobContext, copy, scan};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;

@@ -9,12 +9,12 @@ use types::codec::Codec;
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RangeId, SegmentId};
 
-use super::calls::Call;
 use super::scan::Row;
 use super::{Env, JobContext, scrub};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
+use crate::jobs::calls::Call;
 use crate::maintenance::ask_if_witness;
 use crate::runtime::ReplicaResponse;
 
@@ -35,6 +35,7 @@ pub(super) enum Measure {
 
 impl Call for Measure {
     const KIND: u8 = 2;
+    type Host = super::Tier;
     type Reply = (u64, u64);
 
     async fn serve(self, job: &JobContext) -> (u64, u64) {

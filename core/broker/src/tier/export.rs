@@ -15,12 +15,12 @@ use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::keyspace::KeyHash;
 use types::{TopicId, VnodeId, WallTime};
 
-use super::calls::Call;
-use super::jobs::JobStore;
 use super::ownership::{current, failure, intact};
 use super::pack::{self, Draft, Rules};
+use super::store::JobStore;
 use super::{JobContext, copy, ends, pause, scrub};
 use crate::api::tier::TierConfig;
+use crate::jobs::calls::Call;
 
 /// Missing uploads that one round follows up on.
 const CHECKS_MAX: usize = 64;
@@ -97,6 +97,7 @@ pub(super) struct Written {
 
 impl Call for Begin {
     const KIND: u8 = 20;
+    type Host = super::Tier;
     type Reply = Option<u64>;
 
     async fn serve(self, job: &JobContext) -> Option<u64> {
@@ -117,6 +118,7 @@ impl Call for Begin {
 
 impl Call for Cut {
     const KIND: u8 = 21;
+    type Host = super::Tier;
     type Reply = CutOutcome;
 
     async fn serve(self, job: &JobContext) -> CutOutcome {
@@ -126,6 +128,7 @@ impl Call for Cut {
 
 impl Call for Export {
     const KIND: u8 = 27;
+    type Host = super::Tier;
     type Reply = Exported;
 
     async fn serve(self, job: &JobContext) -> Exported {
@@ -138,6 +141,7 @@ impl Call for Export {
 
 impl Call for Written {
     const KIND: u8 = 22;
+    type Host = super::Tier;
     type Reply = ();
 
     async fn serve(self, job: &JobContext) {

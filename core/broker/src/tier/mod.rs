@@ -1,8 +1,8 @@
 //! Tiered storage's background work: uploads, eviction, backup rounds, the sweep and folding.
 //!
-//! Each is an async function, which [`jobs`] runs. Reads of remote data are in `replica`.
+//! Each is an async function, which `jobs` runs. Reads of remote data are in `replica`.
 
-pub(crate) mod calls;
+mod calls;
 mod copy;
 mod detach;
 mod ends;
@@ -10,7 +10,6 @@ mod erasure;
 mod evict;
 mod export;
 mod fold;
-pub(crate) mod jobs;
 pub(crate) mod name_guard;
 mod ownership;
 mod pack;
@@ -21,29 +20,28 @@ mod scan;
 mod scrub;
 pub(crate) mod status;
 pub(crate) mod steps;
+mod store;
 mod upload;
 
-use std::any::Any;
+use std::time::Duration;
 
 use peer::Message;
-use peer::message::ForwardReply;
-use send_wrapper::SendWrapper;
 use types::NodeId;
 
 use crate::api::event::CallId;
 use crate::context::Context;
+use crate::jobs::{Host, Job, Jobs};
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::JobTag;
 use crate::transactions::Transactions;
 use crate::write::Writer;
-pub(crate) use jobs::JobContext;
+
+pub(crate) type JobContext = Job<Tier>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tier {
-    /// Created on first use, after which the node must stay on its thread.
-    executor: Option<SendWrapper<jobs::Executor>>,
-    is_runnable: bool,
+    pub(crate) jobs: Jobs<Tier>,
     has_started: bool,
     pub(crate) state: State,
 }
@@ -69,6 +67,19 @@ pub(crate) struct Env<'a> {
     pub(crate) state: &'a mut State,
 }
 
+impl AsMut<Context> for Env<'_> {
+    fn as_mut(&mut self) -> &mut Context {
+        self.ctx
+    }
+}
+
+impl Host for Tier {
+    type Env<'a> = Env<'a>;
+    const FIRST_TAG: JobTag = JobTag(0);
+    /// Outlasts an election.
+    const LEADER_SEARCH: Duration = Duration::from_secs(5);
+}
+
 impl Tier {
     /// Starts the endless jobs when the cluster first has a location.
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
@@ -90,26 +101,13 @@ impl Tier {
     }
 
     pub(crate) fn on_request(&mut self, ctx: &mut Context, node: NodeId, call: CallId, message: Message) {
-        let Message::Job { leader_of, kind, body } = message else { return };
-        if ctx.rt.is_serving() && leader_of.is_none_or(|group| ctx.raft.leads(group)) {
-            return self.spawn(|job| calls::respond(job, (node, call), kind, body));
-        }
-        let hint = leader_of.and_then(|group| ctx.raft.leader_hint(&ctx.meta, group));
-        ctx.rt.respond(node, call, Message::JobReply(ForwardReply::NotServed { hint }));
+        let is_ready = ctx.rt.is_serving();
+        self.jobs.on_request(ctx, node, call, message, is_ready, calls::answer);
     }
 
     /// Starts a job within this step. The caller bounds their number.
     pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&mut self, job: impl FnOnce(JobContext) -> F) {
-        self.executor().job.spawn(job);
-    }
-
-    pub(crate) fn complete(&mut self, tag: JobTag, result: impl Any) {
-        self.executor().complete(tag, Box::new(result));
-    }
-
-    fn executor(&mut self) -> &jobs::Executor {
-        self.is_runnable = true;
-        self.executor.get_or_insert_with(|| SendWrapper::new(jobs::Executor::default()))
+        self.jobs.spawn(job);
     }
 
     /// Continues the jobs that can, and returns whether there were any. Nothing may be evicted or deleted because
@@ -121,9 +119,13 @@ impl Tier {
         reader: &mut Reader,
         transactions: &mut Transactions,
     ) -> bool {
-        let is_due = std::mem::take(&mut self.is_runnable) && ctx.rt.is_serving();
-        let Some(executor) = self.executor.as_mut().filter(|_| is_due) else { return false };
-        executor.run(&mut Env { ctx, writer, reader, transactions, state: &mut self.state });
+        if !self.jobs.is_runnable() || !ctx.rt.is_serving() {
+            return false;
+        }
+        let mut env = Env { ctx, writer, reader, transactions, state: &mut self.state };
+        while let Some(step) = self.jobs.next_step() {
+            step(&mut env);
+        }
         true
     }
 }

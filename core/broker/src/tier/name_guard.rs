@@ -12,10 +12,10 @@ use types::{Codec, TopicId, TopicName};
 use wire::backup::KafkaReader;
 use wire::{Payload, Reason};
 
-use super::calls::Call;
 use super::{JobContext, Tier};
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::jobs::calls::Call;
 
 const SEARCHES_MAX: usize = 64;
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,6 +29,7 @@ pub(crate) struct FindReader {
 
 impl Call for FindReader {
     const KIND: u8 = 60;
+    type Host = Tier;
     type Reply = Option<Arc<str>>;
 
     async fn serve(self, job: &JobContext) -> Self::Reply {

@@ -7,7 +7,7 @@ use metadata::cluster::{BackupTimes, Command, LastManifest, PINNED_MAX, Reply, T
 use types::collections::SortedSet;
 
 use super::JobContext;
-use super::jobs::JobStore;
+use super::store::JobStore;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::metadata::CLUSTER;

@@ -18,8 +18,8 @@ use metadata::vnode::{Command, CompactionStep, Export, Remote, Segment, SegmentS
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
 
-use super::jobs::JobStore;
 use super::ownership::{failure, intact};
+use super::store::JobStore;
 use super::{JobContext, copy, export};
 use crate::api::tier::TierConfig;
 

@@ -11,10 +11,10 @@ use types::codec::Codec;
 use types::collections::SortedMap;
 use types::{NodeId, Term, VnodeId};
 
-use super::calls::Call;
 use super::ownership::current;
 use super::round::CALL_TIMEOUT;
 use super::{Env, JobContext};
+use crate::jobs::calls::Call;
 use crate::metadata::CLUSTER;
 
 /// A pause ends by itself after this long. Each further attempt gets twice the time.
@@ -99,6 +99,7 @@ fn settled(env: &mut Env<'_>) -> Option<Settled> {
 
 impl Call for Pause {
     const KIND: u8 = 28;
+    type Host = super::Tier;
     type Reply = Option<Settled>;
 
     async fn serve(self, job: &JobContext) -> Option<Settled> {
@@ -124,6 +125,7 @@ impl Call for Pause {
 
 impl Call for Resume {
     const KIND: u8 = 29;
+    type Host = super::Tier;
     type Reply = bool;
 
     async fn serve(self, job: &JobContext) -> bool {

@@ -18,8 +18,8 @@ use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
 use super::export::{self, Attempt, Begin, Cut, CutOutcome, Export, Exported, Written};
-use super::jobs::JobStore;
 use super::ownership::{self, Survey, change, current, failure, intact, log};
+use super::store::JobStore;
 use super::{JobContext, copy, erasure, pause};
 use crate::api::session::{permission_names, role_name};
 use crate::api::tier::TierLog;

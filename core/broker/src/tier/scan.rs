@@ -69,7 +69,6 @@ impl Rules {
 
 #[derive(Default)]
 struct Scan {
-    job: JobContext,
     config: TierConfig,
     step_items: usize,
     visited: usize,
@@ -162,35 +161,34 @@ impl Scan {
                 )
             })
             .await;
-        scan.job = job.clone();
         if !states.is_empty() {
             scan.excess = evict::measure(job).await;
         }
         for (_, state) in &states {
             for topic in state.topic_ids() {
-                scan.pace().await;
+                scan.pace(job).await;
                 let Some(rules) = job.with(move |ctx| Rules::of(ctx, topic)).await else { continue };
                 let is_listed = state.resolve(topic).is_ok_and(|it| !it.name.is_internal());
                 scan.untiered_topics += u64::from(is_listed && !rules.is_tiered);
                 let has_uploads = state.tier_totals(topic).remote_rows > 0;
                 for (range, _) in state.ranges_of(topic).take_while(|_| rules.is_tiered || has_uploads) {
-                    scan.visit_range(state, range, &rules).await;
+                    scan.visit_range(job, state, range, &rules).await;
                 }
             }
         }
         scan
     }
 
-    async fn pace(&mut self) {
+    async fn pace(&mut self, job: &JobContext) {
         self.visited += 1;
         if self.visited >= self.step_items {
             self.visited = 0;
-            self.job.sleep(STEP_PAUSE).await;
+            job.sleep(STEP_PAUSE).await;
         }
     }
 
-    async fn visit_range(&mut self, state: &Vnode, range: RangeId, rules: &Rules) {
-        self.pace().await;
+    async fn visit_range(&mut self, job: &JobContext, state: &Vnode, range: RangeId, rules: &Rules) {
+        self.pace(job).await;
         let config = self.config;
         let mut later_bytes = state.range_tier_totals(range).local_bytes;
         let is_retired = state.range(range).is_some_and(|it| it.state != RangeState::Active);
@@ -198,7 +196,7 @@ impl Scan {
         let mut sharing_bytes = 0_u64;
         let mut is_due = false;
         for (id, row) in state.segments_of(range) {
-            self.pace().await;
+            self.pace(job).await;
             if rules.is_recalled && row.is_evicted() && !row.is_folded() {
                 self.recall_bytes_max = self.recall_bytes_max.max(row.sealed_bytes());
             }

@@ -7,7 +7,7 @@ use metadata::vnode::{Remote, Span};
 use types::collections::SortedMap;
 use types::{SegmentId, VnodeId};
 
-use super::jobs::JobStore;
+use super::store::JobStore;
 use super::{Env, JobContext, detach, scan};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;

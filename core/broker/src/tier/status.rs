@@ -10,10 +10,10 @@ use types::{Codec, NodeId, TopicId, WallTime};
 use wire::tier_status::{Backup, NodeStatus, Status, TierState};
 use wire::{Payload, Reason};
 
-use super::calls::Call;
 use super::{JobContext, Tier};
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::jobs::calls::Call;
 
 const QUERIES_MAX: usize = 64;
 /// Short, because the operator waits for a node that hangs.
@@ -24,6 +24,7 @@ pub(super) struct AskStatus {}
 
 impl Call for AskStatus {
     const KIND: u8 = 50;
+    type Host = Tier;
     type Reply = NodeStatus;
 
     async fn serve(self, job: &JobContext) -> NodeStatus {

@@ -11,14 +11,14 @@ use types::VnodeId;
 use types::codec::Codec;
 use wire::tier::{Problem, Request, Response};
 
-use super::calls::Call;
-use super::jobs::JobStore;
 use super::ownership::{self, Survey, change, current, failure};
 use super::round::{CALL_TIMEOUT, CALLS_MAX, name_of};
+use super::store::JobStore;
 use super::{JobContext, export};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::jobs::calls::Call;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(45);
 /// A running owner can win the race for a manifest's number.
@@ -148,6 +148,7 @@ pub(super) struct Probe {
 
 impl Call for Probe {
     const KIND: u8 = 24;
+    type Host = super::Tier;
     type Reply = Option<String>;
 
     async fn serve(self, job: &JobContext) -> Option<String> {
@@ -224,6 +225,7 @@ impl TieredTopic {
 
 impl Call for Usage {
     const KIND: u8 = 25;
+    type Host = super::Tier;
     type Reply = Option<Vec<TieredTopic>>;
 
     async fn serve(self, job: &JobContext) -> Self::Reply {

@@ -11,12 +11,12 @@ use types::codec::Codec;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, TopicId};
 
-use super::calls::Call;
 use super::scan::{Row, UploadOrder};
 use super::{Env, JobContext, copy};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
+use crate::jobs::calls::Call;
 use crate::replica::largest_batch_bytes;
 use crate::runtime::ProposalError;
 
@@ -339,6 +339,7 @@ impl Upload {
 
 impl Call for Upload {
     const KIND: u8 = 1;
+    type Host = super::Tier;
     type Reply = Outcome;
 
     async fn serve(self, job: &JobContext) -> Outcome {

@@ -2,27 +2,20 @@
 //!
 //! Only the leader of a topic's vnode knows them. A census cannot ask, because any member may answer that.
 
-use bytes::Bytes;
-use peer::Message;
-use peer::message::ForwardReply;
-use types::collections::{SortedMap, SortedSet};
-use types::{Codec, GroupName, MemberName, NodeId, RangeId, TopicName, VnodeId};
+use futures_util::future::join_all;
+use types::collections::SortedSet;
+use types::{Codec, GroupName, MemberName, RangeId, TopicName, VnodeId};
 use wire::Reason;
 
-use crate::admin::{Deps, forward, respond, response_body};
-use crate::api::event::{CallId, RequestId};
+use crate::admin::job::{Job, NODE_TIMEOUT};
+use crate::admin::{Admin, Deps, Outcome, ready};
 use crate::api::kafka::groups::NativeGroups;
 use crate::api::kafka::offsets::Reply;
 use crate::api::session::Session;
 use crate::auth;
-use crate::budget::Charge;
-use crate::context::Context;
-use crate::metadata::leader_calls::{Retry, Target};
-use crate::runtime::CallResult;
-use crate::runtime::tags::admin::AdminCall;
+use crate::jobs::calls::Call;
+use crate::metadata::leader_calls::Retry;
 
-/// First byte of the forwarded body, followed by the vnode and what is [`Wanted`].
-pub(in crate::admin) const TAG: u8 = 0x84;
 /// One vnode's answer ends here.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -37,75 +30,56 @@ pub(in crate::admin) enum Wanted {
 /// A group on one topic, and each member's partitions.
 type Row = (GroupName, TopicName, Vec<(MemberName, SortedSet<u32>)>);
 
-#[derive(Debug, Default)]
-pub(in crate::admin) struct Queries(SortedMap<RequestId, Query>);
-
-#[derive(Debug)]
-struct Query {
-    session: Session,
-    unanswered: usize,
-    found: NativeGroups,
-    _slot: Charge,
+#[derive(Debug, Codec)]
+pub(in crate::admin) struct FindMembers {
+    vnode: VnodeId,
+    wanted: Wanted,
 }
 
-impl Queries {
-    pub(in crate::admin) fn start(
-        &mut self,
-        ctx: &mut Context,
-        id: RequestId,
-        session: &Session,
-        wanted: &Wanted,
-        slot: Charge,
-    ) {
-        let session = session.clone();
-        let vnodes = ctx.meta.all_vnodes();
-        if vnodes.is_empty() {
-            return ctx.reply(id, Err(Reason::Unavailable));
-        }
-        self.0.insert(id, Query { session, unanswered: vnodes.len(), found: SortedMap::new(), _slot: slot });
-        for vnode in vnodes {
-            let request = forward((TAG, vnode, wanted.clone()).to_bytes());
-            ctx.call_leader(Target::Group(vnode), request, Retry::Idempotent, AdminCall::NativeMembers(id));
-        }
-    }
+impl Call for FindMembers {
+    const KIND: u8 = 131;
+    const RETRY: Retry = Retry::Idempotent;
+    type Host = Admin;
+    type Reply = Vec<Row>;
 
-    pub(in crate::admin) fn on_call(&mut self, ctx: &mut Context, id: RequestId, result: CallResult) {
-        let query = self.0.get_mut(&id).expect("a query outlasts its calls");
-        let body = result.ok().and_then(|(_, response)| response_body(response).ok());
-        for (group, topic, members) in body.and_then(|it| Vec::<Row>::from_bytes(it).ok()).unwrap_or_default()
-        {
-            if auth::can_access_topic(ctx, &query.session, topic.as_str().as_bytes())
-                && auth::can_describe_group(ctx, &query.session, group.as_bytes())
+    async fn serve(self, job: &Job) -> Vec<Row> {
+        job.with_env(move |env| local_rows(&env.deps, self.vnode, &self.wanted)).await
+    }
+}
+
+/// A vnode without a leader has no members.
+pub(in crate::admin) async fn find(job: &Job, session: Session, wanted: Wanted) -> Outcome {
+    let vnodes = job.with(|ctx| ctx.meta.all_vnodes()).await;
+    if vnodes.is_empty() {
+        return Err(Reason::Unavailable);
+    }
+    let ask = |vnode| job.call_leader(vnode, FindMembers { vnode, wanted: wanted.clone() }, NODE_TIMEOUT);
+    let answers = join_all(vnodes.into_iter().map(ask)).await;
+    job.with(move |ctx| {
+        let mut found = NativeGroups::new();
+        for (group, topic, members) in answers.into_iter().flatten().flat_map(|(_, rows)| rows) {
+            if auth::can_access_topic(ctx, &session, topic.as_str().as_bytes())
+                && auth::can_describe_group(ctx, &session, group.as_bytes())
             {
-                let group = query.found.entry(group).or_default();
+                let group = found.entry(group).or_default();
                 for (member, partitions) in members {
                     group.entry(member).or_default().insert(topic.clone(), partitions);
                 }
             }
         }
-        query.unanswered -= 1;
-        if query.unanswered == 0 {
-            ctx.reply(id, Reply::NativeMembers(std::mem::take(&mut query.found)));
-            self.0.remove(&id);
-        }
-    }
+        ready(Reply::NativeMembers(found))
+    })
+    .await
 }
 
-pub(in crate::admin) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
-    let ctx = &mut *deps.ctx;
+fn local_rows(deps: &Deps<'_>, vnode: VnodeId, wanted: &Wanted) -> Vec<Row> {
+    let ctx = &*deps.ctx;
     let coordinator = deps.groups.coordinator();
-    let Ok((_, vnode, wanted)) = <(u8, VnodeId, Wanted)>::from_bytes(body) else {
-        return respond(ctx, node, call, None);
-    };
-    if !ctx.raft.leads(vnode) {
-        let hint = ctx.raft.leader_hint(&ctx.meta, vnode);
-        return ctx.rt.respond(node, call, Message::ForwardReply(ForwardReply::NotServed { hint }));
-    }
     let state = ctx.meta.vnode_state(vnode);
     let mut bytes = 0;
     let rows = coordinator.with_members().filter_map(|key| -> Option<Row> {
         let topic = state.resolve(key.topic).ok()?;
-        let members = match &wanted {
+        let members = match wanted {
             Wanted::Members(groups) if groups.contains(&key.group) => {
                 coordinator.member_statuses(ctx.rt.now, &key)
             }
@@ -119,9 +93,8 @@ pub(in crate::admin) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, 
         });
         Some((key.group.clone(), topic.name.clone(), members.collect()))
     });
-    let rows = Vec::from_iter(rows.take_while(|row| {
+    Vec::from_iter(rows.take_while(|row| {
         bytes += row.encoded_len();
         bytes <= ANSWER_BYTES_MAX
-    }));
-    respond(ctx, node, call, Some(rows.to_bytes()));
+    }))
 }

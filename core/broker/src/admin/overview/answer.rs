@@ -4,25 +4,24 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use storage::store::Status;
-use types::{Codec, GroupName, NodeId, RangeId, TopicId, VnodeId, WallTime, limits};
+use types::{Codec, GroupName, RangeId, TopicId, VnodeId, WallTime, limits};
 use wire::response::GroupProgress;
 
-use super::{Overview, shows_group};
-use crate::admin::{Deps, count, respond};
-use crate::api::event::CallId;
+use super::shows_group;
+use crate::admin::job::Job;
+use crate::admin::{Admin, Deps, count};
 use crate::api::overview::{GroupFigures, Load, Poll, group_key};
 use crate::api::session::Session;
 use crate::groups::GroupKey;
-use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
-use crate::runtime::tags::admin::AdminTimer;
+use crate::jobs::calls::Call;
+use crate::runtime::scan::{Scan, Visit};
 
-const JOBS_MAX: usize = 64;
+const ANSWER_BYTES_MAX: usize = limits::RAFT_COMMAND_BYTES_MAX / 2;
 /// A group's figures cost as much as this many items of a scan.
 const GROUP_COST: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct OverviewScan {
-    requester: (NodeId, CallId),
+struct OverviewScan {
     session: Session,
     poll: Poll,
     ranges: Scan<RangeId>,
@@ -30,50 +29,39 @@ pub(super) struct OverviewScan {
     groups: Option<Scan<(VnodeId, (TopicId, GroupName))>>,
     kafka_groups: Scan<GroupName>,
     out: BytesMut,
+    is_complete: bool,
 }
 
-impl Overview {
-    pub(in crate::admin) fn answer(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
-        match <(u8, Session, Poll)>::from_bytes(body) {
-            Ok((_, session, poll)) if self.jobs.len() < JOBS_MAX => {
-                let ranges = Scan::default();
-                let groups = Some(Scan::default());
-                let kafka_groups = Scan::default();
-                self.run(
-                    deps,
-                    OverviewScan {
-                        requester: (node, call),
-                        session,
-                        poll,
-                        ranges,
-                        groups,
-                        kafka_groups,
-                        out: BytesMut::new(),
-                    },
-                );
-            }
-            _ => respond(deps.ctx, node, call, None),
-        }
-    }
+#[derive(Clone, Debug, Codec)]
+pub(in crate::admin) struct AskNode {
+    pub(super) session: Session,
+    pub(super) poll: Poll,
+}
 
-    pub(in crate::admin) fn on_timer(&mut self, deps: &mut Deps<'_>) {
-        let job = self.jobs.pop_front().expect("the timer is set only while a job runs");
-        self.run(deps, job);
-    }
+impl Call for AskNode {
+    const KIND: u8 = 132;
+    const CONCURRENT_MAX: usize = 64;
+    type Host = Admin;
+    /// `None` if the answer is too large.
+    type Reply = Option<Bytes>;
 
-    fn run(&mut self, deps: &mut Deps<'_>, mut job: OverviewScan) {
-        let (node, call) = job.requester;
-        if !deps.ctx.rt.is_serving() || job.out.len() > limits::RAFT_COMMAND_BYTES_MAX / 2 {
-            respond(deps.ctx, node, call, None);
-        } else if job.step(deps, &self.activity) {
-            respond(deps.ctx, node, call, Some(job.out.freeze()));
-        } else {
-            self.jobs.push_back(job);
-        }
-        if !self.jobs.is_empty() {
-            let rt = &mut deps.ctx.rt;
-            rt.timers.set_earliest(AdminTimer::OverviewStep, rt.now.plus(STEP_PAUSE));
-        }
+    async fn serve(self, job: &Job) -> Option<Bytes> {
+        let scan = OverviewScan {
+            session: self.session,
+            poll: self.poll,
+            ranges: Scan::default(),
+            groups: Some(Scan::default()),
+            kafka_groups: Scan::default(),
+            out: BytesMut::new(),
+            is_complete: false,
+        };
+        let scan = job
+            .scan(scan, |scan, env| {
+                scan.is_complete = scan.step(&env.deps, &env.admin.overview.activity);
+                scan.is_complete || scan.out.len() > ANSWER_BYTES_MAX
+            })
+            .await;
+        scan.is_complete.then(|| scan.out.freeze())
     }
 }
 

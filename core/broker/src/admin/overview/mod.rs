@@ -8,47 +8,36 @@ mod answer;
 mod rows;
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bytes::Bytes;
-use types::collections::{Entry, SortedMap};
-use types::{Codec, GroupName, NodeId, TopicName, WallTime};
+use types::{GroupName, NodeId, TopicName, WallTime};
 use wire::Reason;
 
-use super::census::{Barriers, Census, Question, Tally};
+use super::census::{Barriers, Question, Tally};
 use super::cluster_wide::Waiter;
-use super::{Outcome, PENDING, forward, ready};
-use crate::api::event::{ConnectionId, RequestId};
+use super::job::{Job, NODE_TIMEOUT};
+use super::{Admin, Outcome, PENDING, ready};
+use crate::api::event::RequestId;
 use crate::api::overview::{ACTIVITY_SAMPLES_MAX, Poll, Report, Request, Subject};
 use crate::api::reply::Reply;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
-use crate::metadata::Catalog;
-use crate::runtime::tags::admin::AdminRpc;
+use crate::jobs::calls::{NodeAnswers, node_name};
 
+pub(super) use answer::AskNode;
 pub(super) use rows::{Query, RowScan};
-
-/// First byte of the forwarded body, followed by the session and a [`Poll`].
-pub(super) const TAG: u8 = 0x95;
-const POLLS_MAX: usize = 256;
-/// Short, because a page waits for a node that hangs.
-const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Overview {
-    /// Each with the number of nodes that have yet to answer or fail.
-    polls: SortedMap<RequestId, (usize, Report)>,
-    jobs: VecDeque<answer::OverviewScan>,
     /// The driver's samples, in ascending order of time.
     activity: VecDeque<(WallTime, Bytes)>,
 }
 
-impl Overview {
-    pub(super) fn start(
+impl Admin {
+    pub(super) fn report_overview(
         &mut self,
         ctx: &mut Context,
-        census: &mut Census<Waiter>,
         id: RequestId,
         session: &Session,
         request: Request,
@@ -65,53 +54,40 @@ impl Overview {
                     _ => None,
                 };
                 let question = Question::Listing(Query { session: session.clone(), listing });
-                census.start(ctx, Waiter::Listing(id), question, Barriers::Peers, vnodes);
+                self.census.start(ctx, Waiter::Listing(id), question, Barriers::Peers, vnodes);
                 return PENDING;
             }
-            Request::Poll(poll) => {
-                let nodes = match &poll {
-                    Poll::LagHistory { topic, .. } => meta.placement(meta.vnode_for_name(topic)),
-                    _ => meta.cluster().nodes().map(|(node, _)| node).collect(),
-                };
-                (nodes, poll)
-            }
-            Request::Local(poll) => (vec![local], poll),
+            Request::Poll(poll) => match &poll {
+                Poll::LagHistory { topic, .. } => (Some(meta.placement(meta.vnode_for_name(topic))), poll),
+                _ => (None, poll),
+            },
+            Request::Local(poll) => (Some(vec![local]), poll),
         };
-        if self.polls.len() >= POLLS_MAX {
-            return Err(Reason::Overloaded);
-        }
-        let (asked, absent): (Vec<_>, Vec<_>) =
-            nodes.into_iter().partition(|node| *node == local || ctx.raft.is_connected(*node));
-        let missing_nodes = absent.into_iter().map(|node| name_of(&ctx.meta, node)).collect();
-        let report = Report { missing_nodes, ..Report::default() };
-        if asked.is_empty() {
-            return ready(Reply::Overview(Box::new(report)));
-        }
-        self.polls.insert(id, (asked.len(), report));
-        let body = (TAG, session.clone(), poll).to_bytes();
-        for node in asked {
-            ctx.rt.call(node, AdminRpc::Overview(id), forward(body.clone()), POLL_TIMEOUT);
-        }
-        PENDING
+        let request = AskNode { session: session.clone(), poll };
+        self.serve(
+            id,
+            move |job| async move { ready(Reply::Overview(Box::new(ask(&job, nodes, request).await))) },
+        )
     }
+}
 
-    pub(super) fn on_reply(&mut self, ctx: &mut Context, id: RequestId, from: NodeId, body: Option<Bytes>) {
-        let Entry::Occupied(mut entry) = self.polls.entry(id) else { return };
-        let (waiting, report) = entry.get_mut();
-        match body {
+/// Polls `nodes`, or all of them for `None`.
+async fn ask(job: &Job, nodes: Option<Vec<NodeId>>, request: AskNode) -> Report {
+    let NodeAnswers { answers, missing } = match nodes {
+        Some(nodes) => job.ask_each(nodes, request, NODE_TIMEOUT).await,
+        None => job.ask_nodes(request, NODE_TIMEOUT).await,
+    };
+    let mut report = Report { missing_nodes: missing, ..Report::default() };
+    for (node, answer) in answers {
+        match answer {
             Some(answer) => report.answers.push(answer),
-            None => report.missing_nodes.push(name_of(&ctx.meta, from)),
-        }
-        *waiting -= 1;
-        if *waiting == 0 {
-            ctx.reply(id, Reply::Overview(Box::new(entry.remove().1)));
+            None => report.missing_nodes.push(job.with(move |ctx| node_name(&ctx.meta, node)).await),
         }
     }
+    report
+}
 
-    pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.polls.retain(|id, _| id.connection != connection);
-    }
-
+impl Overview {
     pub(super) fn record_activity(&mut self, at: WallTime, sample: Bytes) {
         // Times must ascend even if the clock was set back.
         self.activity.truncate(self.activity.partition_point(|(other, _)| *other < at));
@@ -134,10 +110,6 @@ pub(super) fn on_listed(Tally { found, failure, missing }: Tally) -> Outcome {
 fn shows_group(ctx: &Context, session: &Session, topic: &TopicName, group: &GroupName) -> bool {
     auth::can_access_topic(ctx, session, topic.as_str().as_bytes())
         && auth::can_describe_group(ctx, session, group.as_bytes())
-}
-
-fn name_of(meta: &Catalog, node: NodeId) -> String {
-    meta.cluster().node(node).map_or_else(|| node.to_string(), |it| it.name.as_str().to_owned())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use storage::format::batch::Batch;
 use storage::store;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::cursor::SpanPosition;
-use types::{Codec, Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
+use types::{Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
 use wire::{Payload, Reason};
 
@@ -38,9 +38,11 @@ use crate::payload;
 use crate::read::Stable;
 use crate::read::high_watermark::locate::Location;
 use crate::replica::Source;
-use crate::runtime::ReplicaResponse;
-use crate::runtime::tags::groups::{Assessment, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester};
+use crate::runtime::tags::groups::{
+    Assessment, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester, Measured,
+};
 use crate::runtime::tags::read::{GroupsRead, ReadTag};
+use crate::runtime::{Completion, ReplicaResponse};
 
 /// Shorter than the RPC timeout of a peer that requested the measurement.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -412,7 +414,8 @@ impl LagTracker {
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         match requester {
             LagRequester::Client { id, .. } => ctx.reply(id, Err(Reason::Unavailable)),
-            LagRequester::Explain(node, call) | LagRequester::Progress(node, call) => {
+            LagRequester::Job(tag) => ctx.rt.complete(Completion::Measured(tag, Measured::Unavailable)),
+            LagRequester::Explain(node, call) => {
                 ctx.rt.respond(node, call, Message::ForwardReply(ForwardReply::NotServed { hint: None }));
             }
             LagRequester::Survey => self.continue_survey(ctx),
@@ -454,9 +457,8 @@ impl LagTracker {
                 let report = Box::new(LagReport { lag, assessment, past_end });
                 query_kafka_group(ctx, key, KafkaQuery::Explain { requester, report });
             }
-            LagRequester::Progress(node, call) => {
-                let reply = ForwardReply::Response(assessment.progress.to_bytes());
-                ctx.rt.respond(node, call, Message::ForwardReply(reply));
+            LagRequester::Job(tag) => {
+                ctx.rt.complete(Completion::Measured(tag, Measured::Progress(Box::new(assessment.progress))));
             }
             LagRequester::Survey => self.on_group_surveyed(ctx, key, &assessment.progress),
             LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag, assessment.progress),

@@ -185,7 +185,7 @@ fn is_sparse(topic: Live<'_>) -> bool {
 }
 
 /// Whether this node is the coordinator of the topic's groups.
-fn coordinates(ctx: &Context, topic: TopicId) -> bool {
+pub(crate) fn coordinates(ctx: &Context, topic: TopicId) -> bool {
     ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.raft.leads(vnode)) && ctx.meta.holds_positions(topic)
 }
 

@@ -19,7 +19,6 @@ pub(crate) enum AdminTimer {
     PolicyPurge,
     Violations,
     TopicIds,
-    OverviewStep,
     Growth(RequestId),
 }
 
@@ -28,7 +27,6 @@ pub(crate) enum AdminRpc {
     Census(u64),
     Explain(RequestId),
     RaftStatus(RequestId),
-    Overview(RequestId),
     Growth(RequestId),
     /// The upgrade drill's request, whose response does not matter.
     Canary,
@@ -36,12 +34,8 @@ pub(crate) enum AdminRpc {
 
 #[derive(Debug)]
 pub(crate) enum AdminCall {
-    /// A request that only the leader of the cluster Raft group accepts.
-    Leader(RequestId, Box<wire::Request>),
     /// Takes or releases the turn to add topics and ranges.
     Capacity,
-    NativeMembers(RequestId),
-    GroupProgress(RequestId),
     ExplainGroup(RequestId),
     /// Asks for the members of the group whose offsets an importer sets.
     ImportedGroup(RequestId, Box<peer::message::group::OffsetCommit>),

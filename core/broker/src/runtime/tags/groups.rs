@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peer::message::group::{GroupKey, Profile};
 use types::cursor::SpanPosition;
-use types::{Instant, MemberName, NodeId, Offset, SegmentId, TopicId, VnodeId};
+use types::{Codec, Instant, MemberName, NodeId, Offset, SegmentId, TopicId, VnodeId};
 use wire::Reason;
 use wire::response::{GroupLag, GroupProgress, GroupState, KafkaGroup};
 
@@ -104,6 +104,15 @@ pub(crate) struct GroupsIo {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupsProposal(pub(crate) RequestId);
 
+/// The result of a lag measurement for a job.
+#[derive(Debug, Codec)]
+#[repr(u8)]
+pub(crate) enum Measured {
+    Progress(Box<GroupProgress>) = 0,
+    Overloaded = 1,
+    Unavailable = 2,
+}
+
 /// Where the result of a lag measurement goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LagRequester {
@@ -113,7 +122,7 @@ pub(crate) enum LagRequester {
         page_size: usize,
     },
     Explain(NodeId, CallId),
-    Progress(NodeId, CallId),
+    Job(super::JobTag),
     /// The periodic sweep over all groups, which reads little.
     Survey,
     /// The sweep's full measurement of the groups that the metrics name.

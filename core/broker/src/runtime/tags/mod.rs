@@ -138,13 +138,15 @@ by_owner! {
     }
 }
 
-/// Identifies a result that one of `tier`'s jobs waits for.
+/// Identifies a result that a job waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JobTag(pub(crate) u64);
 
 #[derive(Debug)]
 pub(crate) struct JobCall {
     pub(crate) tag: JobTag,
+    /// How long the call looks for the leader.
+    pub(crate) search: std::time::Duration,
     pub(crate) timeout: std::time::Duration,
 }
 

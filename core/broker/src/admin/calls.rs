@@ -1,0 +1,34 @@
+//! The requests that administrative jobs send to other nodes. Their kinds start at 128.
+//!
+//! The sender has already authorized its client.
+
+use bytes::Bytes;
+use peer::Message;
+use types::NodeId;
+
+use super::Admin;
+use super::job::Job;
+use super::kafka::native_members::FindMembers;
+use crate::api::event::CallId;
+use crate::context::Context;
+use crate::jobs::calls::{Call, serve};
+
+async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
+    let job = &job;
+    match kind {
+        super::leader::ChangeRing::KIND => serve::<super::leader::ChangeRing>(job, body).await,
+        super::group_progress::Measure::KIND => serve::<super::group_progress::Measure>(job, body).await,
+        FindMembers::KIND => serve::<FindMembers>(job, body).await,
+        super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,
+        _ => None,
+    }
+}
+
+impl Admin {
+    pub(crate) fn on_job_request(&mut self, ctx: &mut Context, node: NodeId, call: CallId, message: Message) {
+        // A group can have members while its coordinator is still recovering its replicas.
+        let is_about_members = matches!(message, Message::Job { kind, .. } if kind == FindMembers::KIND);
+        let is_ready = if is_about_members { ctx.rt.can_coordinate() } else { ctx.rt.is_serving() };
+        self.jobs.on_request(ctx, node, call, message, is_ready, answer);
+    }
+}

@@ -1,0 +1,66 @@
+//! Runs the requests that wait for other nodes as async functions.
+
+use std::time::Duration;
+
+use wire::Reason;
+
+use super::{Admin, Deps, Outcome, PENDING, finish};
+use crate::api::event::RequestId;
+use crate::context::Context;
+use crate::jobs::{self, Host};
+use crate::runtime::tags::JobTag;
+
+/// The requests of clients that run as jobs at one time.
+pub(super) const REQUESTS_MAX: usize = 1024;
+/// Short, because an operator waits for a node that hangs.
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) type Job = jobs::Job<Admin>;
+
+pub(crate) struct Env<'a> {
+    pub(super) admin: &'a mut Admin,
+    pub(super) deps: Deps<'a>,
+}
+
+impl AsMut<Context> for Env<'_> {
+    fn as_mut(&mut self) -> &mut Context {
+        self.deps.ctx
+    }
+}
+
+impl Host for Admin {
+    type Env<'a> = Env<'a>;
+    const FIRST_TAG: JobTag = JobTag(1 << 63);
+    /// The client retries, perhaps through another node.
+    const LEADER_SEARCH: Duration = Duration::from_millis(300);
+}
+
+impl Admin {
+    /// Replies to `id` with the outcome of `work`, which is dropped if the connection closes first.
+    pub(super) fn serve<F: Future<Output = Outcome> + 'static>(
+        &mut self,
+        id: RequestId,
+        work: impl FnOnce(Job) -> F + 'static,
+    ) -> Outcome {
+        if !self.has_room_for_job() {
+            return Err(Reason::Overloaded);
+        }
+        self.jobs.spawn_for(id.connection, move |job| async move {
+            let outcome = work(job.clone()).await;
+            job.with(move |ctx| finish(ctx, id, outcome)).await;
+        });
+        PENDING
+    }
+
+    pub(super) fn has_room_for_job(&self) -> bool {
+        self.jobs.client_count() < REQUESTS_MAX
+    }
+
+    /// Jobs also run on a suspended node, so that every request gets its reply.
+    pub(crate) fn run_jobs<'a>(&'a mut self, deps: Deps<'a>) {
+        let mut env = Env { admin: self, deps };
+        while let Some(step) = env.admin.jobs.next_step() {
+            step(&mut env);
+        }
+    }
+}
