@@ -9,6 +9,7 @@
 //! - A decoder consumes its whole payload, and `decode(encode(x)) == x`.
 //! - Records pass through as shared slices. They are validated once on arrival and never re-encoded.
 
+pub mod access;
 pub mod backup;
 pub mod features;
 mod formats;

@@ -304,6 +304,8 @@ operations! {
     193 "add_rules" AddRules { rules: Vec<Rule> } -> Empty, ADMIN;
     /// Removes exactly these ACL rules.
     194 "remove_rules" RemoveRules { rules: Vec<Rule> } -> Empty, ADMIN;
+    /// Says whether a user may perform an operation, and what decides that.
+    195 "check_access" CheckAccess(Box<crate::access::Question>) -> Decision, ADMIN;
     /// Creates a user from an Argon2 hash in PHC format.
     76 "import_user" ImportUser {
         username: Str,
@@ -520,7 +522,7 @@ mod tests {
                 .chain(151..=153)
                 .chain([156, 170, 171])
                 .chain(180..=185)
-                .chain(192..=194)
+                .chain(192..=195)
                 .collect::<Vec<_>>()
         );
     }

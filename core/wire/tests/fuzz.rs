@@ -122,6 +122,13 @@ fn request() -> impl Strategy<Value = Request> {
             filter: Box::new(types::acl::Filter::of_user("u")),
             after: Some(Box::new(rule())),
         },
+        ApiKey::CheckAccess => Request::CheckAccess(Box::new(wire::access::Question {
+            user: "u".to_owned(),
+            address: None,
+            operation: types::acl::Operation::Read,
+            resource_type: types::acl::ResourceType::Group,
+            name: "g".to_owned(),
+        })),
         ApiKey::AddRules => Request::AddRules { rules: vec![rule()] },
         ApiKey::RemoveRules => Request::RemoveRules { rules: vec![rule()] },
         ApiKey::ListAcls => Request::ListAcls { username: a },

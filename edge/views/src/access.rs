@@ -4,9 +4,11 @@
 //! enums list the known values for the OpenAPI document.
 
 use serde::{Deserialize, Serialize};
-use types::acl::{Effect, GrantKind, Rule};
+use types::TopicName;
+use types::acl::{Effect, GrantKind, Host, Operation, ResourceType, Rule, USER_PREFIX};
 use types::collections::SortedSet;
 use utoipa::ToSchema;
+use wire::access::{Basis, Decision};
 use wire::response;
 
 use crate::lossy;
@@ -119,6 +121,67 @@ impl From<&Rule> for AclRule {
             grant: rule.grant.map(|grant| grant.to_string()),
         }
     }
+}
+
+/// Whether a user may perform an operation, and why.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct AccessDecision {
+    pub allowed: bool,
+    /// `admin_permission`, `deny_rule`, `allow_rule`, `role`, `global_permission`, `open` or `no_rule`.
+    pub decided_by: String,
+    #[schema(required)]
+    pub rule: Option<AclRule>,
+    pub explanation: String,
+    /// What could make the answer differ from the expected one.
+    pub notes: Vec<String>,
+}
+
+impl From<Decision> for AccessDecision {
+    fn from(Decision { basis, rule, notes }: Decision) -> Self {
+        let (code, cause) = match basis {
+            Basis::AdminPermission => ("admin_permission", "the admin permission beats every rule"),
+            Basis::DenyRule => ("deny_rule", "a rule forbids it"),
+            Basis::AllowRule => ("allow_rule", "a rule permits it"),
+            Basis::Role => ("role", "the user's role permits it"),
+            Basis::GlobalPermission => ("global_permission", "a global permission of the user covers it"),
+            Basis::Open => ("open", "no rule reserves this name, so it is open to every account"),
+            Basis::NoRule => ("no_rule", "no rule, role or global permission covers it"),
+        };
+        let explanation = match &rule {
+            Some(rule @ Rule { grant: Some(grant), .. }) => format!("a {grant} grant permits it: {rule}"),
+            Some(rule) => format!("{cause}: {rule}"),
+            None => cause.to_owned(),
+        };
+        let rule = rule.as_ref().map(AclRule::from);
+        Self { allowed: basis.allows(), decided_by: code.to_owned(), rule, explanation, notes }
+    }
+}
+
+/// A principal that is copied from a list must not be taken for another user's name.
+pub fn user_of(typed: &str) -> &str {
+    typed.strip_prefix(USER_PREFIX).unwrap_or(typed)
+}
+
+/// The broker stores what Kafka does, but a mistyped deny rule would only seem to protect something.
+pub fn check_can_match(rule: &Rule) -> Result<(), String> {
+    rule.validate().map_err(|error| error.to_string())?;
+    if rule.user().is_none_or(str::is_empty) {
+        return Err("the principal must be `User:` followed by a name or by `*`".to_owned());
+    }
+    if Host::parse(&rule.host) == Host::Nobody {
+        return Err("the host must be an IP address or a network, not a name".to_owned());
+    }
+    let operations = rule.resource.operations();
+    if rule.operation != Operation::All && !operations.contains(&rule.operation) {
+        let names = Vec::from_iter(operations.iter().map(ToString::to_string));
+        return Err(format!("a {} has only these operations: all, {}", rule.resource, names.join(", ")));
+    }
+    let names_topics =
+        matches!(rule.prefix(), Some("" | "." | "..")) || TopicName::new(rule.name.as_bytes()).is_ok();
+    if rule.resource == ResourceType::Topic && !names_topics {
+        return Err("no topic can match: give one name or one prefix".to_owned());
+    }
+    Ok(())
 }
 
 /// Those of `rules` that the user's grants do not stand for.

@@ -442,6 +442,9 @@ impl Admin {
             R::UnlockUser { username, address } => users::unlock(ctx, id, username, address),
             R::GrantAcl(acl) => users::change_acl(ctx, id, Command::Grant, acl),
             R::RevokeAcl(acl) => users::change_acl(ctx, id, Command::Revoke, acl),
+            R::CheckAccess(question) => {
+                ready(Payload::Decision(Box::new(auth::check_access(ctx, &question)?)))
+            }
             R::AddRules { rules } => acls::change(ctx, id, Command::AddRules, rules),
             R::RemoveRules { rules } => acls::change(ctx, id, Command::RemoveRules, rules),
             R::ListRules { filter, after } => ready(Payload::Rules(acls::list(

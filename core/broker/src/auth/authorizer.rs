@@ -9,6 +9,7 @@
 
 use metadata::cluster::Matches;
 use types::acl::{GrantKind, Operations, ResourceType};
+use wire::access::Basis;
 
 use super::access::session_user;
 use crate::api::session::{Operation, Permissions, Resource, Role, Session};
@@ -21,7 +22,16 @@ pub(crate) fn authorize(
     operation: Operation,
     resource: Resource<'_>,
 ) -> bool {
-    Rights::of(ctx, session, resource).permits(operation, least_role(operation, resource))
+    decide(ctx, session, operation, resource).allows()
+}
+
+pub(super) fn decide(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> Basis {
+    Rights::of(ctx, session, resource).decide(operation, least_role(operation, resource))
 }
 
 /// For a request that another role may make than its operation suggests. Kafka's `Alter` on the cluster, for one,
@@ -146,6 +156,7 @@ impl Rights {
             return rights;
         };
         if user.permissions.admin {
+            rights.permissions = user.permissions;
             rights.rules.allowed = Operations::ALL;
             rights.rules.explicit = Operations::ALL;
             return rights;
@@ -165,12 +176,25 @@ impl Rights {
     }
 
     fn permits(&self, operation: Operation, least_role: Option<Role>) -> bool {
-        if self.rules.denied.contains(operation) {
-            return false;
+        self.decide(operation, least_role).allows()
+    }
+
+    fn decide(&self, operation: Operation, least_role: Option<Role>) -> Basis {
+        if self.permissions.admin {
+            Basis::AdminPermission
+        } else if self.rules.denied.contains(operation) {
+            Basis::DenyRule
+        } else if self.rules.allowed.contains(operation) {
+            Basis::AllowRule
+        } else if least_role.is_some() && self.role >= least_role {
+            Basis::Role
+        } else if !self.needs_no_rule(operation) {
+            Basis::NoRule
+        } else if self.is_open {
+            Basis::Open
+        } else {
+            Basis::GlobalPermission
         }
-        self.rules.allowed.contains(operation)
-            || least_role.is_some() && self.role >= least_role
-            || self.needs_no_rule(operation)
     }
 
     fn needs_no_rule(&self, operation: Operation) -> bool {

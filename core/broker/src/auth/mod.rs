@@ -5,6 +5,7 @@
 
 mod access;
 mod authorizer;
+mod check;
 mod declared;
 mod login;
 mod seed;
@@ -30,6 +31,7 @@ pub(crate) use access::{
 pub(crate) use authorizer::{
     authorize, authorize_any_topic, authorize_every_topic, is_denied, is_granted, monitors, operations,
 };
+pub(crate) use check::check_access;
 pub(crate) use declared::permits;
 pub(crate) use login::locked_users;
 

@@ -37,7 +37,7 @@ pub struct Matches {
 }
 
 impl Rules {
-    /// A client of unknown address matches the host of every deny rule, and of no allow rule.
+    /// Sums up the rules of the user and of `User:*` that cover the resource.
     #[must_use]
     pub fn matches(&self, user: &str, address: Option<IpAddr>, resource: Resource<'_>) -> Matches {
         let mut found = Matches::default();
@@ -45,7 +45,7 @@ impl Rules {
             for (rule, host) in index.covering(resource.name()).flatten() {
                 let allows = rule.effect == Effect::Allow;
                 found.is_named |= allows && rule.prefix() != Some("");
-                let applies = host.matches(address).unwrap_or(!allows);
+                let applies = applies_to(rule, *host, address);
                 if applies && allows {
                     found.allowed.insert(rule.operations());
                     if rule.grant.is_none() {
@@ -59,12 +59,29 @@ impl Rules {
         found
     }
 
+    /// The rules that [`Rules::matches`] looks at, each with whether it applies to the address. The user's own come
+    /// first, and among those the narrower patterns.
+    #[must_use]
+    pub fn covering(&self, user: &str, address: Option<IpAddr>, resource: Resource<'_>) -> Vec<(Rule, bool)> {
+        let mut found = Vec::new();
+        for index in self.indexes(user, resource.kind()) {
+            for (rule, host) in index.covering(resource.name()).flatten() {
+                found.push((rule.clone(), applies_to(rule, *host, address)));
+            }
+        }
+        found
+    }
+
     /// Whether anybody is allowed to use this group or transactional id by a pattern other than `*`.
     #[must_use]
     pub fn reserves(&self, resource: Resource<'_>) -> bool {
-        self.reserving
-            .get(&resource.kind())
-            .is_some_and(|index| index.covering(resource.name()).next().is_some())
+        self.reserving_rule(resource).is_some()
+    }
+
+    /// One of the rules because of which [`Rules::reserves`] holds.
+    #[must_use]
+    pub fn reserving_rule<'a>(&'a self, resource: Resource<'a>) -> Option<&'a Rule> {
+        self.reserving.get(&resource.kind())?.covering(resource.name()).next()?.keys().next()
     }
 
     /// Whether any rule denies something to the user, on whichever host.
@@ -180,6 +197,11 @@ impl Rules {
         let allowing = Vec::from_iter(own.filter(|rule| rule.effect == Effect::Allow).cloned());
         self.remove(&allowing);
     }
+}
+
+/// A client of unknown address matches the host of every deny rule, and of no allow rule.
+fn applies_to(rule: &Rule, host: Host, address: Option<IpAddr>) -> bool {
+    host.matches(address).unwrap_or(rule.effect == Effect::Deny)
 }
 
 /// Allowing `*` to one user, or letting one monitor a group, must not stop every other application.

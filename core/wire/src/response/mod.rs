@@ -164,6 +164,8 @@ pub enum Payload {
     Trash(crate::trash::TrashPage),
     /// One page of ACL rules.
     Rules(RulePage),
+    /// What the authorizer would decide.
+    Decision(Box<crate::access::Decision>),
     /// The result of a step of `tier`.
     Tier(crate::tier::Response),
     TierStatus(Box<crate::tier_status::Status>),

@@ -1,13 +1,14 @@
 //! `malachi acl`: manages ACL rules, and the grants that are short for some.
 
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::Client;
-use types::TopicName;
-use types::acl::{Effect, Filter, Host, Operation, PatternType, Resource, ResourceType, Rule, WILDCARD};
+use types::acl::{Effect, Filter, Operation, PatternType, Resource, Rule, WILDCARD};
 use types::collections::SharedSort;
 use views::access;
+use wire::access::Question;
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
@@ -27,6 +28,11 @@ pub(crate) enum Command {
     Add(RuleArgs),
     /// Remove a rule, even if it is part of a grant
     Remove(RuleArgs),
+    /// Say whether a user may perform an operation, and which rule decides
+    ///
+    /// Give the exact name of the resource, not a prefix. Exits with 0 if the operation is allowed, and with 2 if it
+    /// is denied.
+    Check(Check),
 }
 
 /// Arguments of `acl list`.
@@ -86,6 +92,28 @@ pub(crate) struct RuleArgs {
     connect: ConnectArgs,
 }
 
+/// Arguments of `acl check`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Check {
+    /// User name
+    #[arg(value_name = "USER")]
+    name: String,
+    /// Operation. Producing is write, and consuming is read on both the topic and the group
+    #[arg(value_parser = PossibleValuesParser::new(Operation::ALL.map(Operation::name))
+        .try_map(|name| Operation::from_name(&name).ok_or("unknown operation")))]
+    operation: Operation,
+    #[command(flatten)]
+    resource: ResourceArgs,
+    /// The client's IP address. Without it, deny rules for single addresses apply, and such allow rules do not
+    #[arg(long, value_name = "ADDRESS")]
+    from: Option<IpAddr>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct ResourceArgs {
@@ -103,20 +131,25 @@ struct ResourceArgs {
     cluster: bool,
 }
 
+impl ResourceArgs {
+    fn resource(&self) -> Resource<'_> {
+        match self {
+            Self { cluster: true, .. } => Resource::Cluster,
+            Self { group: Some(name), .. } => Resource::Group(name.as_bytes()),
+            Self { transactional_id: Some(name), .. } => Resource::TransactionalId(name.as_bytes()),
+            Self { topic, .. } => Resource::Topic(topic.as_deref().unwrap_or_default().as_bytes()),
+        }
+    }
+}
+
 impl RuleArgs {
     fn rule(&self) -> Rule {
-        let resource = match &self.resource {
-            ResourceArgs { cluster: true, .. } => Resource::Cluster,
-            ResourceArgs { group: Some(name), .. } => Resource::Group(name.as_bytes()),
-            ResourceArgs { transactional_id: Some(name), .. } => Resource::TransactionalId(name.as_bytes()),
-            ResourceArgs { topic, .. } => Resource::Topic(topic.as_deref().unwrap_or_default().as_bytes()),
-        };
+        let resource = self.resource.resource();
         let (pattern, name) = match resource.name().strip_suffix(b"*") {
             Some(prefix) if !prefix.is_empty() && !self.literal => (PatternType::Prefixed, prefix),
             _ => (PatternType::Literal, resource.name()),
         };
-        // A principal that is copied from a list must not become a rule that matches nobody.
-        let user = self.name.strip_prefix(types::acl::USER_PREFIX).unwrap_or(&self.name);
+        let user = access::user_of(&self.name);
         Rule {
             effect: self.effect,
             pattern,
@@ -133,6 +166,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Revoke(args) => revoke(args).await,
         Command::Add(args) => add(args).await,
         Command::Remove(args) => remove(args).await,
+        Command::Check(args) => return check(args).await,
     }?;
     Ok(ExitCode::SUCCESS)
 }
@@ -198,8 +232,7 @@ pub(super) fn print_rules(rules: &[Rule], as_json: bool) -> anyhow::Result<()> {
 
 async fn add(args: RuleArgs) -> anyhow::Result<()> {
     let rule = args.rule();
-    rule.validate().map_err(failure::usage)?;
-    check_can_match(&rule).map_err(failure::usage)?;
+    access::check_can_match(&rule).map_err(failure::usage)?;
     anyhow::ensure!(
         args.literal || rule.prefix() == Some("") || !rule.name.contains('*'),
         failure::usage("only a final '*' is a wildcard; add --literal if the name itself has one")
@@ -212,22 +245,28 @@ async fn add(args: RuleArgs) -> anyhow::Result<()> {
     Ok(print::line(&format_args!("added: {}", print::printable(&rule.to_string())))?)
 }
 
-/// The broker stores what Kafka does, but a mistyped deny rule would only seem to protect something.
-fn check_can_match(rule: &Rule) -> Result<(), String> {
-    if Host::parse(&rule.host) == Host::Nobody {
-        return Err("--from takes an IP address or a network, not a name".to_owned());
+async fn check(args: Check) -> anyhow::Result<ExitCode> {
+    let resource = args.resource.resource();
+    let question = Question {
+        user: access::user_of(&args.name).to_owned(),
+        address: args.from,
+        operation: args.operation,
+        resource_type: resource.kind(),
+        name: print::lossy(resource.name()),
+    };
+    question.resource().map_err(failure::usage)?;
+    let client = args.connect.open(connect::ADMIN).await?;
+    let decision = access::AccessDecision::from(client.check_access(question).await?);
+    if args.json {
+        print::json(&decision)?;
+    } else {
+        let verdict = if decision.allowed { "allowed" } else { "denied" };
+        print::line(&format_args!("{verdict}: {}", print::printable(&decision.explanation)))?;
+        for note in &decision.notes {
+            print::note(&print::printable(note));
+        }
     }
-    let operations = rule.resource.operations();
-    if rule.operation != Operation::All && !operations.contains(&rule.operation) {
-        let names = Vec::from_iter(operations.iter().map(ToString::to_string));
-        return Err(format!("a {} has only these operations: all, {}", rule.resource, names.join(", ")));
-    }
-    let names_topics =
-        matches!(rule.prefix(), Some("" | "." | "..")) || TopicName::new(rule.name.as_bytes()).is_ok();
-    if rule.resource == ResourceType::Topic && !names_topics {
-        return Err("no topic can match: --topic takes one name, or a prefix followed by '*'".to_owned());
-    }
-    Ok(())
+    Ok(if decision.allowed { ExitCode::SUCCESS } else { ExitCode::from(2) })
 }
 
 async fn remove(args: RuleArgs) -> anyhow::Result<()> {

@@ -76,6 +76,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::ListGroups
             | ApiKey::ListPolicies
             | ApiKey::ListRules
+            | ApiKey::CheckAccess
             | ApiKey::ListSegments
             | ApiKey::ListTopics
             | ApiKey::ListTrash

@@ -2,6 +2,7 @@
 
 use types::acl::{Effect, Filter, Rule};
 use types::{Codec, limits};
+use wire::access::{Decision, Question};
 use wire::{Payload, Request};
 
 use super::Client;
@@ -24,6 +25,14 @@ impl Client {
             if after.is_none() {
                 return Ok(rules);
             }
+        }
+    }
+
+    /// Says whether a user may perform an operation, and what decides that.
+    pub async fn check_access(&self, question: Question) -> Result<Decision, Error> {
+        match self.call(Request::CheckAccess(Box::new(question))).await? {
+            Payload::Decision(decision) => Ok(*decision),
+            _ => Err(unexpected_payload()),
         }
     }
 

@@ -1,6 +1,7 @@
 //! `/api/v1`: one module per area, each of which registers its routes with their OpenAPI description.
 
 mod accept_loss;
+mod acl_rules;
 mod changes;
 mod cluster;
 mod config;
@@ -42,6 +43,7 @@ fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::with_openapi(openapi::base())
         .merge(session::routes())
         .merge(users::routes())
+        .merge(acl_rules::routes())
         .merge(user_transfer::routes())
         .merge(policies::routes())
         .merge(config::routes())

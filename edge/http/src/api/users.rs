@@ -16,6 +16,7 @@ use views::wire_name;
 use wire::request::Acl;
 use wire::{Payload, Reason, Request};
 
+use super::acl_rules::select_rules;
 use super::name_paging::NamePaging;
 use super::{ACKNOWLEDGED, Acknowledged, Admin, ApiError, Caller, Json, Path, Shared, Success};
 
@@ -28,7 +29,6 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(set_permissions))
         .routes(routes!(unlock_user))
         .routes(routes!(list_acls, grant_acl, revoke_acl))
-        .routes(routes!(list_acl_rules))
         .routes(routes!(list_lockouts))
 }
 
@@ -281,46 +281,11 @@ pub(crate) async fn list_acls(
     Ok(Json(AclList { s: Success::Ok, acls, rules, next }))
 }
 
-#[derive(Serialize, ToSchema)]
-struct AclRuleList {
-    s: Success,
-    rules: Vec<AclRule>,
-    /// Pass this as `after` to get the next page. Absent on the last page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-}
-
-/// List the ACL rules of all principals
-#[utoipa::path(get, path = "/api/v1/acls", tag = "access", params(NamePaging),
-    responses((status = 200, description = "A page of rules", body = AclRuleList)))]
-async fn list_acl_rules(Admin(mut caller): Admin, paging: NamePaging) -> Result<Json<AclRuleList>, ApiError> {
-    let rules = select_rules(&mut caller, Filter::default()).await?;
-    let key = |rule: &Rule| format!("{rule} {}", rule.grant.map_or("-", |grant| grant.name()));
-    let (rules, next) = paging.select(rules, key);
-    Ok(Json(AclRuleList { s: Success::Ok, rules: rules.iter().map(AclRule::from).collect(), next }))
-}
-
 /// The user's own rules, and those for every user.
 async fn rules_for(caller: &mut Caller, user: &str) -> Result<Vec<Rule>, ApiError> {
     let mut rules = select_rules(caller, Filter::of_user(user)).await?;
     rules.extend(select_rules(caller, Filter::of_user(WILDCARD)).await?);
     Ok(rules)
-}
-
-async fn select_rules(caller: &mut Caller, filter: Filter) -> Result<Vec<Rule>, ApiError> {
-    let mut rules = Vec::new();
-    let mut after = None;
-    loop {
-        let request = Request::ListRules { filter: Box::new(filter.clone()), after };
-        let Payload::Rules(page) = caller.request(request).await? else {
-            return Err(ApiError::unexpected_reply());
-        };
-        rules.extend(page.rules);
-        after = page.next;
-        if after.is_none() {
-            return Ok(rules);
-        }
-    }
 }
 
 #[derive(Deserialize, ToSchema)]

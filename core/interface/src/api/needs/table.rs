@@ -169,6 +169,7 @@ fn of_wire(request: &R) -> Needs<'_> {
         R::ListRules { filter, .. } if filter.principal.is_some() => {
             on_cluster_as(Role::Admin, Describe).reported(Cluster)
         }
+        R::CheckAccess(_) => on_cluster_as(Role::Admin, Describe).reported(Cluster),
         // A backup must not miss a deny rule.
         R::ListRules { .. } => on_cluster_as(Role::Admin, Describe).fresh(Cluster),
         R::DescribeUsers { from: Some(user), .. } | R::ListAcls { username: Some(user) } => {

@@ -7,5 +7,6 @@ mod deny;
 mod logins;
 mod overload;
 mod quotas;
+mod rules;
 mod settings;
 mod tls;

@@ -335,6 +335,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ChangeOwnPassword { .. }
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
+        | Request::CheckAccess(_)
         | Request::AddRules { .. }
         | Request::RemoveRules { .. }
         | Request::Backup(_)

@@ -35,6 +35,7 @@ const STOPPED: &[(Denied, &str)] = &[
     (Group(Delete), "delete_group"),
     (Cluster(Describe), "cluster_status describe_ring list_flags upgrade_status tier_status explain"),
     (Cluster(Describe), "list_users list_users_v2 list_users_page describe_users list_acls list_rules"),
+    (Cluster(Describe), "check_access"),
     (Cluster(Alter), "change_node reshard rebalance enable_flag finalize_upgrade tier"),
     (Cluster(Alter), "create_user create_user_with_role import_user delete_user change_password unlock_user"),
     (Cluster(Alter), "set_role set_permissions grant_acl revoke_acl add_rules remove_rules"),
@@ -101,6 +102,15 @@ fn request(key: ApiKey, denied: Denied) -> Request {
         (ApiKey::Explain, Group(_)) => Subject::Group { topic, group }.to_bytes(),
         (ApiKey::Explain, _) => Subject::Node { node: NodeId(1) }.to_bytes(),
         (ApiKey::Configure | ApiKey::DescribeConfig, Topic(_)) => ConfigScope::Topic(topic).to_bytes(),
+        (ApiKey::CheckAccess, _) => {
+            return Request::CheckAccess(Box::new(wire::access::Question {
+                user: "absent".to_owned(),
+                address: None,
+                operation: types::acl::Operation::Read,
+                resource_type: types::acl::ResourceType::Group,
+                name: "g".to_owned(),
+            }));
+        }
         (ApiKey::DefinePolicy, _) => return Request::DefinePolicy { name: text("p"), json: "{}".into() },
         (ApiKey::Tier, _) => wire::tier::Request::BackUpNow.to_bytes(),
         (_, Topic(_)) => topic.to_bytes(),

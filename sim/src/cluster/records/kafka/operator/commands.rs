@@ -191,6 +191,15 @@ fn role(key: ApiKey) -> Role {
         Key::GrantAcl => harmless(|_, to| Wire::GrantAcl(acl(to))),
         Key::AddRules => harmless(|_, to| Wire::AddRules { rules: deny_rules(to) }),
         Key::RemoveRules => harmless(|_, to| Wire::RemoveRules { rules: deny_rules(to) }),
+        Key::CheckAccess => harmless(|_, _| {
+            Wire::CheckAccess(Box::new(wire::access::Question {
+                user: USER.to_owned(),
+                address: None,
+                operation: types::acl::Operation::Read,
+                resource_type: types::acl::ResourceType::Group,
+                name: "g".to_owned(),
+            }))
+        }),
         Key::ListRules => harmless(|_, _| Wire::ListRules { filter: Box::default(), after: None }),
         Key::RevokeAcl => harmless(|_, to| Wire::RevokeAcl(acl(to))),
 

@@ -1,0 +1,89 @@
+//! Answers "may this user do that?". The authorizer decides, for a session as that user would have it. This module
+//! only finds the rule behind the decision.
+
+use types::acl::{Effect, WILDCARD};
+use wire::Reason;
+use wire::access::{Basis, Decision, Question};
+
+use super::authorizer::decide;
+use super::declared::permits;
+use crate::api::needs::Access;
+use crate::api::session::{Operation, Resource, Session, UserName};
+use crate::context::Context;
+
+pub(crate) fn check_access(ctx: &Context, question: &Question) -> Result<Decision, Reason> {
+    let resource = question.resource().map_err(|_| Reason::InvalidAcl)?;
+    let user = UserName::new(question.user.as_bytes()).map_err(|_| Reason::InvalidUsername)?;
+    let account = ctx.meta.cluster().user(user.as_str());
+    let revision = account.map_or(Session::NO_ACCOUNT, |account| account.revision.0);
+    let session = Session { address: question.address, ..Session::new(user.as_str().into(), revision) };
+
+    let mut decision = explain_request(ctx, &session, question.operation, resource);
+    if account.is_none() {
+        let note = "There is no such account, so only rules apply, as they do to a certificate of that name.";
+        decision.notes.push(note.to_owned());
+    } else if decision.basis == Basis::NoRule {
+        decision.notes.extend(why_a_rule_is_needed(ctx, resource));
+    }
+    Ok(decision)
+}
+
+/// Creating and deleting a topic also depend on other rules than those for that operation on the topic.
+fn explain_request(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> Decision {
+    let direct = explain(ctx, session, operation, resource);
+    let access = match (operation, resource) {
+        (Operation::Create, Resource::Topic(name)) => Access::CreateTopic(name),
+        (Operation::Delete, Resource::Topic(_)) => Access::DeleteTopic,
+        _ => return direct,
+    };
+    let is_permitted = permits(ctx, session, access, resource.name());
+    if is_permitted == direct.basis.allows() {
+        direct
+    } else if is_permitted {
+        explain(ctx, session, operation, Resource::Cluster)
+    } else {
+        explain(ctx, session, Operation::Describe, resource)
+    }
+}
+
+fn explain(ctx: &Context, session: &Session, operation: Operation, resource: Resource<'_>) -> Decision {
+    let basis = decide(ctx, session, operation, resource);
+    let mut decision = Decision { basis, rule: None, notes: Vec::new() };
+    if basis == Basis::AdminPermission {
+        return decision;
+    }
+    let deciding_effect = if basis.allows() { Effect::Allow } else { Effect::Deny };
+    for (rule, applies) in ctx.meta.cluster().rules().covering(&session.user, session.address, resource) {
+        if !rule.operations().contains(operation) {
+            continue;
+        }
+        if &*rule.host != WILDCARD && decision.notes.is_empty() {
+            decision.notes.push(format!("The client's address can change the answer: {rule}."));
+        }
+        if applies && rule.effect == deciding_effect && decision.rule.is_none() {
+            decision.rule = Some(rule);
+        }
+    }
+    decision
+}
+
+fn why_a_rule_is_needed(ctx: &Context, resource: Resource<'_>) -> Option<String> {
+    let config = &ctx.rt.config;
+    match resource {
+        Resource::Topic(_) if config.acl_strict => {
+            Some("MALACHI_ACL_STRICT turns the global produce and consume permissions off.".to_owned())
+        }
+        Resource::Group(_) | Resource::TransactionalId(_) if config.group_acl_strict => {
+            Some("With MALACHI_GROUP_ACL_STRICT, no group or transactional id is open.".to_owned())
+        }
+        _ => {
+            let rule = ctx.meta.cluster().rules().reserving_rule(resource)?;
+            Some(format!("A rule reserves this name: {rule}."))
+        }
+    }
+}
