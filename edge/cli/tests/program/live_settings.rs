@@ -168,3 +168,17 @@ fn topic_inherits_broker_configs_and_marks_those_without_effect() {
     let described = ok(fixture, "topic describe t");
     assert!(described.contains("retention.bytes\t9 (default)\nflush.ms\t5 (no effect)"), "{described}");
 }
+
+#[test]
+fn http_takes_units_and_previews_the_risks_that_the_cli_asks_about() {
+    let (fixture, api) = with_console(Fixture::new());
+    let _broker = fixture.start();
+    let api = api.login("admin", "admin123");
+    let change = |value: &str| json!({ "settings": { "trash.retention.ms": value } });
+    api.send("PATCH", "/api/v1/config", &change("2h").to_string()).ok();
+    assert!(fixture.run("config get trash.retention.ms").unwrap().contains("7200000"));
+
+    let preview = |value: &str| api.post("/api/v1/config/preview", change(value)).ok();
+    assert_eq!(preview("1h")["risks"], json!(["older topics in the trash are permanently deleted"]));
+    assert!(preview("3h")["risks"].is_null());
+}

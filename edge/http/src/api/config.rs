@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use client::topic_setup::Change;
 use serde::Deserialize;
-use types::settings::{self, Scope};
+use types::settings::{self, Changes, Scope};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::config::LiveConfig;
+use views::config::{LiveConfig, may_have_risks, plain_value};
 use wire::request::{ConfigScope, SettingChanges};
 use wire::{Reason, Request};
 
 use super::policies::{self, RetentionPreview};
+use super::source::ask;
 use super::{ACKNOWLEDGED, Acknowledged, ApiError, Caller, Json, Query, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
@@ -50,19 +51,22 @@ impl Target {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ConfigChanges {
-    /// New values by name, such as `retention.ms`. Null removes a value.
+    /// New values by name, such as `retention.ms`. A value may have a unit, as in `7d` or `10GiB`. Null removes a value.
     settings: BTreeMap<String, Option<String>>,
 }
 
 impl ConfigChanges {
     /// The client protocol's refusal has no room to say which setting is invalid.
-    fn checked(self, scope: Scope) -> Result<SettingChanges, ApiError> {
-        let mut changes = SettingChanges::default();
-        for (name, value) in self.settings {
+    fn checked(self, scope: Scope) -> Result<Changes, ApiError> {
+        let mut changes = Changes::new();
+        for (name, mut value) in self.settings {
+            if let Some(definition) = settings::definition(&name) {
+                value = value.map(|text| plain_value(definition, text.trim()));
+            }
             settings::check(scope, &name, value.as_deref()).map_err(|error| {
                 ApiError::from(Reason::invalid_setting(scope)).with_message(error.to_string())
             })?;
-            changes.0.push((name.into(), value.map(Into::into)));
+            changes.insert(name, value);
         }
         Ok(changes)
     }
@@ -87,7 +91,7 @@ async fn configure(
     Json(body): Json<ConfigChanges>,
 ) -> Result<Json<Acknowledged>, ApiError> {
     let scope = target.scope()?;
-    let settings = body.checked(scope.kind())?;
+    let settings = body.checked(scope.kind())?.into();
     caller.request(Request::Configure { scope, settings, dry_run: false }).await?;
     Ok(ACKNOWLEDGED)
 }
@@ -97,11 +101,20 @@ async fn configure(
     request_body = ConfigChanges,
     responses((status = 200, description = "Nothing has changed", body = RetentionPreview)))]
 async fn preview_configure(
-    caller: Caller,
+    mut caller: Caller,
     Query(target): Query<Target>,
     Json(body): Json<ConfigChanges>,
 ) -> Result<Json<RetentionPreview>, ApiError> {
     let scope = target.scope()?;
-    let settings = body.checked(scope.kind())?;
-    policies::preview(caller, Change::Configure(&scope, &settings)).await
+    let changes = body.checked(scope.kind())?;
+    let mut risks = Vec::new();
+    if scope == ConfigScope::Cluster && may_have_risks(&changes) {
+        let json = ask!(caller, Request::DescribeConfig { scope: ConfigScope::Cluster }, Policies)?;
+        let current: LiveConfig = serde_json::from_slice(&json).map_err(|_| ApiError::unexpected_reply())?;
+        risks.extend(current.risks_of(&changes).into_iter().map(|risk| risk.effect.to_owned()));
+    }
+    let settings = SettingChanges::from(changes);
+    let Json(mut preview) = policies::preview(caller, Change::Configure(&scope, &settings)).await?;
+    preview.risks = (!risks.is_empty()).then_some(risks);
+    Ok(Json(preview))
 }

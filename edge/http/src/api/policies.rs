@@ -174,6 +174,9 @@ fn checked(settings: &serde_json::Value) -> Result<String, ApiError> {
 #[derive(Serialize, ToSchema)]
 pub(super) struct RetentionPreview {
     topics: Vec<RetentionLoss>,
+    /// Other harm that a change of the cluster's settings does, such as deleting backups. Absent if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) risks: Option<Vec<String>>,
 }
 
 /// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
@@ -197,7 +200,7 @@ pub(super) async fn preview(
         bytes,
         may_be_more,
     };
-    Ok(Json(RetentionPreview { topics: losses.into_iter().map(view).collect() }))
+    Ok(Json(RetentionPreview { topics: losses.into_iter().map(view).collect(), risks: None }))
 }
 
 /// Predict what defining a policy would delete

@@ -1,64 +1,16 @@
 //! `malachi config get`, `set` and `unset`: the settings of a running cluster, its policies and its topics.
 
-use std::cmp::Ordering;
 use std::process::ExitCode;
 
 use client::Client;
 use client::topic_setup::{Change, ConfigScope, SettingChanges};
 use types::settings::{self, Changes, Definition, Scope};
-use views::config::{ConfigSource, ConfigValue, LiveConfig};
+use views::config::{ConfigSource, ConfigValue, LiveConfig, Risk, may_have_risks, plain_value};
 
 use crate::command::consent::Consent;
 use crate::connect::{self, ConnectArgs};
+use crate::failure;
 use crate::print::{self, Table};
-use crate::{failure, units};
-
-/// A setting of the cluster whose change in one direction does harm that no preview of retention shows.
-struct Risk {
-    name: &'static str,
-    /// How the new value compares with the old one.
-    direction: Ordering,
-    effect: &'static str,
-}
-
-const RISKS: [Risk; 8] = [
-    Risk {
-        name: "producer.id.expiration.ms",
-        direction: Ordering::Less,
-        effect: "a Kafka producer's late retry can be stored twice",
-    },
-    Risk {
-        name: "trash.retention.ms",
-        direction: Ordering::Less,
-        effect: "older topics in the trash are permanently deleted",
-    },
-    Risk {
-        name: "tier.kept.period.ms",
-        direction: Ordering::Less,
-        effect: "older backups are permanently deleted",
-    },
-    Risk {
-        name: "tier.kept.spacing.ms",
-        direction: Ordering::Greater,
-        effect: "some of the kept backups are permanently deleted",
-    },
-    Risk {
-        name: "kafka.group.retention.ms",
-        direction: Ordering::Less,
-        effect: "the offsets of empty Kafka groups are deleted sooner",
-    },
-    Risk {
-        name: "kafka.transactional.id.retention.ms",
-        direction: Ordering::Less,
-        effect: "unused transactional ids are deleted sooner",
-    },
-    Risk { name: "replication.factor", direction: Ordering::Less, effect: "new records have fewer replicas" },
-    Risk {
-        name: "vnode.replication.factor",
-        direction: Ordering::Less,
-        effect: "the metadata of topics has fewer replicas",
-    },
-];
 
 /// Subcommands of `config` that ask a broker.
 #[derive(Debug, clap::Subcommand)]
@@ -196,22 +148,6 @@ fn wrong_scope(definition: &Definition, scope: Scope) -> anyhow::Error {
     failure::usage(format!("{} is not a {scope} setting; {advice}", definition.name))
 }
 
-/// Replaces `on`, `off` and units by the plain value that the broker stores.
-fn plain_value(definition: &Definition, text: &str) -> String {
-    let plain = match text {
-        _ if definition.name == settings::LOG_LEVEL => Some(text.to_ascii_uppercase()),
-        "off" => definition.kind.off().map(str::to_owned),
-        "on" if definition.kind == settings::Kind::Boolean => Some("true".to_owned()),
-        _ if text.parse::<i128>().is_ok() => None,
-        _ if definition.name.ends_with(".ms") => units::parse_millis(text).ok().map(|ms| ms.to_string()),
-        _ if definition.name.ends_with(".bytes") => {
-            units::parse_size(text).ok().map(|bytes| bytes.to_string())
-        }
-        _ => None,
-    };
-    plain.unwrap_or_else(|| text.to_owned())
-}
-
 fn checked(scope: Scope, edits: Vec<Edit<'_>>) -> anyhow::Result<Changes> {
     let mut changes = Changes::new();
     for edit in edits {
@@ -245,15 +181,12 @@ async fn change(target: &Target, consent: Consent, edits: Vec<Edit<'_>>) -> anyh
 }
 
 async fn confirm_risks(client: &Client, consent: Consent, changes: &Changes) -> anyhow::Result<()> {
-    for Risk { name, direction, effect } in RISKS {
-        let Some(new) = changes.get(name) else { continue };
-        let config = read(client, ConfigScope::Cluster).await?;
-        let Some(current) = config.settings.iter().find(|setting| setting.name == name) else { continue };
-        let new: u64 = new.as_ref().or(current.overridden.as_ref()).unwrap_or(&current.value).parse()?;
-        if new.cmp(&current.value.parse::<u64>()?) == direction {
-            print::note(&format_args!("After this change, {effect}."));
-            consent.confirm(&format!("this change of {name}"))?;
-        }
+    if !may_have_risks(changes) {
+        return Ok(());
+    }
+    for Risk { name, effect, .. } in read(client, ConfigScope::Cluster).await?.risks_of(changes) {
+        print::note(&format_args!("After this change, {effect}."));
+        consent.confirm(&format!("this change of {name}"))?;
     }
     Ok(())
 }
