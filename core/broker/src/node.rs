@@ -588,9 +588,8 @@ impl Node {
                     self.groups.on_barrier(deps!(self, groups), scope, confirmed)
                 }
                 Barrier::Retention | Barrier::OrphanGc => self.maintenance.on_barrier(ctx, tag, confirmed),
-                Barrier::Job(tag) => self.complete_job(tag, confirmed),
+                Barrier::Job(tag) | Barrier::Census(tag) => self.complete_job(tag, confirmed),
                 Barrier::Growth(node, call) => admin::growth::on_barrier(ctx, node, call, confirmed),
-                Barrier::Census(job) => self.admin.on_census_barrier(deps!(self, admin), job, confirmed),
                 Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),
             },
         }

@@ -23,14 +23,15 @@ use peer::message::ForwardReply;
 use types::{Codec, Incarnation, Instant, NodeId, limits};
 use wire::Reason;
 
-use super::census::{Barriers, Census, Question};
-use super::cluster_wide::Waiter;
-use super::{Outcome, PENDING, finish, forward, respond, response_body, topics};
+use super::census::Barriers;
+use super::census::topics::Summarize;
+use super::{Admin, Outcome, PENDING, finish, forward, respond, response_body, topics};
 use crate::api::event::{CallId, RequestId};
 use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::budget::{Reserve, Table};
 use crate::context::Context;
+use crate::jobs::Jobs;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::{CLUSTER, admission};
 use crate::runtime::CallResult;
@@ -151,14 +152,17 @@ impl Capacity {
         if self.reserve.take_several(&request.user, &key, count, ctx.rt.now) { Ok(()) } else { unrationed }
     }
 
-    pub(super) fn on_call(&mut self, ctx: &mut Context, census: &mut Census<Waiter>, result: CallResult) {
+    pub(super) fn on_call(&mut self, ctx: &mut Context, jobs: &mut Jobs<Admin>, result: CallResult) {
         let body = result.ok().and_then(|(_, response)| response_body(response).ok());
         let is_granted = body.and_then(|body| bool::from_bytes(body).ok());
         if self.stage == Stage::Asking && is_granted != Some(false) {
             self.has_turn = is_granted.is_some();
             self.stage = Stage::Counting;
             let vnodes = ctx.meta.all_vnodes();
-            return census.start(ctx, Waiter::Capacity, Question::Summary, Barriers::All, Some(vnodes));
+            return jobs.spawn(move |job| async move {
+                job.ask_vnodes(Summarize {}, Barriers::All, Some(vnodes)).await;
+                job.with_env(|env| env.admin.capacity.on_counted(env.deps.ctx)).await;
+            });
         }
         let now = ctx.rt.now;
         for request in self.queue.extract_if(.., |request| request.deadline <= now) {
@@ -175,7 +179,7 @@ impl Capacity {
     }
 
     /// A vnode that did not answer counts as it was last seen.
-    pub(super) fn on_counted(&mut self, ctx: &mut Context) {
+    fn on_counted(&mut self, ctx: &mut Context) {
         self.stage = Stage::Proposing;
         for request in std::mem::take(&mut self.queue) {
             let id = request.id;

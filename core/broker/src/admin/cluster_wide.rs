@@ -1,4 +1,4 @@
-//! The requests and background tasks that need a [`Census`](super::census::Census): what each asks, and what
+//! The requests and background tasks that need a census: what each asks, and what
 //! it does with the answer.
 
 use std::time::Duration;
@@ -6,17 +6,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use metadata::cluster::PolicyName;
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, TopicName, VnodeId, limits};
+use types::{Instant, TopicId, TopicName, VnodeId, limits};
 use wire::backup::{Request as Step, Response};
 use wire::request::{NodeChange, Subject};
 use wire::response::TopicSummaries;
 use wire::{Payload, Reason, Request as R, Str};
 
-use super::census::{Barriers, Question, Tally, sources};
+use super::census::topics::{
+    BoundPolicies, CountGroups, ExportTopic, ListGroups, ListTopics, Lowered, Summarize,
+};
+use super::census::usage::{HostedBy, NeedsRunning};
+use super::census::{Answers, Barriers, Question, sources};
+use super::job::Job;
 use super::raft_status::PartialReply;
 use super::{
-    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, preview, ready, resolve_topic,
-    ring, settings, trash, upgrade,
+    Admin, Deps, Outcome, cluster, inspect, page, policies, preview, ready, resolve_topic, ring, settings,
+    trash, upgrade,
 };
 use crate::api::event::RequestId;
 use crate::api::request::Request;
@@ -33,129 +38,243 @@ const SUMMARY_AGE_MIN: Duration = Duration::from_millis(100);
 /// A request for more ranges than this waits for new summaries, by which it is admitted.
 const RANGES_ON_OLD_SUMMARIES_MAX: u32 = 16;
 
-#[derive(Debug)]
-pub(super) enum Waiter {
-    Client(RequestId, Box<Call>),
-    Offsets(RequestId, Box<super::group_offsets::Pending>),
-    GroupTopics(Box<super::group_offsets::TopicSearch>),
-    Listing(RequestId),
-    Unsettled(RequestId),
-    PolicyPurge,
-    Summaries,
-    Capacity,
-    Directory,
-    /// The requests of this user.
-    TopicIds(std::sync::Arc<str>),
-}
-
-#[derive(Debug)]
-pub(super) struct Call {
-    session: Session,
-    request: R,
-    /// The earlier pages of a backup's list of topics.
-    names: Vec<Bytes>,
-    /// The vnodes that those pages lack.
-    missing: SortedSet<VnodeId>,
-}
-
 /// When each vnode was last asked for its summary.
 pub(super) type SummariesAsked = SortedMap<VnodeId, Instant>;
 
-/// The arguments of a census.
-type Inquiry = (Question, Barriers, Option<Vec<VnodeId>>);
+/// A client's request. Its needs are checked again after each census.
+#[derive(Clone, Debug)]
+struct Caller {
+    id: RequestId,
+    session: Session,
+    request: R,
+}
 
-/// The census that a request needs, if any.
-pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Result<Option<Inquiry>, Reason> {
-    // A backup leaves out a topic that is being deleted, whose replicas may be unreachable.
-    if let R::Backup(Step::Export { topic }) = request
-        && ctx.meta.resolve(topic).is_ok_and(|topic| topic.life.is_deleted())
-    {
-        return Err(Reason::NoSuchTopic);
+impl Caller {
+    fn check(&self, ctx: &Context) -> Result<(), Reason> {
+        needs::check(ctx, &self.session, &Request::Wire(self.request.clone()).needs())
     }
-    let has_partial_views = ctx.meta.has_partial_views();
-    let of_ring = |question, barriers| Some((question, barriers, None));
-    // Only a vnode's members have its committed positions.
-    let of_topic = |name: &Str, barriers, question: &dyn Fn(_) -> Question| {
-        let topic = resolve_topic(&ctx.meta, name)?;
-        let by_name = TopicName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::NoSuchTopic)?;
-        let vnode = ctx.meta.owner_of(topic).unwrap_or_else(|| ctx.meta.vnode_for_name(&by_name));
-        Ok((!ctx.meta.holds_positions(topic)).then(|| (question(topic), barriers, Some(vec![vnode]))))
-    };
-    Ok(match request {
-        R::ListTrash { topic, after, max } => {
-            let parse = |name: &Bytes| TopicName::new(name).map_err(|_| Reason::InvalidTopicName);
-            let name = topic.as_ref().map(parse).transpose()?;
-            let after = after.as_ref().map(|(name, id)| parse(name).map(|name| (name, *id))).transpose()?;
-            // During a ring change, the name's topics can be in two vnodes.
-            let is_settled = ctx.meta.cluster().topology().is_some_and(|it| it.pending.is_none());
-            let vnodes = name.as_ref().filter(|_| is_settled).map(|name| vec![ctx.meta.vnode_for_name(name)]);
-            let barriers = if name.is_some() { Barriers::All } else { Barriers::Peers };
-            Some((
-                Question::Trash(trash::Query { session: session.clone(), name, after, max: *max }),
-                barriers,
-                vnodes,
-            ))
+
+    fn ask<Q: Question>(
+        self,
+        admin: &mut Admin,
+        question: Q,
+        barriers: Barriers,
+        vnodes: Option<Vec<VnodeId>>,
+        resume: impl FnOnce(&mut Admin, &mut Deps<'_>, Answers<Q::Answer>) -> Outcome + 'static,
+    ) -> Outcome {
+        admin.after_census(self.id, question, barriers, vnodes, move |admin, deps, answers| {
+            self.check(deps.ctx)?;
+            resume(admin, deps, answers)
+        })
+    }
+
+    fn run(self, admin: &mut Admin, deps: &mut Deps<'_>) -> Outcome {
+        admin.run(deps, self.id, &self.session, self.request)
+    }
+}
+
+impl Admin {
+    /// Runs a request, after a census if it needs one.
+    pub(super) fn run_cluster_wide(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: R,
+    ) -> Outcome {
+        let caller = Caller { id, session: session.clone(), request: request.clone() };
+        let session = session.clone();
+        let meta = &deps.ctx.meta;
+        match request {
+            R::ListTrash { topic, after, max } => {
+                let parse = |name: &Bytes| TopicName::new(name).map_err(|_| Reason::InvalidTopicName);
+                let name = topic.as_ref().map(parse).transpose()?;
+                let after =
+                    after.as_ref().map(|(name, id)| parse(name).map(|name| (name, *id))).transpose()?;
+                // During a ring change, the name's topics can be in two vnodes.
+                let is_settled = meta.cluster().topology().is_some_and(|ring| ring.pending.is_none());
+                let vnodes = name.as_ref().filter(|_| is_settled).map(|name| vec![meta.vnode_for_name(name)]);
+                let barriers = if name.is_some() { Barriers::All } else { Barriers::Peers };
+                let question = trash::Query { session, name, after, max };
+                caller.ask(self, question, barriers, vnodes, move |_, deps, answers| {
+                    trash::list(deps.ctx, answers.complete()?, max)
+                })
+            }
+            R::ListTopics { prefix, after, max } => {
+                let question = ListTopics { session, prefix: shorten(&prefix), after: shorten(&after), max };
+                caller.ask(self, question, Barriers::Peers, None, move |_, _, answers| {
+                    let (topics, more) = page::take(answers.complete()?.into_values(), max);
+                    ready(Payload::Topics(TopicSummaries { topics, more }))
+                })
+            }
+            R::Backup(step @ (Step::Topics | Step::ReachableTopics { .. })) => {
+                self.serve(id, move |job| list_for_backup(job, caller, step))
+            }
+            R::DeletePolicy { name, force: false } => {
+                let name = name.unwrap_or_default();
+                policies::bindable_policy(meta, &name)?;
+                caller.ask(self, BoundPolicies {}, Barriers::Peers, None, move |_, deps, answers| {
+                    if answers.found.live.contains(&name) {
+                        return Err(Reason::PolicyInUse);
+                    }
+                    answers.complete()?;
+                    policies::delete(deps.ctx, id, name)
+                })
+            }
+            R::PreviewPolicy { name, json } => {
+                let name = PolicyName::new(name.as_deref().unwrap_or_default())
+                    .map_err(|_| Reason::InvalidPolicy)?;
+                self.preview(deps, caller, settings::Shared::Policy(name, policies::parse(&json)?))
+            }
+            R::PreviewConfigure { scope, settings: changes } => {
+                let changes = settings::parse(scope.kind(), &changes)?;
+                let new = settings::Shared::after(meta, &scope, changes)?;
+                self.preview(deps, caller, new)
+            }
+            R::ChangeNode { node, change, dry_run } => {
+                let barriers = if change == NodeChange::Remove { Barriers::All } else { Barriers::None };
+                caller.ask(self, HostedBy { node }, barriers, None, move |admin, deps, mut tally| {
+                    tally.found.demands.redact(deps.ctx, &session);
+                    let request = cluster::NodeChangeRequest::new(deps.ctx, node, change, dry_run, &tally);
+                    // Only the members of the cluster Raft group know who else is one.
+                    if deps.ctx.raft.group(CLUSTER).is_some() {
+                        return cluster::change_node(deps.ctx, id, request);
+                    }
+                    admin.add_raft_status(deps.ctx, deps.health, id, PartialReply::NodeChange(request))
+                })
+            }
+            R::Explain(Subject::Node { node }) => {
+                caller.ask(self, HostedBy { node }, Barriers::None, None, move |admin, deps, mut tally| {
+                    tally.found.demands.redact(deps.ctx, &session);
+                    let subject = Subject::Node { node };
+                    let asked = super::explain::Asked { session, subject, tally: Some(tally) };
+                    admin.explainer.start(deps, &mut admin.inspections, id, asked)
+                })
+            }
+            R::UpgradeStatus { stop: Some(node) } => {
+                meta.cluster().node(node).ok_or(Reason::NoSuchNode)?;
+                caller.ask(self, NeedsRunning { node }, Barriers::Peers, None, |_, deps, answers| {
+                    upgrade::report(deps.ctx, answers.complete()?.at_risk)
+                })
+            }
+            // The outage of one vnode must not stop the others from growing, so its last summary counts.
+            R::CreateTopicWith { ranges: count, .. }
+            | R::CreateFixedTopic { partitions: count, .. }
+            | R::AddPartitions { total: count, .. }
+                if count > RANGES_ON_OLD_SUMMARIES_MAX && meta.has_partial_views() =>
+            {
+                let vnodes = Some(summarized_vnodes(deps.ctx));
+                let later = caller.clone();
+                caller.ask(self, Summarize {}, Barriers::None, vnodes, move |admin, deps, _| {
+                    later.run(admin, deps)
+                })
+            }
+            // A vnode that did not answer keeps its last known count. Its status shows the outage.
+            R::DescribeRing { from_token, max } => {
+                let vnodes = Some(summarized_vnodes(deps.ctx));
+                caller.ask(self, Summarize {}, Barriers::None, vnodes, move |admin, deps, _| {
+                    let page = ring::ring_page(deps.ctx, from_token, max)?;
+                    admin.add_raft_status(deps.ctx, deps.health, id, PartialReply::Ring(page))
+                })
+            }
+            request => self.run_with_positions(deps, caller, request),
         }
-        R::ListTopics { prefix, after, max } => {
-            let session = session.clone();
-            let prefix = shorten(prefix);
-            let after = shorten(after);
-            of_ring(Question::Topics { session, prefix, after, max: *max }, Barriers::Peers)
+    }
+
+    /// Asks a member of the topic's vnode if the request needs committed positions, which only members have.
+    fn run_with_positions(&mut self, deps: &mut Deps<'_>, caller: Caller, request: R) -> Outcome {
+        let meta = &deps.ctx.meta;
+        let name: Str = match &request {
+            // A backup leaves out a topic that is being deleted, whose replicas may be unreachable.
+            R::Backup(Step::Export { topic })
+                if meta.resolve(topic).is_ok_and(|row| row.life.is_deleted()) =>
+            {
+                return Err(Reason::NoSuchTopic);
+            }
+            R::Backup(Step::Export { topic }) => Some(topic.clone()),
+            R::PreviewRetention(preview) => preview.topic.clone(),
+            R::DescribeTopic { topic, .. } | R::ListGroups { topic, .. } => topic.clone(),
+            _ => return caller.run(self, deps),
+        };
+        let topic = resolve_topic(meta, &name)?;
+        let vnodes = Some(vec![vnode_of(meta, topic, &name)?]);
+        if meta.holds_positions(topic) {
+            return caller.run(self, deps);
         }
-        R::Backup(step @ (Step::Topics | Step::ReachableTopics { .. })) => {
-            Some(backup_page(session, step, None))
+        match request {
+            R::PreviewRetention(request) => {
+                caller.ask(self, ExportTopic { topic }, Barriers::All, vnodes, move |_, deps, answers| {
+                    preview::of_topic(deps.ctx, request, answers.complete()?)
+                })
+            }
+            R::DescribeTopic { from_range, max, .. } => {
+                caller.ask(self, CountGroups { topic }, Barriers::None, vnodes, move |_, deps, answers| {
+                    resolve_topic(&deps.ctx.meta, &name)?;
+                    inspect::describe_topic(deps, &name, (from_range, max), answers.complete()?)
+                })
+            }
+            R::ListGroups { after, max, .. } => {
+                let question =
+                    ListGroups { session: caller.session.clone(), topic, after: shorten(&after), max };
+                caller.ask(self, question, Barriers::Peers, vnodes, move |_, deps, answers| {
+                    resolve_topic(&deps.ctx.meta, &name)?;
+                    inspect::group_page(answers.complete()?, max)
+                })
+            }
+            _ => caller.ask(self, ExportTopic { topic }, Barriers::All, vnodes, |_, _, answers| {
+                ready(Payload::Backup(Response::Export(answers.complete()?.ok_or(Reason::Unavailable)?)))
+            }),
         }
-        R::DeletePolicy { name, force: false } => {
-            policies::bindable_policy(&ctx.meta, name.as_deref().unwrap_or_default())?;
-            of_ring(Question::Policies, Barriers::Peers)
+    }
+
+    /// Asks for the topics whose limits `new` lowers, unless there can be none.
+    fn preview(&mut self, deps: &mut Deps<'_>, caller: Caller, new: settings::Shared) -> Outcome {
+        if !preview::may_lower(&deps.ctx.meta, &new) {
+            return caller.run(self, deps);
         }
-        R::PreviewPolicy { name, json } => {
-            let name =
-                PolicyName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::InvalidPolicy)?;
-            lowered(&ctx.meta, settings::Shared::Policy(name, policies::parse(json)?))
-        }
-        R::PreviewConfigure { scope, settings: changes } => {
-            let changes = settings::parse(scope.kind(), changes)?;
-            lowered(&ctx.meta, settings::Shared::after(&ctx.meta, scope, changes)?)
-        }
-        R::PreviewRetention(preview) => {
-            return of_topic(&preview.topic, Barriers::All, &|topic| Question::Export { topic });
-        }
-        R::ChangeNode { node, change: NodeChange::Remove, .. } => {
-            of_ring(Question::Usage { node: *node }, Barriers::All)
-        }
-        R::ChangeNode { node, .. } | R::Explain(Subject::Node { node }) => {
-            of_ring(Question::Usage { node: *node }, Barriers::None)
-        }
-        R::UpgradeStatus { stop: Some(node) } => {
-            ctx.meta.cluster().node(*node).ok_or(Reason::NoSuchNode)?;
-            of_ring(Question::Stop { node: *node }, Barriers::Peers)
-        }
-        R::CreateTopicWith { ranges: count, .. }
-        | R::CreateFixedTopic { partitions: count, .. }
-        | R::AddPartitions { total: count, .. }
-            if *count > RANGES_ON_OLD_SUMMARIES_MAX && has_partial_views =>
+        let policy = if let R::PreviewPolicy { name, .. } = &caller.request { name.clone() } else { None };
+        let session = caller.session.clone();
+        caller.ask(self, Lowered { new }, Barriers::All, None, move |_, deps, answers| {
+            // Only a forced deletion leaves topics on an undefined name. An outage must not block new policies.
+            let is_new = policy.is_some_and(|name| policies::bindable_policy(&deps.ctx.meta, &name).is_err());
+            let found = if is_new { answers.found } else { answers.complete()? };
+            preview::list_lowered(deps.ctx, &session, &found.live, &found.trashed)
+        })
+    }
+}
+
+async fn list_for_backup(job: Job, caller: Caller, step: Step) -> Outcome {
+    let accepts_stale = matches!(step, Step::ReachableTopics { needs_quorum: false });
+    let barriers = if accepts_stale { Barriers::None } else { Barriers::All };
+    let max = limits::LIST_ITEMS_MAX;
+    let mut names: Vec<Bytes> = Vec::new();
+    let mut missing: SortedSet<VnodeId> = SortedSet::new();
+    loop {
+        let caller = caller.clone();
+        let question =
+            ListTopics { session: caller.session.clone(), prefix: None, after: names.last().cloned(), max };
+        let mut answers = job.ask_vnodes(question, barriers, None).await;
+        job.with(move |ctx| caller.check(ctx)).await?;
+        if step != Step::Topics && answers.failure == Some(Reason::Unavailable) && !answers.missing.is_empty()
         {
-            Some(all_summaries(ctx))
+            answers.failure = None;
+            missing.append(&mut answers.missing);
         }
-        R::DescribeRing { .. } => Some(all_summaries(ctx)),
-        R::DescribeTopic { topic, .. } => {
-            return of_topic(topic, Barriers::None, &|topic| Question::Topic { topic });
+        let (page, more) = page::take(answers.complete()?.into_keys(), max);
+        names.extend(page);
+        if !more {
+            break;
         }
-        R::ListGroups { topic, after, max } => {
-            let question = |topic| Question::Groups {
-                session: session.clone(),
-                topic,
-                after: shorten(after),
-                max: *max,
-            };
-            return of_topic(topic, Barriers::Peers, &question);
-        }
-        R::Backup(Step::Export { topic }) => {
-            return of_topic(&Some(topic.clone()), Barriers::All, &|topic| Question::Export { topic });
-        }
-        _ => None,
-    })
+    }
+    ready(Payload::Backup(match step {
+        Step::Topics => Response::Topics(names),
+        _ => Response::ReachableTopics { names, missing: missing.into_iter().collect() },
+    }))
+}
+
+fn vnode_of(meta: &Catalog, topic: TopicId, name: &Str) -> Result<VnodeId, Reason> {
+    let name = TopicName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::NoSuchTopic)?;
+    Ok(meta.owner_of(topic).unwrap_or_else(|| meta.vnode_for_name(&name)))
 }
 
 /// Drops the bytes that cannot affect a comparison with a valid name.
@@ -164,154 +283,11 @@ fn shorten(text: &Str) -> Str {
     text.as_ref().map(|text| Bytes::copy_from_slice(&text[..text.len().min(max)]))
 }
 
-fn all_summaries(ctx: &Context) -> Inquiry {
-    let vnodes = ctx.summaries.summarized_vnodes(&ctx.meta).map(|(vnode, _)| vnode).collect();
-    (Question::Summary, Barriers::None, Some(vnodes))
-}
-
-fn backup_page(session: &Session, step: &Step, after: Str) -> Inquiry {
-    let accepts_stale = matches!(step, Step::ReachableTopics { needs_quorum: false });
-    let barriers = if accepts_stale { Barriers::None } else { Barriers::All };
-    let session = session.clone();
-    let max = limits::LIST_ITEMS_MAX;
-    (Question::Topics { session, prefix: None, after, max }, barriers, None)
-}
-
-impl Call {
-    pub(super) fn new(session: &Session, request: R) -> Self {
-        Self { session: session.clone(), request, names: Vec::new(), missing: SortedSet::new() }
-    }
+fn summarized_vnodes(ctx: &Context) -> Vec<VnodeId> {
+    ctx.summaries.summarized_vnodes(&ctx.meta).map(|(vnode, _)| vnode).collect()
 }
 
 impl Admin {
-    pub(super) fn ask(&mut self, ctx: &mut Context, id: RequestId, call: Call, inquiry: Inquiry) -> Outcome {
-        let (question, barriers, vnodes) = inquiry;
-        self.census.start(ctx, Waiter::Client(id, Box::new(call)), question, barriers, vnodes);
-        PENDING
-    }
-
-    /// Hands every finished census to its waiter.
-    pub(super) fn drain_census(&mut self, deps: &mut Deps<'_>) {
-        while let Some((waiter, tally)) = self.census.next_finished() {
-            match waiter {
-                Waiter::Client(id, call) => {
-                    let outcome = self.resume(deps, id, *call, tally);
-                    finish(deps.ctx, id, outcome);
-                }
-                Waiter::Offsets(id, pending) => {
-                    let outcome = self.resume_offsets(deps.ctx, id, *pending, tally);
-                    finish(deps.ctx, id, outcome);
-                }
-                Waiter::GroupTopics(search) => search.finish(deps.ctx, tally),
-                Waiter::Listing(id) => finish(deps.ctx, id, super::overview::on_listed(tally)),
-                Waiter::Unsettled(id) => {
-                    finish(deps.ctx, id, super::kafka::reassignments::on_unsettled(tally))
-                }
-                Waiter::PolicyPurge => self.policy_purge.on_tally(deps.ctx, tally),
-                Waiter::Summaries => {}
-                Waiter::Capacity => self.capacity.on_counted(deps.ctx),
-                Waiter::Directory => self.directory.on_tally(deps.ctx, &mut self.census, tally),
-                Waiter::TopicIds(user) => self.topic_ids.on_tally(deps.ctx, &user, &tally),
-            }
-        }
-    }
-
-    fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, call: Call, mut tally: Tally) -> Outcome {
-        let ctx = &mut *deps.ctx;
-        let session = &call.session;
-        needs::check(ctx, session, &Request::Wire(call.request.clone()).needs())?;
-        match call.request {
-            // The outage of one vnode must not stop the others from growing, so its last summary counts.
-            request @ (R::CreateTopicWith { .. } | R::CreateFixedTopic { .. } | R::AddPartitions { .. }) => {
-                self.run(deps, id, session, request)
-            }
-            R::ListTrash { max, .. } => trash::list(ctx, tally.complete()?.rows, max),
-            R::ListTopics { max, .. } => {
-                let (topics, more) = page::take(tally.complete()?.topics.into_values(), max);
-                ready(Payload::Topics(TopicSummaries { topics, more }))
-            }
-            R::Backup(ref step @ (Step::Topics | Step::ReachableTopics { .. })) => {
-                let step = step.clone();
-                self.on_backup_page(ctx, id, call, &step, tally)
-            }
-            R::DeletePolicy { name, .. } => {
-                let name = name.unwrap_or_default();
-                if tally.found.names.contains(&name) {
-                    return Err(Reason::PolicyInUse);
-                }
-                tally.complete().and_then(|_| policies::delete(ctx, id, name))
-            }
-            R::PreviewPolicy { name, .. } => {
-                // Only a forced deletion leaves topics on an undefined name. An outage must not block new policies.
-                let is_new = policies::bindable_policy(&ctx.meta, &name.unwrap_or_default()).is_err();
-                let found = if is_new { tally.found } else { tally.complete()? };
-                preview::list_lowered(ctx, session, &found.names, &found.rows)
-            }
-            R::PreviewConfigure { .. } => {
-                let found = tally.complete()?;
-                preview::list_lowered(ctx, session, &found.names, &found.rows)
-            }
-            R::PreviewRetention(preview) => preview::of_topic(ctx, preview, tally.complete()?.export),
-            R::ChangeNode { node, change, dry_run } => {
-                tally.found.demands.redact(ctx, session);
-                let request = cluster::NodeChangeRequest::new(ctx, node, change, dry_run, &tally);
-                // Only the members of the cluster Raft group know who else is one.
-                if ctx.raft.group(CLUSTER).is_some() {
-                    return cluster::change_node(ctx, id, request);
-                }
-                self.raft_queries.start(ctx, deps.health, id, PartialReply::NodeChange(request))
-            }
-            R::Explain(subject) => {
-                tally.found.demands.redact(ctx, session);
-                let asked = super::explain::Asked { session: session.clone(), subject, tally: Some(tally) };
-                self.explainer.start(deps, &mut self.inspections, id, asked)
-            }
-            R::UpgradeStatus { stop: Some(_) } => upgrade::report(ctx, tally.complete()?.usage.at_risk),
-            // A vnode that did not answer keeps its last known count. Its status shows the outage.
-            R::DescribeRing { from_token, max } => {
-                let page = ring::ring_page(ctx, from_token, max)?;
-                self.raft_queries.start(ctx, deps.health, id, PartialReply::Ring(page))
-            }
-            R::DescribeTopic { topic, from_range, max } => {
-                resolve_topic(&ctx.meta, &topic)?;
-                let groups = tally.complete()?.topics.pop_first().map(|(_, summary)| summary.groups);
-                inspect::describe_topic(deps, &topic, (from_range, max), groups)
-            }
-            R::ListGroups { topic, max, .. } => {
-                resolve_topic(&ctx.meta, &topic)?;
-                inspect::group_page(tally.complete()?.names, max)
-            }
-            R::Backup(Step::Export { .. }) => {
-                ready(Payload::Backup(Response::Export(tally.complete()?.export.ok_or(Reason::Unavailable)?)))
-            }
-            other => unreachable!("{:?} needs no census", other.api_key()),
-        }
-    }
-
-    fn on_backup_page(
-        &mut self,
-        ctx: &mut Context,
-        id: RequestId,
-        mut call: Call,
-        step: &Step,
-        mut tally: Tally,
-    ) -> Outcome {
-        if *step != Step::Topics && tally.failure == Some(Reason::Unavailable) && !tally.missing.is_empty() {
-            tally.failure = None;
-            call.missing.append(&mut tally.missing);
-        }
-        let (names, more) = page::take(tally.complete()?.topics.into_keys(), limits::LIST_ITEMS_MAX);
-        call.names.extend(names);
-        if more {
-            let next = backup_page(&call.session, step, call.names.last().cloned());
-            return self.ask(ctx, id, call, next);
-        }
-        ready(Payload::Backup(match step {
-            Step::Topics => Response::Topics(call.names),
-            _ => Response::ReachableTopics { names: call.names, missing: call.missing.into_iter().collect() },
-        }))
-    }
-
     /// Asks a member of the vnode that has waited longest about all that member's vnodes.
     pub(super) fn refresh_oldest_summaries(&mut self, ctx: &mut Context) {
         ctx.rt.after(SUMMARY_INTERVAL, AdminTimer::Summaries);
@@ -332,11 +308,10 @@ impl Admin {
         let vnodes = ctx.summaries.summarized_vnodes(&ctx.meta).map(|(vnode, _)| vnode);
         let vnodes: Vec<VnodeId> = vnodes.filter(|vnode| include(*vnode) && is_due(*vnode)).collect();
         self.summaries_asked.extend(vnodes.iter().map(|vnode| (*vnode, now)));
-        self.census.start(ctx, Waiter::Summaries, Question::Summary, Barriers::None, Some(vnodes));
+        if !vnodes.is_empty() {
+            self.jobs.spawn(move |job| async move {
+                job.ask_vnodes(Summarize {}, Barriers::None, Some(vnodes)).await;
+            });
+        }
     }
-}
-
-/// Asks for the topics whose limits `new` lowers, unless there can be none.
-fn lowered(meta: &Catalog, new: settings::Shared) -> Option<Inquiry> {
-    preview::may_lower(meta, &new).then_some((Question::Lowered(new), Barriers::All, None))
 }

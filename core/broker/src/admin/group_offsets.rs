@@ -7,16 +7,14 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use metadata::vnode::{Command, TrashStep, Vnode};
+use metadata::vnode::{Command, Topic, TrashStep, Vnode};
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, TopicId, TopicName, VnodeId, limits};
 use wire::Reason;
 
-use super::census::{Barriers, Findings, Question, Tally};
-use super::cluster_wide::Waiter;
+use super::census::{Barriers, Merge, Question};
 use super::kafka::native_members::{self, Wanted};
-use super::{Admin, Deps, Outcome, PENDING, ready, text};
+use super::{Admin, Deps, Outcome, finish, ready};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::Change;
@@ -38,17 +36,38 @@ const LOGGED_REWINDS_MAX: usize = 1024;
 /// The proposals that one request may cause.
 const HIDDEN_AT_ONCE: usize = 64;
 
-/// Offsets are answered with one [`Row`] per topic, and groups with their names. The row of a coordinator topic
-/// has the group's [`Splits`].
-#[derive(Clone, Debug, Codec)]
-#[repr(u8)]
-pub(crate) enum OffsetsQuestion {
-    Selected(GroupName, Selection) = 0,
-    All(GroupName) = 1,
-    /// The groups of these coordinator topics.
-    Groups(Session, SortedSet<TopicName>) = 2,
-    /// The topics with positions of the group. Each row says whether a Kafka client has committed there.
-    Topics(GroupName) = 3,
+#[derive(Debug, Codec)]
+pub(super) struct OffsetsOf {
+    group: GroupName,
+    /// `None` for all topics with positions of the group.
+    topics: Option<Selection>,
+}
+
+/// The topics with positions of a group, each with whether a Kafka client has committed there.
+#[derive(Debug, Codec)]
+pub(super) struct TopicsOf {
+    group: GroupName,
+}
+
+/// The groups of these coordinator topics.
+#[derive(Debug, Codec)]
+pub(super) struct GroupsOf {
+    session: Session,
+    coordinators: SortedSet<TopicName>,
+}
+
+#[derive(Default, Codec)]
+pub(super) struct Found {
+    rows: SortedMap<TopicName, Row>,
+    /// By coordinator topic.
+    splits: SortedMap<TopicName, Splits>,
+}
+
+impl Merge for Found {
+    fn merge(&mut self, other: Self) {
+        self.rows.extend(other.rows);
+        self.splits.extend(other.splits);
+    }
 }
 
 #[derive(Default, Codec)]
@@ -72,15 +91,8 @@ pub(super) struct Progress {
     groups: Scan<(GroupName, TopicId)>,
 }
 
-/// A request that waits for its census.
 #[derive(Debug)]
-pub(super) enum Pending {
-    Fetch(Box<Fetch>),
-    Groups { _slot: Charge },
-}
-
-#[derive(Debug)]
-pub(super) struct Fetch {
+struct Fetch {
     session: Session,
     group: GroupName,
     so_far: Fetched,
@@ -91,25 +103,6 @@ pub(super) struct Fetch {
     _slot: Charge,
 }
 
-/// A coordinator's search for the topics of a group.
-#[derive(Debug)]
-pub(super) struct TopicSearch {
-    group: GroupName,
-    user: Arc<str>,
-    _slot: Charge,
-}
-
-impl TopicSearch {
-    pub(super) fn finish(self, ctx: &mut Context, tally: Tally) {
-        let mut found = GroupTopics { is_complete: tally.failure.is_none(), ..GroupTopics::default() };
-        for (name, is_kafka) in tally.found.rows {
-            let topics = if is_kafka == true.to_bytes() { &mut found.kafka } else { &mut found.native };
-            topics.extend(TopicName::new(&name));
-        }
-        ctx.emit(InternalEvent::GroupTopicsFound(self.group, self.user, Arc::new(found)));
-    }
-}
-
 impl Admin {
     pub(super) fn find_group_topics(&mut self, deps: &mut Deps<'_>, group: &GroupName, user: &Arc<str>) {
         let group = group.clone();
@@ -117,10 +110,17 @@ impl Admin {
         let Some(slot) = self.group_queries.account(&user).try_take_slot() else {
             return deps.ctx.emit(InternalEvent::GroupTopicsFound(group, user, Arc::default()));
         };
-        let question = Question::Offsets(OffsetsQuestion::Topics(group.clone()));
-        let waiter = Waiter::GroupTopics(Box::new(TopicSearch { group, user, _slot: slot }));
-        self.census.start(deps.ctx, waiter, question, Barriers::All, None);
-        self.drain_census(deps);
+        self.jobs.spawn(move |job| async move {
+            let answers = job.ask_vnodes(TopicsOf { group: group.clone() }, Barriers::All, None).await;
+            drop(slot);
+            let mut found = GroupTopics { is_complete: answers.failure.is_none(), ..GroupTopics::default() };
+            for (name, is_kafka) in answers.found {
+                let topics = if is_kafka { &mut found.kafka } else { &mut found.native };
+                topics.extend([name]);
+            }
+            job.with(move |ctx| ctx.emit(InternalEvent::GroupTopicsFound(group, user, Arc::new(found))))
+                .await;
+        });
     }
 
     pub(crate) fn on_offsets_request(
@@ -134,22 +134,25 @@ impl Admin {
         let Some(slot) = self.group_queries.account(&session.user).try_take_slot() else {
             return ctx.reply(id, Err(Reason::Overloaded));
         };
-        match request {
+        let outcome = match request {
             Request::NativeMembers(groups) => {
                 let wanted = groups.map_or_else(|| Wanted::Groups(led_coordinators(ctx)), Wanted::Members);
                 let session = session.clone();
-                let outcome = self.serve(id, move |job| async move {
+                self.serve(id, move |job| async move {
                     let _slot = slot;
                     native_members::find(&job, session, wanted).await
-                });
-                return super::finish(ctx, id, outcome);
+                })
             }
             Request::Groups => {
                 let led = led_coordinators(ctx);
                 let vnodes = led.is_empty().then(Vec::new);
-                let question = Question::Offsets(OffsetsQuestion::Groups(session.clone(), led));
-                let waiter = Waiter::Offsets(id, Box::new(Pending::Groups { _slot: slot }));
-                self.census.start(ctx, waiter, question, Barriers::All, vnodes);
+                let question = GroupsOf { session: session.clone(), coordinators: led };
+                self.after_census(id, question, Barriers::All, vnodes, move |_, _, answers| {
+                    drop(slot);
+                    ready(Reply::Groups(
+                        answers.found.iter().flat_map(|name| group_name(name.as_bytes())).collect(),
+                    ))
+                })
             }
             Request::Fetch { group, topics: mut selected } => {
                 let mut so_far = Fetched::default();
@@ -162,38 +165,37 @@ impl Admin {
                 self.ask_for_offsets(
                     ctx,
                     id,
-                    Fetch { session, group, so_far, selected, related, _slot: slot },
-                );
+                    Box::new(Fetch { session, group, so_far, selected, related, _slot: slot }),
+                )
             }
-        }
-        self.drain_census(deps);
-    }
-
-    fn ask_for_offsets(&mut self, ctx: &mut Context, id: RequestId, fetch: Fetch) {
-        let group = fetch.group.clone();
-        let (vnodes, question) = match fetch.topics() {
-            Some(topics) => {
-                let vnodes = SortedSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name)));
-                (Some(Vec::from_iter(vnodes)), OffsetsQuestion::Selected(group, topics))
-            }
-            None => (None, OffsetsQuestion::All(group)),
         };
-        let waiter = Waiter::Offsets(id, Box::new(Pending::Fetch(Box::new(fetch))));
-        self.census.start(ctx, waiter, Question::Offsets(question), Barriers::All, vnodes);
+        finish(ctx, id, outcome);
     }
 
-    pub(super) fn resume_offsets(
+    fn ask_for_offsets(&mut self, ctx: &Context, id: RequestId, fetch: Box<Fetch>) -> Outcome {
+        let topics = fetch.topics();
+        let vnodes = topics.as_ref().map(|topics| {
+            Vec::from_iter(SortedSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name))))
+        });
+        let question = OffsetsOf { group: fetch.group.clone(), topics };
+        self.after_census(id, question, Barriers::All, vnodes, move |admin, deps, answers| {
+            admin.resume_offsets(deps.ctx, id, fetch, answers.complete()?)
+        })
+    }
+
+    fn resume_offsets(
         &mut self,
         ctx: &mut Context,
         id: RequestId,
-        pending: Pending,
-        tally: Tally,
+        mut fetch: Box<Fetch>,
+        found: Found,
     ) -> Outcome {
-        let Pending::Fetch(mut fetch) = pending else {
-            let groups = tally.found.names.iter().flat_map(|name| group_name(name));
-            return ready(Reply::Groups(groups.collect()));
-        };
-        let (splits, rows) = fetch.decode(tally)?;
+        let Found { rows, mut splits } = found;
+        // A topic has left the vnode that was asked. Reporting no offsets would make the consumer reset them.
+        if fetch.topics().is_some_and(|topics| rows.len() + splits.len() < topics.len()) {
+            return Err(Reason::Migrating);
+        }
+        let splits = splits.remove(&fetch.group.coordinator_topic()).unwrap_or_default();
         let has_split = splits
             .known_counts()
             .any(|(topic, known)| rows.get(topic).is_some_and(|row| row.partition_count > known));
@@ -208,8 +210,7 @@ impl Admin {
                 return Err(Reason::Unavailable);
             }
             fetch.related.extend(unasked);
-            self.ask_for_offsets(ctx, id, *fetch);
-            return PENDING;
+            return self.ask_for_offsets(ctx, id, fetch);
         }
         let Fetch { session, group, mut so_far, selected, related, .. } = *fetch;
         hide_offsets(ctx, &group, &rows)?;
@@ -255,102 +256,130 @@ impl Fetch {
         }
         Some(topics)
     }
+}
 
-    fn decode(&self, tally: Tally) -> Result<(Splits, SortedMap<TopicName, Row>), Reason> {
-        let mut rows = tally.complete()?.rows;
-        // A topic has left the vnode that was asked. Reporting no offsets would make the consumer reset them.
-        if self.topics().is_some_and(|topics| rows.len() < topics.len()) {
-            return Err(Reason::Migrating);
-        }
-        let splits = rows.remove(&text(self.group.coordinator_topic().as_str())).map(Splits::from_bytes);
-        let rows =
-            rows.into_iter().map(|(name, row)| TopicName::new(&name).ok().zip(Row::from_bytes(row).ok()));
-        let splits = splits.transpose().map_err(|_| Reason::Unavailable)?.unwrap_or_default();
-        Ok((splits, rows.collect::<Option<_>>().ok_or(Reason::Unavailable)?))
+impl Question for OffsetsOf {
+    const KIND: u8 = 40;
+    type Answer = Found;
+    type Progress = Progress;
+
+    fn step(
+        &self,
+        ctx: &Context,
+        vnode: VnodeId,
+        progress: &mut Self::Progress,
+        budget: &mut usize,
+        found: &mut Self::Answer,
+    ) -> bool {
+        let state = ctx.meta.vnode_state(vnode);
+        let group = &self.group;
+        let Some(topics) = &self.topics else {
+            let rest = |last| groups_after(state, Some(group.clone()), last);
+            return progress.groups.step(budget, rest, |(name, id), topic| {
+                if name != *group {
+                    return Visit::Finish;
+                }
+                if !topic.is_trashed() {
+                    let partitions = topic.partitions().map(|partition| partition.number);
+                    found.rows.insert(topic.name.clone(), row(state, id, group, partitions));
+                }
+                Visit::Cost(topic.partition_count())
+            });
+        };
+        let rest = |last: Option<TopicName>| {
+            let rest = topics.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+            rest.map(|(name, partitions)| (name.clone(), partitions))
+        };
+        progress.topics.step(budget, rest, |name, partitions| {
+            let live = state.topic_by_name(&name).map(|(topic, _)| topic);
+            if live.is_none() && !ctx.meta.is_authoritative_for(vnode, &name) {
+                return Visit::Cost(1);
+            }
+            if name.is_internal() {
+                let stored = state.coordinator(&name).and_then(|(_, rows)| rows.group(group));
+                let splits = stored.map(splits_of).unwrap_or_default();
+                found.splits.insert(name, splits);
+            } else {
+                let mut row = live
+                    .map(|topic| row(state, topic, group, partitions.iter().copied()))
+                    .unwrap_or_default();
+                if !partitions.is_empty() {
+                    row.trashed.extend(state.offsets_to_hide(&name, group).take(HIDDEN_AT_ONCE));
+                }
+                found.rows.insert(name, row);
+            }
+            Visit::Cost(1 + partitions.len())
+        })
     }
 }
 
-impl Progress {
-    /// The part of `Question::step` for offsets.
-    pub(super) fn step(
-        &mut self,
+impl Question for TopicsOf {
+    const KIND: u8 = 41;
+    type Answer = SortedMap<TopicName, bool>;
+    type Progress = Scan<(GroupName, TopicId)>;
+
+    fn step(
+        &self,
         ctx: &Context,
-        (vnode, state): (VnodeId, &Vnode),
-        question: &OffsetsQuestion,
+        vnode: VnodeId,
+        progress: &mut Self::Progress,
         budget: &mut usize,
-        found: &mut Findings,
+        found: &mut Self::Answer,
     ) -> bool {
-        // A stranger who took the group's name meanwhile would keep its consumers out after an undelete.
-        let includes_trash = matches!(question, OffsetsQuestion::Topics(_));
-        let groups = |first, last: Option<_>| {
-            let keys = state.groups_by_name(last.map_or(first, Bound::Excluded));
-            keys.filter_map(|key| Some((key.clone(), state.stored(key.1)?)))
-                .filter(move |(_, topic)| includes_trash || !topic.is_trashed())
-        };
-        match question {
-            OffsetsQuestion::Selected(group, topics) => {
-                let rest = |last: Option<TopicName>| {
-                    let rest =
-                        topics.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-                    rest.map(|(name, partitions)| (name.clone(), partitions))
-                };
-                self.topics.step(budget, rest, |name, partitions| {
-                    let row = match state.topic_by_name(&name) {
-                        None if !ctx.meta.is_authoritative_for(vnode, &name) => return Visit::Cost(1),
-                        _ if name.is_internal() => {
-                            let stored = state.coordinator(&name).and_then(|(_, rows)| rows.group(group));
-                            stored.map(splits_of).unwrap_or_default().to_bytes()
-                        }
-                        live => {
-                            let row =
-                                live.map(|(topic, _)| row(state, topic, group, partitions.iter().copied()));
-                            let mut row = row.unwrap_or_default();
-                            if !partitions.is_empty() {
-                                row.trashed.extend(state.offsets_to_hide(&name, group).take(HIDDEN_AT_ONCE));
-                            }
-                            row.to_bytes()
-                        }
-                    };
-                    found.rows.insert(text(name.as_str()), row);
-                    Visit::Cost(1 + partitions.len())
-                })
+        let state = ctx.meta.vnode_state(vnode);
+        // The trash counts: a stranger who took the group's name would keep its consumers out after an undelete.
+        let rest = |last| groups_after(state, Some(self.group.clone()), last);
+        progress.step(budget, rest, |(group, id), topic| {
+            if group != self.group {
+                return Visit::Finish;
             }
-            OffsetsQuestion::All(group) | OffsetsQuestion::Topics(group) => {
-                let rest = |last| groups(Bound::Included((group.clone(), TopicId(0))), last);
-                self.groups.step(budget, rest, |(name, id), topic| {
-                    if name != *group {
-                        return Visit::Finish;
-                    } else if matches!(question, OffsetsQuestion::Topics(_)) {
-                        let key = text(topic.name.as_str());
-                        let is_kafka = state.has_kafka_commit(id, group);
-                        // Topics that have had the same name share a row.
-                        if is_kafka || !found.rows.contains_key(&key) {
-                            found.rows.insert(key, is_kafka.to_bytes());
-                        }
-                        return Visit::Cost(1);
-                    }
-                    let partitions = topic.partitions().map(|partition| partition.number);
-                    found
-                        .rows
-                        .insert(text(topic.name.as_str()), row(state, id, group, partitions).to_bytes());
-                    Visit::Cost(topic.partition_count())
-                })
-            }
-            OffsetsQuestion::Groups(session, coordinators) => {
-                let rest = |last| groups(Bound::Unbounded, last);
-                self.groups.step(budget, rest, |(group, _), topic| {
-                    if coordinators.contains(&group.coordinator_topic())
-                        && (auth::lists_group(ctx, session, group.as_bytes())
-                            || is_visible(ctx, session, &topic.name)
-                                && auth::can_describe_group(ctx, session, group.as_bytes()))
-                    {
-                        found.names.insert(Bytes::copy_from_slice(group.as_bytes()));
-                    }
-                    Visit::Cost(1)
-                })
-            }
-        }
+            // Topics that have had the same name share a row.
+            *found.entry(topic.name.clone()).or_default() |= state.has_kafka_commit(id, &group);
+            Visit::Cost(1)
+        })
     }
+}
+
+impl Question for GroupsOf {
+    const KIND: u8 = 42;
+    const READS_CLUSTER_STATE: bool = true;
+    type Answer = SortedSet<GroupName>;
+    type Progress = Scan<(GroupName, TopicId)>;
+
+    fn step(
+        &self,
+        ctx: &Context,
+        vnode: VnodeId,
+        progress: &mut Self::Progress,
+        budget: &mut usize,
+        found: &mut Self::Answer,
+    ) -> bool {
+        let state = ctx.meta.vnode_state(vnode);
+        let session = &self.session;
+        let rest = |last| groups_after(state, None, last);
+        progress.step(budget, rest, |(group, _), topic| {
+            if !topic.is_trashed()
+                && self.coordinators.contains(&group.coordinator_topic())
+                && (auth::lists_group(ctx, session, group.as_bytes())
+                    || is_visible(ctx, session, &topic.name)
+                        && auth::can_describe_group(ctx, session, group.as_bytes()))
+            {
+                found.insert(group);
+            }
+            Visit::Cost(1)
+        })
+    }
+}
+
+/// Each group with each of its topics, trashed or not: after `last`, or from `first` on at the start of a scan.
+pub(super) fn groups_after(
+    state: &Vnode,
+    first: Option<GroupName>,
+    last: Option<(GroupName, TopicId)>,
+) -> impl Iterator<Item = ((GroupName, TopicId), &Topic)> {
+    let first = first.map_or(Bound::Unbounded, |group| Bound::Included((group, TopicId(0))));
+    let keys = state.groups_by_name(last.map_or(first, Bound::Excluded));
+    keys.filter_map(move |key| Some((key.clone(), state.stored(key.1)?)))
 }
 
 fn led_coordinators(ctx: &Context) -> SortedSet<TopicName> {

@@ -78,7 +78,6 @@ use crate::runtime::tags::groups::KafkaQuery;
 use crate::runtime::tags::{Barrier, Scope};
 use crate::runtime::{CallResult, ClusterResult, InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
-use cluster_wide::Waiter;
 use raft_status::PartialReply;
 
 pub(crate) use explain::raft_group_names;
@@ -100,8 +99,6 @@ pub(crate) struct Admin {
     capacity: capacity::Capacity,
     explainer: explain::Explainer,
     inspections: segments::Inspections,
-    raft_queries: raft_status::Queries,
-    census: census::Census<Waiter>,
     directory: kafka::directory::Directory,
     topic_ids: kafka::topic_ids::TopicIds,
     overview: overview::Overview,
@@ -110,7 +107,6 @@ pub(crate) struct Admin {
     group_queries: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: cluster_wide::SummariesAsked,
-    policy_purge: policy_purge::PolicyPurge,
     violations: violations::Violations,
 }
 
@@ -150,16 +146,13 @@ impl Admin {
             capacity: capacity::Capacity::default(),
             explainer: explain::Explainer::default(),
             inspections: segments::Inspections::default(),
-            raft_queries: raft_status::Queries::default(),
-            census: census::Census::new(),
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
             overview: overview::Overview::default(),
             growths: growth::Growths::default(),
-            group_queries: Pool::new(census::QUERIES_MAX / 2),
+            group_queries: Pool::new(job::REQUESTS_MAX / 2),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
-            policy_purge: policy_purge::PolicyPurge::default(),
             violations: violations::Violations::default(),
         }
     }
@@ -190,7 +183,6 @@ impl Admin {
     ) {
         let outcome = self.start(deps, id, session, request);
         finish(deps.ctx, id, outcome);
-        self.drain_census(deps);
     }
 
     fn start(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) -> Outcome {
@@ -216,7 +208,6 @@ impl Admin {
             let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
             finish(deps.ctx, id, outcome);
         }
-        self.drain_census(deps);
     }
 
     pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
@@ -232,29 +223,20 @@ impl Admin {
             };
             finish(deps.ctx, id, outcome);
         }
-        self.drain_census(deps);
     }
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: AdminProposal, result: VnodeResult) {
         topics::on_proposal(ctx, &mut self.growths, tag, result);
     }
 
-    pub(crate) fn on_census_barrier(&mut self, deps: &mut Deps<'_>, job: u64, confirmed: bool) {
-        self.census.on_barrier(deps.ctx, job, confirmed);
-    }
-
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
         match timer {
-            AdminTimer::CensusStep => self.census.on_timer(deps.ctx),
             AdminTimer::Growth(id) => self.growths.acknowledge(deps.ctx, id),
             AdminTimer::Capacity => self.capacity.on_timer(deps.ctx),
-            AdminTimer::TopicIds => self.topic_ids.on_timer(deps.ctx, &mut self.census),
             _ if deps.ctx.rt.is_suspended() => {}
             AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
-            AdminTimer::PolicyPurge => self.policy_purge.start(deps.ctx, &mut self.census),
             AdminTimer::Violations => self.violations.step(deps.ctx),
         }
-        self.drain_census(deps);
     }
 
     fn dispatch(
@@ -279,10 +261,7 @@ impl Admin {
             }
             _ => return Err(Reason::UnknownApiKey),
         };
-        if let Some(inquiry) = cluster_wide::inquiry(ctx, session, &request)? {
-            return self.ask(ctx, id, cluster_wide::Call::new(session, request), inquiry);
-        }
-        self.run(deps, id, session, request)
+        self.run_cluster_wide(deps, id, session, request)
     }
 
     /// Runs a request that needs no census, or has had it.
@@ -472,7 +451,7 @@ impl Admin {
 
             R::ClusterStatus { after, max } => {
                 let status = Box::new(cluster::status_page(ctx, after, max)?);
-                self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
+                self.add_raft_status(ctx, deps.health, id, PartialReply::Status(status))
             }
             R::Reshard { .. } | R::Rebalance { .. } => ready(leader::ChangeRing::of(&request)?.run(deps)?),
             R::Tier(step) => tier::serve(deps, id, session.clone(), step),
@@ -513,22 +492,16 @@ impl Admin {
                 self.reports.forget(*connection);
                 self.explainer.forget(*connection);
                 self.inspections.forget(*connection);
-                self.raft_queries.forget(*connection);
                 self.directory.forget(*connection);
                 self.jobs.cancel(*connection);
                 self.topic_ids.forget(*connection);
-                self.census
-                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) | Waiter::Offsets(id, _) | Waiter::Listing(id) | Waiter::Unsettled(id) if id.connection == *connection));
             }
             InternalEvent::Serving => {
-                deps.ctx.rt.after(deps.ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);
+                self.jobs.spawn(policy_purge::run);
                 deps.ctx.emit(InternalEvent::SummariesWanted);
             }
             InternalEvent::GroupTopicsWanted(group, user) => self.find_group_topics(deps, group, user),
-            InternalEvent::SummariesWanted => {
-                self.refresh_summaries(deps.ctx, |_| true);
-                self.drain_census(deps);
-            }
+            InternalEvent::SummariesWanted => self.refresh_summaries(deps.ctx, |_| true),
             InternalEvent::ClusterChanged => {
                 let at = deps.ctx.rt.now.plus(cluster_wide::SUMMARY_INTERVAL);
                 deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
@@ -547,8 +520,6 @@ impl Admin {
             return growth::answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&capacity::TAG) {
             return self.capacity.answer(deps.ctx, node, call, forward.body);
-        } else if forward.body.first() == Some(&census::TAG) {
-            return self.census.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&JoinCheck::TAG) {
             let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
             return respond(deps.ctx, node, call, body);
@@ -562,10 +533,7 @@ impl Admin {
 
     pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
         match tag {
-            AdminCall::Capacity => {
-                self.capacity.on_call(deps.ctx, &mut self.census, result);
-                self.drain_census(deps);
-            }
+            AdminCall::Capacity => self.capacity.on_call(deps.ctx, &mut self.jobs, result),
             AdminCall::ImportedGroup(id, commit) => import::on_group(deps.ctx, id, commit, result),
             AdminCall::ImportedOffsets(id) => deps.ctx.reply(id, import::outcome_of_offsets(result)),
             AdminCall::ExplainGroup(id) => self.explainer.on_call(deps, id, result),
@@ -582,11 +550,6 @@ impl Admin {
         let body = response.and_then(|response| response_body(response).ok());
         match tag {
             AdminRpc::Explain(id) => self.explainer.on_reply(deps, &mut self.inspections, id, node, body),
-            AdminRpc::RaftStatus(id) => self.raft_queries.on_reply(deps.ctx, id, node, body),
-            AdminRpc::Census(id) => {
-                self.census.on_reply(deps.ctx, id, node, body);
-                self.drain_census(deps);
-            }
             AdminRpc::Growth(id) => self.growths.on_reply(deps.ctx, id, body.is_some()),
             AdminRpc::Canary => {}
         }

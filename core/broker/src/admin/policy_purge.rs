@@ -11,47 +11,49 @@ use metadata::cluster::Command;
 use types::collections::SortedMap;
 use types::{Instant, RaftIndex};
 
-use super::census::{Barriers, Census, Question, Tally};
-use super::cluster_wide::Waiter;
+use super::census::Barriers;
+use super::census::topics::BoundPolicies;
+use super::job::Job;
 use super::text;
 use crate::context::Context;
 use crate::metadata::CLUSTER;
 use crate::runtime::tags::ClusterProposal;
-use crate::runtime::tags::admin::AdminTimer;
 
 /// Far longer than any proposal's deadline.
 const GRACE: Duration = Duration::from_secs(300);
 
-#[derive(Debug, Default)]
-pub(super) struct PolicyPurge {
-    /// When the pending census started, and the policies that had been deleted by then.
-    pending: Option<(Instant, Vec<(Bytes, RaftIndex)>)>,
-    /// Since when each deleted policy has been unused, by the log index of its deletion.
-    unused_since: SortedMap<RaftIndex, Instant>,
-}
-
-impl PolicyPurge {
-    pub(super) fn start(&mut self, ctx: &mut Context, census: &mut Census<Waiter>) {
-        ctx.rt.after(ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);
-        let retired = ctx.meta.cluster().retired_policies();
-        let retired: Vec<_> = retired.map(|(name, index)| (text(name.as_str()), index)).collect();
-        if ctx.raft.leads(CLUSTER) && !retired.is_empty() && self.pending.is_none() {
-            self.pending = Some((ctx.rt.now, retired));
-            census.start(ctx, Waiter::PolicyPurge, Question::Policies, Barriers::All, None);
+pub(super) async fn run(job: Job) {
+    // Since when each deleted policy has been unused, by the log index of its deletion.
+    let mut unused_since: SortedMap<RaftIndex, Instant> = SortedMap::new();
+    loop {
+        job.sleep(job.with(|ctx| ctx.rt.config.retention.interval).await).await;
+        let mut unused = job.with(|ctx| deleted_policies(ctx)).await;
+        if unused.is_empty() {
+            continue;
         }
-    }
-
-    pub(super) fn on_tally(&mut self, ctx: &mut Context, tally: Tally) {
-        let (started_at, mut unused) = self.pending.take().expect("a census is pending");
-        let Ok(found) = tally.complete() else { return };
+        let started_at = job.with(|ctx| ctx.rt.now).await;
+        let Ok(bound) = job.ask_vnodes(BoundPolicies {}, Barriers::All, None).await.complete() else {
+            continue;
+        };
         // A trashed topic does not prevent the deletion of its policy, but keeps the definition.
-        unused.retain(|(name, _)| !found.names.contains(name) && !found.rows.contains_key(name));
-        let since = |index| (index, self.unused_since.get(&index).copied().unwrap_or(ctx.rt.now));
-        self.unused_since = unused.iter().map(|(_, index)| since(*index)).collect();
+        unused.retain(|(name, _)| !bound.live.contains(name) && !bound.trashed.contains(name));
+        let now = job.with(|ctx| ctx.rt.now).await;
+        let before = std::mem::take(&mut unused_since);
         for (name, retired_at) in unused {
-            if started_at >= self.unused_since[&retired_at].plus(GRACE) {
-                ctx.propose_cluster(&Command::PurgePolicy { name, retired_at }, ClusterProposal::Ignore);
+            let since = before.get(&retired_at).copied().unwrap_or(now);
+            unused_since.insert(retired_at, since);
+            if started_at >= since.plus(GRACE) {
+                let command = Command::PurgePolicy { name, retired_at };
+                job.with(move |ctx| ctx.propose_cluster(&command, ClusterProposal::Ignore)).await;
             }
         }
     }
+}
+
+/// Empty unless it is this node's duty to purge them.
+fn deleted_policies(ctx: &Context) -> Vec<(Bytes, RaftIndex)> {
+    if !ctx.rt.is_serving() || !ctx.raft.leads(CLUSTER) {
+        return Vec::new();
+    }
+    ctx.meta.cluster().retired_policies().map(|(name, index)| (text(name.as_str()), index)).collect()
 }

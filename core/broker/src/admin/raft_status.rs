@@ -9,9 +9,8 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures_util::future::join_all;
 use raft::{MemberRole, Role};
-use types::collections::{Entry, SortedMap};
 use types::{NodeId, VnodeId};
 use wire::response::{
     ClusterStatus, RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus,
@@ -20,15 +19,13 @@ use wire::response::{
 use wire::{Payload, Reason};
 
 use super::cluster::{NodeChangeRequest, change_node};
-use super::{Outcome, PENDING, finish, forward, ready};
-use crate::api::event::{ConnectionId, RequestId};
+use super::{Admin, Outcome, forward, ready, response_body};
+use crate::api::event::RequestId;
 use crate::api::kafka::admin::{Quorum, QuorumMember, Reply};
 use crate::context::Context;
 use crate::health::Health;
 use crate::metadata::{CLUSTER, is_lagging, nodes};
-use crate::runtime::tags::admin::AdminRpc;
 
-const QUERIES_MAX: usize = 16;
 /// Short, because an operator is waiting.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -45,18 +42,14 @@ pub(super) enum PartialReply {
     Quorum,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Queries(SortedMap<RequestId, Query>);
-
 #[derive(Debug)]
 struct Query {
     partial: PartialReply,
-    waiting: usize,
     reports: Vec<(NodeId, RaftGroupReport)>,
 }
 
-impl Queries {
-    pub(super) fn start(
+impl Admin {
+    pub(super) fn add_raft_status(
         &mut self,
         ctx: &mut Context,
         health: &Health,
@@ -70,32 +63,22 @@ impl Queries {
         let local = ctx.rt.config.node;
         let others = nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, &groups);
         let reports = local_reports(ctx, health, &groups).into_iter().map(|report| (local, report)).collect();
-        let query = Query { partial, waiting: others.len(), reports };
-        if others.is_empty() || self.0.len() >= QUERIES_MAX {
+        let mut query = Query { partial, reports };
+        if others.is_empty() || !self.has_room_for_job() {
             return query.complete(ctx, id);
         }
-        self.0.insert(id, query);
-        let body = RaftGroupReport::encode_query(&groups);
-        for to in others {
-            ctx.rt.call(to, AdminRpc::RaftStatus(id), forward(body.clone()), RPC_TIMEOUT);
-        }
-        PENDING
-    }
-
-    pub(super) fn on_reply(&mut self, ctx: &mut Context, id: RequestId, from: NodeId, body: Option<Bytes>) {
-        let Entry::Occupied(mut entry) = self.0.entry(id) else { return };
-        let query = entry.get_mut();
-        let received = body.and_then(|body| RaftGroupReport::decode_list(body).ok());
-        query.reports.extend(received.into_iter().flatten().map(|report| (from, report)));
-        query.waiting -= 1;
-        if query.waiting == 0 {
-            let outcome = entry.remove().complete(ctx, id);
-            finish(ctx, id, outcome);
-        }
-    }
-
-    pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.0.retain(|id, _| id.connection != connection);
+        // This is no `Call`: a node that has yet to join sends the same message, and one that is recovering answers.
+        let request = forward(RaftGroupReport::encode_query(&groups));
+        self.serve(id, move |job| async move {
+            let responses =
+                join_all(others.iter().map(|node| job.rpc(*node, request.clone(), RPC_TIMEOUT))).await;
+            for (from, response) in others.into_iter().zip(responses) {
+                let body = response.and_then(|response| response_body(response).ok());
+                let received = body.and_then(|body| RaftGroupReport::decode_list(body).ok());
+                query.reports.extend(received.into_iter().flatten().map(|report| (from, report)));
+            }
+            job.with(move |ctx| query.complete(ctx, id)).await
+        })
     }
 }
 

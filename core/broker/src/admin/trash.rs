@@ -1,12 +1,12 @@
 //! Lists, undeletes and purges trashed topics. The permissions are those on the name that a topic had.
 
-use bytes::Bytes;
 use metadata::vnode::{Command, Topic, TrashStep, Vnode};
 use types::collections::SortedMap;
-use types::{Codec, TopicId, TopicName};
+use types::{Codec, TopicId, TopicName, VnodeId};
 use wire::trash::{TrashPage, TrashedTopic};
 use wire::{Payload, Reason, Str};
 
+use super::census::Question;
 use super::{Outcome, PENDING, finish, page, ready, text, topics};
 use crate::api::event::RequestId;
 use crate::api::needs::Access;
@@ -31,16 +31,21 @@ pub(crate) struct Query {
     pub(super) max: u32,
 }
 
-impl Query {
-    /// Adds some of one vnode's rows, under keys that sort as the list does. Returns whether those were the last.
-    pub(super) fn step(
+impl Question for Query {
+    const KIND: u8 = 170;
+    const READS_CLUSTER_STATE: bool = true;
+    type Answer = SortedMap<Key, TrashedTopic>;
+    type Progress = Scan<Key>;
+
+    fn step(
         &self,
         ctx: &Context,
-        state: &Vnode,
+        vnode: VnodeId,
         scan: &mut Scan<Key>,
         budget: &mut usize,
-        found: &mut SortedMap<Bytes, Bytes>,
+        found: &mut Self::Answer,
     ) -> bool {
+        let state = ctx.meta.vnode_state(vnode);
         let start = self.after.clone().max(self.name.clone().map(|name| (name, TopicId(0))));
         let rows = |last: Option<Key>| rows_after(state, last.or(start));
         scan.step(budget, rows, |(name, id), row| {
@@ -52,11 +57,11 @@ impl Query {
             if auth::can_access_topic(ctx, &self.session, &name)
                 && (may_restore || auth::has_role(&ctx.meta, &self.session, Role::Viewer))
             {
-                let key = Bytes::from([&name[..], &[0], &id.0.to_be_bytes()].concat());
+                let key = (row.name.clone(), id);
                 let deleted_at_ms = row.trashed_at().unwrap_or_default().0;
                 found.insert(
                     key.clone(),
-                    TrashedTopic { name, id, bytes: state.topic_totals(id).1, deleted_at_ms }.to_bytes(),
+                    TrashedTopic { name, id, bytes: state.topic_totals(id).1, deleted_at_ms },
                 );
                 if found.len() > page::size(self.max) + 1
                     && found.pop_last().is_some_and(|(last, _)| last == key)
@@ -74,9 +79,8 @@ pub(super) fn rows_after(state: &Vnode, last: Option<Key>) -> impl Iterator<Item
     rows.filter(move |(key, _)| Some(key) != last.as_ref())
 }
 
-pub(super) fn list(ctx: &Context, found: SortedMap<Bytes, Bytes>, max: u32) -> Outcome {
-    let (topics, more) =
-        page::take(found.into_values().filter_map(|it| TrashedTopic::from_bytes(it).ok()), max);
+pub(super) fn list(ctx: &Context, found: SortedMap<Key, TrashedTopic>, max: u32) -> Outcome {
+    let (topics, more) = page::take(found.into_values(), max);
     let period_ms = u64::try_from(ctx.rt.config.retention.trash.as_millis()).unwrap_or(u64::MAX);
     ready(Payload::Trash(TrashPage { topics, more, period_ms }))
 }

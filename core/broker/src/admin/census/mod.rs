@@ -8,31 +8,34 @@
 //! topic that moves between two answers is in neither. A topic moves at most once per fence token, so two
 //! successive rounds behind read barriers and under the same tokens are complete together.
 
-mod jobs;
+mod answer;
 mod question;
 #[cfg(test)]
 mod tests;
+pub(super) mod topics;
+pub(super) mod usage;
 
-use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use types::collections::{SharedSort, SortedMap, SortedSet};
-use types::{Codec, FenceToken, NodeId, TokenRange, VnodeId};
+use types::{FenceToken, NodeId, TokenRange, VnodeId};
 use wire::Reason;
 
-use super::{drain, forward, respond};
-use crate::api::event::CallId;
+use super::job::Job;
+use super::{Admin, Deps, Outcome, drain};
+use crate::api::event::RequestId;
 use crate::context::Context;
 use crate::metadata::{Catalog, cover_all};
-use crate::runtime::tags::admin::AdminRpc;
-use jobs::{Coverage, Jobs, Request, Response, can_answer};
+use answer::{Coverage, Response, can_answer};
+use question::merge_all;
 
-pub(super) use question::{Findings, Question};
+pub(super) use answer::Request;
+pub(super) use question::{Merge, Question};
+pub(super) use usage::Tally;
 
-/// First byte of the forwarded body.
-pub(super) const TAG: u8 = 0x82;
-pub(super) const QUERIES_MAX: usize = 1024;
 const ROUNDS_MAX: u8 = 8;
 /// Allows for a read barrier and a scan.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,38 +53,87 @@ pub(super) enum Barriers {
 
 /// The result of a census.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(super) struct Answers<A> {
     /// Partial if there is a `failure`.
-    pub(super) found: Findings,
+    pub(super) found: A,
     pub(super) failure: Option<Reason>,
     /// The vnodes for which no member answered.
     pub(super) missing: SortedSet<VnodeId>,
 }
 
-impl Tally {
-    /// Why the answer to [`Question::Usage`] may omit something that depends on the node.
-    pub(super) fn usage_failure(&self) -> Option<Reason> {
-        self.failure.or(self.found.demands.unconfirmed.first().map(|_| Reason::Unavailable))
-    }
-
-    pub(super) fn complete(self) -> Result<Findings, Reason> {
+impl<A> Answers<A> {
+    pub(super) fn complete(self) -> Result<A, Reason> {
         self.failure.map_or(Ok(self.found), Err)
     }
 }
 
-/// The censuses in progress, each on behalf of a `W`. Drain [`Census::next_finished`] after every call.
+impl Job {
+    /// Asks `vnodes`, or the whole ring for `None`.
+    pub(in crate::admin) async fn ask_vnodes<Q: Question>(
+        &self,
+        question: Q,
+        barriers: Barriers,
+        vnodes: Option<Vec<VnodeId>>,
+    ) -> Answers<Q::Answer> {
+        let encoded = Encoded {
+            kind: Q::KIND,
+            body: question.to_bytes(),
+            timeout: if Q::IS_LOOKUP { LOOKUP_TIMEOUT } else { SCAN_TIMEOUT },
+            needs_members: Q::NEEDS_MEMBERS,
+        };
+        let Answers { found: parts, failure, missing } = run(self, encoded, barriers, vnodes).await;
+        let rounds = merge_all::<Q::Answer>(parts.last).zip(merge_all::<Q::Answer>(parts.earlier));
+        let Some((mut found, earlier)) = rounds else {
+            return Answers {
+                found: Default::default(),
+                failure: Some(Reason::Unavailable),
+                missing: SortedSet::new(),
+            };
+        };
+        found.merge_round(earlier);
+        self.with(move |ctx| {
+            Q::remember(ctx, &mut found);
+            Answers { found, failure, missing }
+        })
+        .await
+    }
+}
+
+impl Admin {
+    /// Serves a request that needs one census, with whose answers `resume` continues it.
+    pub(super) fn after_census<Q: Question>(
+        &mut self,
+        id: RequestId,
+        question: Q,
+        barriers: Barriers,
+        vnodes: Option<Vec<VnodeId>>,
+        resume: impl FnOnce(&mut Admin, &mut Deps<'_>, Answers<Q::Answer>) -> Outcome + 'static,
+    ) -> Outcome {
+        self.serve(id, move |job| async move {
+            let answers = job.ask_vnodes(question, barriers, vnodes).await;
+            job.with_env(move |env| resume(env.admin, &mut env.deps, answers)).await
+        })
+    }
+}
+
+/// A question without its type, so that the rounds are compiled once.
 #[derive(Debug)]
-pub(super) struct Census<W> {
-    queries: SortedMap<u64, Query<W>>,
-    next_query: u64,
-    jobs: Jobs,
-    finished: VecDeque<(W, Tally)>,
+struct Encoded {
+    kind: u8,
+    body: Bytes,
+    timeout: Duration,
+    needs_members: bool,
+}
+
+/// The encoded answers of the last round, and of the one before if the two are complete only together.
+struct Parts {
+    last: Vec<Bytes>,
+    earlier: Vec<Bytes>,
 }
 
 #[derive(Debug)]
-struct Query<W> {
-    waiter: W,
-    question: Question,
+struct Query {
+    question: Encoded,
     barriers: Barriers,
     is_of_ring: bool,
     rounds: u8,
@@ -95,8 +147,9 @@ struct Round {
     ring: RingState,
     /// The vnodes without an answer, each with the nodes left to ask, last first.
     missing: SortedMap<VnodeId, Vec<NodeId>>,
-    in_flight: usize,
-    answers: Response,
+    covered: SortedMap<VnodeId, Coverage>,
+    /// The encoded answer of each response.
+    parts: Vec<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,164 +159,143 @@ struct RingState {
     changing_under: Option<FenceToken>,
 }
 
-impl<W> Census<W> {
-    pub(super) fn new() -> Self {
-        Self { queries: SortedMap::new(), next_query: 0, jobs: Jobs::default(), finished: VecDeque::new() }
-    }
-
-    /// Asks `vnodes`, or the whole ring for `None`.
-    pub(super) fn start(
-        &mut self,
-        ctx: &mut Context,
-        waiter: W,
-        question: Question,
-        barriers: Barriers,
-        vnodes: Option<Vec<VnodeId>>,
-    ) {
-        let is_of_ring = vnodes.is_none();
-        let round = Round::new(ctx, &question, vnodes.unwrap_or_else(|| ctx.meta.all_vnodes()));
-        let query = Query { waiter, question, barriers, is_of_ring, rounds: 1, round, previous: None };
-        if self.queries.len() >= QUERIES_MAX {
-            return self.finish(ctx, query, Some(Reason::Overloaded));
+async fn run(
+    job: &Job,
+    question: Encoded,
+    barriers: Barriers,
+    vnodes: Option<Vec<VnodeId>>,
+) -> Answers<Parts> {
+    let timeout = question.timeout;
+    let mut query = job
+        .with(move |ctx| {
+            let is_of_ring = vnodes.is_none();
+            let round = Round::new(ctx, &question, vnodes.unwrap_or_else(|| ctx.meta.all_vnodes()));
+            Box::new(Query { question, barriers, is_of_ring, rounds: 1, round, previous: None })
+        })
+        .await;
+    loop {
+        let (mut waiting, requests) = match job.with(move |ctx| query.advance(ctx)).await {
+            ControlFlow::Continue(next) => next,
+            ControlFlow::Break(answers) => return answers,
+        };
+        let nodes = Vec::from_iter(requests.iter().map(|(node, _)| *node));
+        let calls = requests.into_iter().map(|(node, request)| job.call(node, request, timeout));
+        for (node, response) in nodes.into_iter().zip(join_all(calls).await) {
+            waiting.round.add(node, response);
         }
-        self.next_query += 1;
-        self.advance(ctx, self.next_query, query);
+        query = waiting;
     }
+}
 
-    pub(super) fn next_finished(&mut self) -> Option<(W, Tally)> {
-        self.finished.pop_front()
-    }
+type Requests = Vec<(NodeId, Request)>;
 
-    pub(super) fn forget(&mut self, is_gone: impl Fn(&W) -> bool) {
-        self.queries.retain(|_, query| !is_gone(&query.waiter));
-    }
-
-    pub(super) fn answer(&mut self, ctx: &mut Context, node: NodeId, call: CallId, body: Bytes) {
-        match <(u8, Request)>::from_bytes(body) {
-            Ok((_, request)) => self.jobs.start(ctx, (node, call), request),
-            Err(_) => respond(ctx, node, call, None),
-        }
-    }
-
-    pub(super) fn on_barrier(&mut self, ctx: &mut Context, barrier: u64, confirmed: bool) {
-        self.jobs.on_barrier(ctx, barrier, confirmed);
-    }
-
-    pub(super) fn on_timer(&mut self, ctx: &mut Context) {
-        self.jobs.on_timer(ctx);
-    }
-
-    pub(super) fn on_reply(&mut self, ctx: &mut Context, id: u64, from: NodeId, body: Option<Bytes>) {
-        let response = body.and_then(|body| Response::from_bytes(body).ok());
-        let Some(mut query) = self.queries.remove(&id) else { return };
-        let round = &mut query.round;
-        round.in_flight -= 1;
-        match response.filter(|it| it.vnodes.keys().all(|vnode| round.missing.contains_key(vnode))) {
-            Some(Response { vnodes, found }) => {
-                vnodes.keys().for_each(|vnode| drop(round.missing.remove(vnode)));
-                round.answers.vnodes.extend(vnodes);
-                round.answers.found.merge(&query.question, found);
+impl Query {
+    fn advance(mut self: Box<Self>, ctx: &Context) -> ControlFlow<Answers<Parts>, (Box<Self>, Requests)> {
+        loop {
+            let requests = self.next_requests(ctx);
+            if !requests.is_empty() {
+                return ControlFlow::Continue((self, requests));
             }
-            None => round.missing.values_mut().for_each(|nodes| nodes.retain(|node| *node != from)),
-        }
-        self.advance(ctx, id, query);
-    }
-
-    fn advance(&mut self, ctx: &mut Context, id: u64, mut query: Query<W>) {
-        while query.round.in_flight == 0 && !self.send_requests(ctx, id, &mut query) {
-            if let Some(result) = query.end_round(ctx) {
-                return self.finish(ctx, query, result.err());
+            if let Some(result) = self.end_round(ctx) {
+                let Round { parts, missing, .. } = self.round;
+                let failure = result.as_ref().err().copied();
+                let found = Parts { last: parts, earlier: result.unwrap_or_default() };
+                return ControlFlow::Break(Answers {
+                    found,
+                    failure,
+                    missing: missing.into_keys().collect(),
+                });
             }
         }
-        self.queries.insert(id, query);
     }
 
-    /// Asks the next node for each missing vnode. Returns whether there was any.
-    fn send_requests(&mut self, ctx: &mut Context, id: u64, query: &mut Query<W>) -> bool {
+    /// Chooses the next node for each missing vnode.
+    fn next_requests(&mut self, ctx: &Context) -> Requests {
+        let barriers = self.barriers;
         let local = ctx.rt.config.node;
-        let needs_barrier =
-            |node| query.barriers == Barriers::All || query.barriers == Barriers::Peers && node != local;
+        let needs_barrier = |node| barriers == Barriers::All || barriers == Barriers::Peers && node != local;
         let mut by_node: SortedMap<NodeId, SortedSet<VnodeId>> = SortedMap::new();
-        for (vnode, nodes) in &mut query.round.missing {
+        for (vnode, nodes) in &mut self.round.missing {
             nodes.retain(|node| *node == local || ctx.raft.is_connected(*node));
             if let Some(node) = nodes.pop().filter(|it| !needs_barrier(*it) || !ctx.raft.lacks_quorum(*vnode))
             {
                 by_node.entry(node).or_default().insert(*vnode);
             }
         }
-        let is_lookup = matches!(
-            query.question,
-            Question::Summary | Question::Digests | Question::Names { .. } | Question::Topic { .. }
-        );
-        let timeout = if is_lookup { LOOKUP_TIMEOUT } else { SCAN_TIMEOUT };
-        query.round.in_flight = by_node.len();
+        let mut requests = Vec::new();
         for (node, vnodes) in by_node {
-            let question = query.question.clone();
-            let cluster_index = ctx.meta.cluster().applied();
-            let request = Request { question, vnodes, needs_barrier: needs_barrier(node), cluster_index };
-            ctx.rt.call(node, AdminRpc::Census(id), forward((TAG, request).to_bytes()), timeout);
+            let request = Request {
+                kind: self.question.kind,
+                question: self.question.body.clone(),
+                vnodes,
+                needs_barrier: needs_barrier(node),
+                cluster_index: ctx.meta.cluster().applied(),
+            };
+            requests.push((node, request));
         }
-        query.round.in_flight > 0
+        requests
     }
 
-    fn finish(&mut self, ctx: &mut Context, query: Query<W>, failure: Option<Reason>) {
-        let mut found = query.round.answers.found;
-        let missing = query.round.missing.into_keys().collect();
-        ctx.summaries.record(&ctx.meta, ctx.rt.now, std::mem::take(&mut found.summaries));
-        self.finished.push_back((query.waiter, Tally { found, failure, missing }));
-    }
-}
-
-impl<W> Query<W> {
-    /// Returns the census's outcome, or sets up another round.
-    fn end_round(&mut self, ctx: &Context) -> Option<Result<(), Reason>> {
+    /// Returns the census's outcome, with the earlier answers that complete it, or sets up another round.
+    fn end_round(&mut self, ctx: &Context) -> Option<Result<Vec<Bytes>, Reason>> {
         let is_answered = self.round.missing.is_empty();
         let round = &mut self.round;
-        let tokens: Vec<TokenRange> = round.answers.vnodes.values().filter_map(|it| it.tokens).collect();
+        let tokens: Vec<TokenRange> = round.covered.values().filter_map(|it| it.tokens).collect();
         let is_complete = if self.is_of_ring { cover_all(&tokens) } else { is_answered };
         if is_complete {
-            return Some(Ok(()));
+            return Some(Ok(Vec::new()));
         }
         if !is_answered && (!self.is_of_ring || round.ring == RingState::of(&ctx.meta)) {
             return Some(Err(Reason::Unavailable));
         }
         if let Some(previous) = self.previous.take().filter(|it| is_answered && it.pairs_with(round)) {
-            let usage = round.answers.found.usage.max(previous.answers.found.usage);
-            round.answers.found.merge(&self.question, previous.answers.found);
-            round.answers.found.usage = usage;
-            return Some(Ok(()));
+            return Some(Ok(previous.parts));
         }
         if self.rounds == ROUNDS_MAX {
             return Some(Err(Reason::Migrating));
         }
         let ended = std::mem::replace(round, Round::new(ctx, &self.question, ctx.meta.all_vnodes()));
         self.previous = (self.barriers == Barriers::All).then_some(ended);
-        (self.barriers, self.rounds) = (Barriers::All, self.rounds + 1);
+        self.barriers = Barriers::All;
+        self.rounds += 1;
         None
     }
 }
 
 impl Round {
-    fn new(ctx: &Context, question: &Question, vnodes: Vec<VnodeId>) -> Self {
-        let needs_members = matches!(question, Question::Usage { .. });
+    fn new(ctx: &Context, question: &Encoded, vnodes: Vec<VnodeId>) -> Self {
         let mut missing = SortedMap::new();
         for vnode in vnodes {
             let mut nodes = sources(ctx, vnode);
-            if needs_members && drain::current_members(ctx, vnode).is_none() {
+            if question.needs_members && drain::current_members(ctx, vnode).is_none() {
                 // This node may have the vnode's topics, but is then only the last resort.
                 nodes.shared_sort_by_key(|node| *node != ctx.rt.config.node);
             }
             missing.insert(vnode, nodes);
         }
-        Self { ring: RingState::of(&ctx.meta), missing, in_flight: 0, answers: Response::default() }
+        Self { ring: RingState::of(&ctx.meta), missing, covered: SortedMap::new(), parts: Vec::new() }
+    }
+
+    fn add(&mut self, from: NodeId, response: Option<Response>) {
+        let is_wanted =
+            |response: &Response| response.vnodes.keys().all(|vnode| self.missing.contains_key(vnode));
+        let Some(Response { vnodes, found }) = response.filter(is_wanted) else {
+            for nodes in self.missing.values_mut() {
+                nodes.retain(|node| *node != from);
+            }
+            return;
+        };
+        if !vnodes.is_empty() {
+            self.missing.retain(|vnode, _| !vnodes.contains_key(vnode));
+            self.covered.extend(vnodes);
+            self.parts.push(found);
+        }
     }
 
     /// Whether both rounds saw the same stage of a ring change that this node knows of.
     fn pairs_with(&self, next: &Self) -> bool {
         let is_known = |it: &Coverage| it.fence.is_some() && it.fence <= self.ring.changing_under;
-        self.ring == next.ring
-            && self.answers.vnodes == next.answers.vnodes
-            && self.answers.vnodes.values().all(is_known)
+        self.ring == next.ring && self.covered == next.covered && self.covered.values().all(is_known)
     }
 }
 

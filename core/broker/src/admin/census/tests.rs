@@ -2,10 +2,9 @@
 
 #![allow(clippy::unwrap_used)]
 
-use types::{RaftIndex, TopicId};
-use wire::response::{TopicState, TopicSummary};
+use types::{Codec, RaftIndex, TopicId};
 
-use super::question::Usage;
+use super::usage::{Hosted, Usage};
 use super::*;
 use crate::api::session::Session;
 use crate::metadata::summaries::Summary;
@@ -23,32 +22,45 @@ fn assert_golden<T: Codec + std::fmt::Debug>(value: &T, hex: &str) {
     assert_eq!(format!("{:?}", T::from_bytes(bytes).unwrap()), format!("{value:?}"));
 }
 
+#[track_caller]
+fn assert_question<Q: Question + std::fmt::Debug>(question: &Q, kind: u8, hex: &str) {
+    assert_eq!(Q::KIND, kind);
+    assert_golden(question, hex);
+}
+
 #[test]
 fn requests_match_their_golden_bytes() {
     let node = NodeId(5);
     let topic = TopicId(6);
     let session = || Session::new("me".into(), 9);
-    let topics = Question::Topics { session: session(), prefix: Some("p".into()), after: None, max: 7 };
-    let groups = Question::Groups { session: session(), topic, after: Some("g".into()), max: 7 };
-    for (question, hex) in [
-        (Question::Summary, "00".into()),
-        (topics, format!("01 {SESSION} 010000000170 00 00000007")),
-        (Question::Policies, "02".into()),
-        (Question::Usage { node }, format!("03 {NODE}")),
-        (Question::Stop { node }, format!("04 {NODE}")),
-        (Question::Topic { topic }, format!("05 {TOPIC}")),
-        (groups, format!("06 {SESSION} {TOPIC} 010000000167 00000007")),
-        (Question::Export { topic }, format!("07 {TOPIC}")),
-    ] {
-        let vnodes = [VnodeId(2)].into();
-        let request = Request { question, vnodes, needs_barrier: true, cluster_index: RaftIndex(3) };
-        assert_golden(&(TAG, request), &format!("82 {hex} 00000001 0000000000000002 01 0000000000000003"));
-    }
+    let list = topics::ListTopics { session: session(), prefix: Some("p".into()), after: None, max: 7 };
+    let groups = topics::ListGroups { session: session(), topic, after: Some("g".into()), max: 7 };
+    assert_question(&topics::Summarize {}, 0, "");
+    assert_question(&list, 1, &format!("{SESSION} 010000000170 00 00000007"));
+    assert_question(&topics::BoundPolicies {}, 2, "");
+    assert_question(&usage::HostedBy { node }, 3, NODE);
+    assert_question(&usage::NeedsRunning { node }, 4, NODE);
+    assert_question(&topics::CountGroups { topic }, 5, TOPIC);
+    assert_question(&groups, 6, &format!("{SESSION} {TOPIC} 010000000167 00000007"));
+    assert_question(&topics::ExportTopic { topic }, 7, TOPIC);
+    let vnodes = [VnodeId(2)].into();
+    let request =
+        Request { kind: 7, question: "q".into(), vnodes, needs_barrier: true, cluster_index: RaftIndex(3) };
+    assert_golden(&request, "07 0000000171 00000001 0000000000000002 01 0000000000000003");
+}
+
+#[test]
+fn counts_add_up_over_vnodes_but_not_over_rounds() {
+    let part = |replicas| Usage { replicas, ..Usage::default() }.to_bytes();
+    let mut found: Usage = merge_all(vec![part(1), part(2)]).unwrap();
+    assert_eq!(found.replicas, 3);
+    found.merge_round(merge_all(vec![part(4)]).unwrap());
+    assert_eq!(found.replicas, 4);
+    assert_eq!(merge_all::<Usage>(vec![part(1), Bytes::new()]), None);
 }
 
 #[test]
 fn responses_match_their_golden_bytes() {
-    assert_golden(&Response::default(), &"00".repeat(12 * 4 + 8 * 8 + 1));
     let covered = Coverage { tokens: Some(TokenRange { after: 3, upto: 4 }), fence: Some(FenceToken(5)) };
     let vnodes = [(VnodeId(1), covered), (VnodeId(2), Coverage { tokens: None, fence: None })].into();
     let summary = Summary {
@@ -58,35 +70,21 @@ fn responses_match_their_golden_bytes() {
         nodes: vec![(NodeId(5), 6, 7)],
         is_reassigning: true,
     };
-    let topic = TopicSummary {
-        name: "t".into(),
-        state: TopicState::Sealed,
-        keyspace_bits: 2,
-        ranges: 3,
-        active_ranges: 4,
-        segments: 5,
-        bytes: 6,
-        groups: 7,
-    };
-    let found = Findings {
+    let found = Hosted {
         summaries: [(VnodeId(1), summary)].into(),
-        topics: [("t".into(), topic)].into(),
-        names: ["g".into()].into(),
         usage: Usage { at_risk: 1, replicas: 2, prepared: 3, primary: 4 },
         demands: Box::default(),
-        export: Some("x".into()),
-        rows: [].into(),
     };
     let hex = format!(
-        "00000002 0000000000000001 010000000300000004 010000000000000005 0000000000000002 00 00 \
-         00000001 0000000000000001 00000002 00000003 0000000000000003 0000000000000004 \
+        "00000001 0000000000000001 00000002 00000003 0000000000000003 0000000000000004 \
          00000001 {NODE} 0000000000000006 0000000000000007 01 \
-         00000001 0000000174 010000000174 01 02 00000003 00000004 00000005 0000000000000006 00000007 \
-         00000001 0000000167 \
          0000000000000001 0000000000000002 0000000000000003 0000000000000004 \
          0000000000000000 00000000 0000000000000000 00000000 \
-         0000000000000000 00000000 0000000000000000 00000000 00000000 00000000 00000000 \
-         010000000178 00000000"
+         0000000000000000 00000000 0000000000000000 00000000 00000000 00000000 00000000"
     );
-    assert_golden(&Response { vnodes, found }, &hex);
+    assert_golden(&found, &hex);
+    assert_golden(
+        &Response { vnodes, found: "x".into() },
+        "00000002 0000000000000001 010000000300000004 010000000000000005 0000000000000002 00 00 0000000178",
+    );
 }

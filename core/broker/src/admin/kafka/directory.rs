@@ -16,14 +16,15 @@ use types::{Codec, Instant, TopicName, VnodeId, limits};
 use wire::Reason;
 
 use super::{allowed, describe};
-use crate::admin::census::{Barriers, Census, Findings, Question, Tally};
-use crate::admin::cluster_wide::Waiter;
-use crate::admin::{Outcome, PENDING};
+use crate::admin::census::{Answers, Barriers, Merge, Question};
+use crate::admin::job::Job;
+use crate::admin::{Admin, Outcome, PENDING};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::admin::{Reply, Topic, VisibleTopic};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::jobs::Jobs;
 use crate::metadata::Catalog;
 use crate::runtime::scan::{Scan, Visit};
 
@@ -52,18 +53,8 @@ struct Round {
     silent: SortedSet<VnodeId>,
 }
 
-/// The key of a row in [`Findings::rows`].
-#[derive(Debug, Codec)]
-#[repr(u8)]
-enum Key {
-    Digest(VnodeId) = 0,
-    Topic(TopicName) = 1,
-    /// A vnode has used up its part of the page with this topic.
-    PageEnd(TopicName) = 2,
-}
-
-#[derive(Debug, Default)]
-struct Page {
+#[derive(Debug, Default, Codec)]
+pub(in crate::admin) struct Page {
     digests: SortedMap<VnodeId, u128>,
     topics: SortedMap<TopicName, Arc<Topic>>,
     /// The page is complete up to and including this name. `None` on the last page.
@@ -71,18 +62,12 @@ struct Page {
 }
 
 impl Directory {
-    pub(super) fn list(
-        &mut self,
-        ctx: &mut Context,
-        census: &mut Census<Waiter>,
-        id: RequestId,
-        session: &Session,
-    ) -> Outcome {
+    pub(super) fn list(&mut self, jobs: &mut Jobs<Admin>, id: RequestId, session: &Session) -> Outcome {
         if self.queued.len() >= limits::PENDING_FETCHES_MAX {
             return Err(Reason::Overloaded);
         }
         self.queued.push((id, session.clone()));
-        self.start_round(ctx, census);
+        self.start_round(jobs);
         PENDING
     }
 
@@ -92,34 +77,29 @@ impl Directory {
         }
     }
 
-    fn start_round(&mut self, ctx: &mut Context, census: &mut Census<Waiter>) {
+    fn start_round(&mut self, jobs: &mut Jobs<Admin>) {
         if self.round.is_none() && !self.queued.is_empty() {
             self.round = Some(Round { waiting: std::mem::take(&mut self.queued), ..Round::default() });
-            census.start(ctx, Waiter::Directory, Question::Digests, Barriers::All, None);
+            jobs.spawn(run_round);
         }
     }
 
-    pub(in crate::admin) fn on_tally(
-        &mut self,
-        ctx: &mut Context,
-        census: &mut Census<Waiter>,
-        tally: Tally,
-    ) {
+    /// Returns the question for the next page, or ends the round.
+    fn on_answers(&mut self, ctx: &mut Context, answers: Answers<Page>) -> Option<Partitions> {
         let mut round = self.round.take().expect("a census of the directory has a round");
-        let page = Page::from(tally.found);
+        let page = answers.found;
         // While the ring changes, an absent topic may belong to any vnode.
         let is_moving = ctx.meta.cluster().topology().is_some_and(|ring| ring.pending.is_some());
-        if tally.failure.is_some() && (is_moving || tally.missing.is_empty()) {
+        if answers.failure.is_some() && (is_moving || answers.missing.is_empty()) {
             round.silent.extend(ctx.meta.all_vnodes());
         }
-        round.silent.extend(tally.missing);
+        round.silent.extend(answers.missing);
         let is_done =
             if round.is_listing { self.apply(ctx, &mut round, page) } else { self.is_current(ctx, &page) };
         if !is_done {
-            // Without barriers, the members of a vnode that lacks a quorum answer too.
-            let question = Question::Partitions { after: round.after.clone() };
+            let question = Partitions { after: round.after.clone() };
             self.round = Some(Round { is_listing: true, ..round });
-            return census.start(ctx, Waiter::Directory, question, Barriers::None, None);
+            return Some(question);
         }
         for vnode in round.silent.into_iter().filter(|vnode| round.is_listing && ctx.meta.is_partial(*vnode))
         {
@@ -131,7 +111,7 @@ impl Directory {
         for (id, session) in round.waiting {
             ctx.reply(id, Reply::AllTopics(self.visible_to(ctx, &session)));
         }
-        self.start_round(ctx, census);
+        None
     }
 
     fn is_current(&self, ctx: &Context, page: &Page) -> bool {
@@ -186,63 +166,101 @@ impl Directory {
     }
 }
 
-impl From<Findings> for Page {
-    fn from(found: Findings) -> Self {
-        let mut page = Self::default();
-        for (key, value) in found.rows {
-            match Key::from_bytes(key) {
-                Ok(Key::Digest(vnode)) => page.digests.extend(u128::from_bytes(value).map(|it| (vnode, it))),
-                Ok(Key::Topic(name)) => {
-                    page.topics.extend(Topic::from_bytes(value).map(|it| (name, Arc::new(it))))
-                }
-                Ok(Key::PageEnd(name)) => page.end = page.end.take().into_iter().chain([name]).min(),
-                Err(_) => {}
-            }
-        }
-        page
+async fn run_round(job: Job) {
+    let mut answers = job.ask_vnodes(Digests {}, Barriers::All, None).await;
+    loop {
+        let next = job.with_env(move |env| env.admin.directory.on_answers(env.deps.ctx, answers)).await;
+        let Some(question) = next else { break };
+        // Without barriers, the members of a vnode that lacks a quorum answer too.
+        answers = job.ask_vnodes(question, Barriers::None, None).await;
+    }
+    job.with_env(|env| env.admin.directory.start_round(&mut env.admin.jobs)).await;
+}
+
+impl Page {
+    fn add_digest(&mut self, meta: &Catalog, vnode: VnodeId) {
+        self.digests.entry(vnode).or_insert_with(|| meta.vnode_state(vnode).topics_digest());
+    }
+
+    fn end_by(&mut self, name: Option<TopicName>) {
+        self.end = self.end.take().into_iter().chain(name).min();
     }
 }
 
-/// Answers [`Question::Digests`].
-pub(crate) fn add_digest(meta: &Catalog, vnode: VnodeId, found: &mut Findings) {
-    let digest = meta.vnode_state(vnode).topics_digest();
-    found.rows.entry(Key::Digest(vnode).to_bytes()).or_insert_with(|| digest.to_bytes());
+impl Merge for Page {
+    fn merge(&mut self, other: Self) {
+        self.digests.extend(other.digests);
+        self.topics.extend(other.topics);
+        self.end_by(other.end);
+    }
 }
 
-/// Answers [`Question::Partitions`] for one vnode.
+/// Whether each vnode's topics have changed.
+#[derive(Debug, Codec)]
+pub(in crate::admin) struct Digests {}
+
+impl Question for Digests {
+    const KIND: u8 = 30;
+    const IS_LOOKUP: bool = true;
+    type Answer = Page;
+    type Progress = ();
+
+    fn step(
+        &self,
+        ctx: &Context,
+        vnode: VnodeId,
+        _progress: &mut Self::Progress,
+        _budget: &mut usize,
+        found: &mut Self::Answer,
+    ) -> bool {
+        found.add_digest(&ctx.meta, vnode);
+        true
+    }
+}
+
+/// A page of topics with their partitions.
+#[derive(Debug, Codec)]
+pub(in crate::admin) struct Partitions {
+    after: Option<TopicName>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     scan: Scan<TopicName>,
     partitions: usize,
 }
 
-impl Listing {
-    /// Returns whether the answer is complete.
-    pub(crate) fn step(
-        &mut self,
+impl Question for Partitions {
+    const KIND: u8 = 31;
+    type Answer = Page;
+    type Progress = Listing;
+
+    fn step(
+        &self,
         ctx: &Context,
         vnode: VnodeId,
-        after: Option<&TopicName>,
+        progress: &mut Self::Progress,
         budget: &mut usize,
-        found: &mut Findings,
+        found: &mut Self::Answer,
     ) -> bool {
-        add_digest(&ctx.meta, vnode, found);
+        found.add_digest(&ctx.meta, vnode);
         let state = ctx.meta.vnode_state(vnode);
         let vnodes = ctx.meta.cluster().topology().map_or(1, |topology| topology.ring.len());
         let partitions_max = ctx.rt.config.scan_batch_max.saturating_mul(PAGE_STEPS) / vnodes;
         let rows = |last: Option<TopicName>| {
-            let last = last.or_else(|| after.cloned());
+            let last = last.or_else(|| self.after.clone());
             let rows = state.topics_from(last.as_ref().map_or("", TopicName::as_str));
             rows.map(|row| (row.1.name.clone(), row)).filter(move |(name, _)| Some(name) != last.as_ref())
         };
-        self.scan.step(budget, rows, |name, (id, row)| {
+        progress.scan.step(budget, rows, |name, (id, row)| {
             let Some(topic) = describe(&ctx.meta, state, id, row) else { return Visit::Cost(1) };
-            found.rows.insert(Key::Topic(name.clone()).to_bytes(), topic.to_bytes());
-            self.partitions += topic.partitions.len();
-            if self.partitions < partitions_max {
-                return Visit::Cost(topic.partitions.len());
+            let count = topic.partitions.len();
+            found.topics.insert(name.clone(), Arc::new(topic));
+            progress.partitions += count;
+            if progress.partitions < partitions_max {
+                return Visit::Cost(count);
             }
-            found.rows.insert(Key::PageEnd(name).to_bytes(), Default::default());
+            found.end_by(Some(name));
             Visit::Finish
         })
     }

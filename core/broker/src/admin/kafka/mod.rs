@@ -15,10 +15,9 @@ use types::collections::SortedSet;
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
 
-use super::census::{Barriers, Question};
-use super::cluster_wide::Waiter;
+use super::census::Barriers;
 use super::raft_status::PartialReply;
-use super::{Admin, Outcome, PENDING, ready, text, topics};
+use super::{Admin, Outcome, ready, text, topics};
 use crate::api::event::{RequestId, VolumeSpace};
 use crate::api::kafka::admin::{Cluster, LogDir, Member, Partition, Reply, Request, Topic, VisibleTopic};
 use crate::api::kafka::{Listener, Request as AnyRequest};
@@ -49,7 +48,7 @@ impl Admin {
         };
         match request {
             Request::Cluster(listener) => ready(Reply::Cluster(cluster(ctx, session, listener)?)),
-            Request::Quorum => self.raft_queries.start(ctx, health, id, PartialReply::Quorum),
+            Request::Quorum => self.add_raft_status(ctx, health, id, PartialReply::Quorum),
             Request::Topic(name) => ready(topic(ctx, session, &name)),
             Request::LedElsewhere(listener, topics) => ready(led_elsewhere(ctx, session, listener, topics)?),
             Request::ReadReplicas { listener, rack, topics } => {
@@ -58,8 +57,8 @@ impl Admin {
             Request::MutationDelay => {
                 ready(Reply::MutationDelay(self.capacity.mutations.delay(ctx, session)))
             }
-            Request::AllTopics => self.directory.list(ctx, &mut self.census, id, session),
-            Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.census, id, session, topics),
+            Request::AllTopics => self.directory.list(&mut self.jobs, id, session),
+            Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.jobs, id, session, topics),
             Request::DeleteTopic(name, topic) => {
                 ctx.meta.topic_by_name(&name).filter(|(it, _)| *it == topic).ok_or(Reason::NoSuchTopic)?;
                 topics::delete(
@@ -96,8 +95,10 @@ impl Admin {
             }
             Request::MayPlace => ready(Reply::Obstacles(Default::default())),
             Request::Unsettled { .. } => {
-                self.census.start(ctx, Waiter::Unsettled(id), Question::Unsettled, Barriers::All, None);
-                PENDING
+                // A partial list would tell the operator that a reassignment has ended.
+                self.after_census(id, reassignments::Unsettled {}, Barriers::All, None, |_, _, answers| {
+                    ready(Reply::Unsettled(answers.complete()?))
+                })
             }
             Request::Placement { topic, .. } => reassignments::placement(&ctx.meta, &topic),
             Request::Place(topic, changes) => reassignments::place(ctx, id, &topic, changes),

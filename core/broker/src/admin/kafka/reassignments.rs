@@ -1,12 +1,13 @@
 //! Starts, cancels and lists reassignments, and elects preferred leaders. Repair does the rest.
 
+use bytes::Bytes;
 use metadata::vnode::{Assignment, AssignmentChange, Command, Vnode};
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::settings::REPLICAS_MAX;
-use types::{NodeId, RangeId, RangeSeq, TopicName};
+use types::{Codec, NodeId, RangeId, RangeSeq, TopicName, VnodeId};
 use wire::Reason;
 
-use crate::admin::census::{Findings, Tally};
+use crate::admin::census::Question;
 use crate::admin::{Outcome, ready, text, topics};
 use crate::api::event::RequestId;
 use crate::api::kafka::admin::Reply;
@@ -119,27 +120,33 @@ pub(super) fn placement(meta: &Catalog, name: &TopicName) -> Outcome {
     ready(Reply::Placement(super::describe(meta, meta.state_for(id), id, row).ok_or(Reason::NoSuchTopic)?))
 }
 
-/// Answers the census for one vnode. Returns whether the answer is complete.
-pub(crate) fn find_unsettled(
-    ctx: &Context,
-    state: &Vnode,
-    scan: &mut Scan<RangeId>,
-    budget: &mut usize,
-    found: &mut Findings,
-) -> bool {
-    let rows = |after| state.assignments_after(after);
-    scan.step(budget, rows, |range, assignment| {
-        let is_settled = assignment.reassignment.is_none()
-            && assignment.leader == assignment.preferred_leader()
-            && ctx.rt.liveness.is_up(assignment.leader);
-        if !is_settled && let Ok(topic) = state.resolve(range.topic) {
-            found.names.insert(text(topic.name.as_str()));
-        }
-        Visit::Cost(1)
-    })
-}
+/// The topics with a reassignment, or with a leader other than the preferred one.
+#[derive(Debug, Codec)]
+pub(in crate::admin) struct Unsettled {}
 
-/// A partial list would tell the operator that a reassignment has ended.
-pub(in crate::admin) fn on_unsettled(tally: Tally) -> Outcome {
-    ready(Reply::Unsettled(tally.complete()?.names))
+impl Question for Unsettled {
+    const KIND: u8 = 43;
+    type Answer = SortedSet<Bytes>;
+    type Progress = Scan<RangeId>;
+
+    fn step(
+        &self,
+        ctx: &Context,
+        vnode: VnodeId,
+        progress: &mut Self::Progress,
+        budget: &mut usize,
+        found: &mut Self::Answer,
+    ) -> bool {
+        let state = ctx.meta.vnode_state(vnode);
+        let rows = |after| state.assignments_after(after);
+        progress.step(budget, rows, |range, assignment| {
+            let is_settled = assignment.reassignment.is_none()
+                && assignment.leader == assignment.preferred_leader()
+                && ctx.rt.liveness.is_up(assignment.leader);
+            if !is_settled && let Ok(topic) = state.resolve(range.topic) {
+                found.insert(text(topic.name.as_str()));
+            }
+            Visit::Cost(1)
+        })
+    }
 }

@@ -11,19 +11,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use metadata::vnode::Vnode;
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, TopicId};
+use types::{Codec, TopicId, VnodeId};
 use wire::Reason;
 
-use crate::admin::census::{Barriers, Census, Findings, Question, Tally};
-use crate::admin::cluster_wide::Waiter;
-use crate::admin::{Outcome, PENDING, ready, text};
+use crate::admin::census::{Answers, Barriers, Question};
+use crate::admin::job::Job;
+use crate::admin::{Admin, Outcome, PENDING, ready, text};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::admin::Reply;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::jobs::Jobs;
 use crate::metadata::Catalog;
-use crate::runtime::tags::admin::AdminTimer;
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// Per census. A request's further ids fail with a transient error.
@@ -39,8 +39,8 @@ pub(crate) struct TopicIds {
 
 #[derive(Debug, Default)]
 struct Lookup {
-    /// The ids of the census in progress. `None` during the pause.
-    asked: Option<SortedSet<TopicId>>,
+    /// The ids of the census in progress.
+    asked: SortedSet<TopicId>,
     waiting: Vec<Pending>,
     queued: VecDeque<Pending>,
 }
@@ -51,7 +51,7 @@ impl TopicIds {
     pub(super) fn resolve(
         &mut self,
         ctx: &mut Context,
-        census: &mut Census<Waiter>,
+        jobs: &mut Jobs<Admin>,
         id: RequestId,
         session: &Session,
         topics: Vec<TopicId>,
@@ -66,30 +66,33 @@ impl TopicIds {
         }
         lookup.queued.push_back((id, session.clone(), topics));
         if is_idle {
-            lookup.start(ctx, census, &session.user);
+            let user = session.user.clone();
+            jobs.spawn(move |job| look_up(job, user));
         }
         PENDING
     }
 
-    pub(in crate::admin) fn on_tally(&mut self, ctx: &mut Context, user: &str, tally: &Tally) {
+    fn reply(&mut self, ctx: &mut Context, user: &str, answers: &Answers<SortedMap<TopicId, Bytes>>) {
         let lookup = self.users.get_mut(user).expect("a user has an entry during a census");
-        let asked = lookup.asked.take().unwrap_or_default();
-        let remote_name = |topic: TopicId| match tally.found.rows.get(&topic.to_bytes()) {
+        let asked = std::mem::take(&mut lookup.asked);
+        let remote_name = |topic: TopicId| match answers.found.get(&topic) {
             Some(name) => Ok(Bytes::copy_from_slice(name)),
-            None if asked.contains(&topic) => Err(tally.failure.unwrap_or(Reason::NoSuchTopic)),
+            None if asked.contains(&topic) => Err(answers.failure.unwrap_or(Reason::NoSuchTopic)),
             None => Err(Reason::Overloaded),
         };
         for (id, session, topics) in lookup.waiting.drain(..) {
             ctx.reply(id, answer(ctx, &session, &topics, remote_name));
         }
-        ctx.rt.timers.set_earliest(AdminTimer::TopicIds, ctx.rt.now.plus(PAUSE));
     }
 
-    pub(in crate::admin) fn on_timer(&mut self, ctx: &mut Context, census: &mut Census<Waiter>) {
-        self.users.retain(|_, lookup| lookup.asked.is_some() || !lookup.queued.is_empty());
-        for (user, lookup) in self.users.iter_mut().filter(|(_, lookup)| lookup.asked.is_none()) {
-            lookup.start(ctx, census, user);
+    /// Removes the user's entry if no request is left.
+    fn next_question(&mut self, ctx: &Context, user: &str) -> Option<Names> {
+        let lookup = self.users.get_mut(user)?;
+        if lookup.queued.is_empty() {
+            self.users.remove(user);
+            return None;
         }
+        Some(lookup.start(ctx))
     }
 
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
@@ -100,8 +103,20 @@ impl TopicIds {
     }
 }
 
+async fn look_up(job: Job, user: Arc<str>) {
+    loop {
+        let asking = user.clone();
+        let next = job.with_env(move |env| env.admin.topic_ids.next_question(env.deps.ctx, &asking)).await;
+        let Some(question) = next else { return };
+        let answers = job.ask_vnodes(question, Barriers::All, None).await;
+        let user = user.clone();
+        job.with_env(move |env| env.admin.topic_ids.reply(env.deps.ctx, &user, &answers)).await;
+        job.sleep(PAUSE).await;
+    }
+}
+
 impl Lookup {
-    fn start(&mut self, ctx: &mut Context, census: &mut Census<Waiter>, user: &Arc<str>) {
+    fn start(&mut self, ctx: &Context) -> Names {
         let mut topics = SortedSet::new();
         while topics.len() < IDS_MAX
             && let Some(request) = self.queued.pop_front()
@@ -110,8 +125,8 @@ impl Lookup {
             topics.extend(unknown.take(IDS_MAX - topics.len()));
             self.waiting.push(request);
         }
-        self.asked = Some(topics.clone());
-        census.start(ctx, Waiter::TopicIds(user.clone()), Question::Names { topics }, Barriers::All, None);
+        self.asked = topics.clone();
+        Names { topics }
     }
 }
 
@@ -136,7 +151,27 @@ fn name_in(state: &Vnode, topic: TopicId) -> Option<Bytes> {
     state.resolve(topic).ok().filter(|row| !row.name.is_internal()).map(|row| text(row.name.as_str()))
 }
 
-/// Answers [`Question::Names`].
-pub(crate) fn add_names(state: &Vnode, topics: &SortedSet<TopicId>, found: &mut Findings) {
-    found.rows.extend(topics.iter().filter_map(|id| name_in(state, *id).map(|name| (id.to_bytes(), name))));
+#[derive(Debug, Codec)]
+pub(in crate::admin) struct Names {
+    topics: SortedSet<TopicId>,
+}
+
+impl Question for Names {
+    const KIND: u8 = 32;
+    const IS_LOOKUP: bool = true;
+    type Answer = SortedMap<TopicId, Bytes>;
+    type Progress = ();
+
+    fn step(
+        &self,
+        ctx: &Context,
+        vnode: VnodeId,
+        _progress: &mut Self::Progress,
+        _budget: &mut usize,
+        found: &mut Self::Answer,
+    ) -> bool {
+        let state = ctx.meta.vnode_state(vnode);
+        found.extend(self.topics.iter().filter_map(|id| name_in(state, *id).map(|name| (*id, name))));
+        true
+    }
 }

@@ -10,13 +10,13 @@ mod rows;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{GroupName, NodeId, TopicName, WallTime};
 use wire::Reason;
 
-use super::census::{Barriers, Question, Tally};
-use super::cluster_wide::Waiter;
+use super::census::{Answers, Barriers};
 use super::job::{Job, NODE_TIMEOUT};
-use super::{Admin, Outcome, PENDING, ready};
+use super::{Admin, Outcome, ready};
 use crate::api::event::RequestId;
 use crate::api::overview::{ACTIVITY_SAMPLES_MAX, Poll, Report, Request, Subject};
 use crate::api::reply::Reply;
@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::jobs::calls::{NodeAnswers, node_name};
 
 pub(super) use answer::AskNode;
-pub(super) use rows::{Query, RowScan};
+pub(super) use rows::Query;
 
 #[derive(Debug, Default)]
 pub(super) struct Overview {
@@ -53,9 +53,9 @@ impl Admin {
                     }
                     _ => None,
                 };
-                let question = Question::Listing(Query { session: session.clone(), listing });
-                self.census.start(ctx, Waiter::Listing(id), question, Barriers::Peers, vnodes);
-                return PENDING;
+                let question = Query { session: session.clone(), listing };
+                return self
+                    .after_census(id, question, Barriers::Peers, vnodes, |_, _, answers| on_listed(answers));
             }
             Request::Poll(poll) => match &poll {
                 Poll::LagHistory { topic, .. } => (Some(meta.placement(meta.vnode_for_name(topic))), poll),
@@ -98,13 +98,13 @@ impl Overview {
     }
 }
 
-pub(super) fn on_listed(Tally { found, failure, missing }: Tally) -> Outcome {
+fn on_listed(Answers { found, failure, missing }: Answers<SortedMap<Bytes, Bytes>>) -> Outcome {
     if let Some(reason) = failure.filter(|reason| *reason != Reason::Unavailable || missing.is_empty()) {
         return Err(reason);
     }
     // The others may have covered the ring without a vnode that is being added or removed.
     let missing_vnodes = missing.into_iter().filter(|_| failure.is_some()).collect();
-    ready(Reply::Overview(Box::new(Report { rows: found.rows, missing_vnodes, ..Report::default() })))
+    ready(Reply::Overview(Box::new(Report { rows: found, missing_vnodes, ..Report::default() })))
 }
 
 fn shows_group(ctx: &Context, session: &Session, topic: &TopicName, group: &GroupName) -> bool {

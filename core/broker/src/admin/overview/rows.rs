@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use metadata::vnode::{Topic, Vnode};
 use types::collections::SortedMap;
-use types::{Codec, GroupName, TopicId, TopicName};
+use types::{Codec, GroupName, TopicId, TopicName, VnodeId};
 
 use super::shows_group;
+use crate::admin::census::Question;
 use crate::admin::{inspect, page, text};
 use crate::api::overview::{Listing, Subject, TopicRow, group_key};
 use crate::api::session::Session;
@@ -16,7 +17,7 @@ use crate::runtime::scan::{Scan, Visit};
 
 /// The rows of a listing that the session may see.
 #[derive(Clone, Debug, Codec)]
-pub(crate) struct Query {
+pub(in crate::admin) struct Query {
     pub(super) session: Session,
     pub(super) listing: Listing,
 }
@@ -27,9 +28,27 @@ pub(in crate::admin) struct RowScan {
     groups: Scan<(TopicId, GroupName)>,
 }
 
+impl Question for Query {
+    const KIND: u8 = 57;
+    const READS_CLUSTER_STATE: bool = true;
+    type Answer = SortedMap<Bytes, Bytes>;
+    type Progress = RowScan;
+
+    fn step(
+        &self,
+        ctx: &Context,
+        vnode: VnodeId,
+        progress: &mut Self::Progress,
+        budget: &mut usize,
+        found: &mut Self::Answer,
+    ) -> bool {
+        progress.step(ctx, ctx.meta.vnode_state(vnode), self, budget, found)
+    }
+}
+
 impl RowScan {
     /// Adds the vnode's next rows to `rows`, and keeps the first `listing.max`. Returns whether it has finished.
-    pub(in crate::admin) fn step(
+    fn step(
         &mut self,
         ctx: &Context,
         state: &Vnode,

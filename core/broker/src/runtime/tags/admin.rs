@@ -13,20 +13,15 @@ use crate::api::kafka::assignments::Obstacle;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AdminTimer {
-    CensusStep,
     Summaries,
     Capacity,
-    PolicyPurge,
     Violations,
-    TopicIds,
     Growth(RequestId),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AdminRpc {
-    Census(u64),
     Explain(RequestId),
-    RaftStatus(RequestId),
     Growth(RequestId),
     /// The upgrade drill's request, whose response does not matter.
     Canary,

@@ -163,7 +163,7 @@ pub(crate) enum Barrier {
     OrphanGc,
     Job(JobTag),
     /// This job is about to answer a census.
-    Census(u64),
+    Census(JobTag),
     /// Stale metadata could answer deferred fetches wrongly. The next three are alike.
     DeferredFetch(Scope),
     DeferredGroupFetch(Scope),

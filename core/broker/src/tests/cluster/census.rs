@@ -91,7 +91,7 @@ fn listing_omits_no_topic_while_the_ring_changes() {
                 cluster.hold(move |_, to, message| {
                     // Undelayed, all steps of a change can run within one tick, and no request meets the gap.
                     races::carries_entries(message)
-                        || (to == tick % 5 && matches!(message, peer::Message::Forward(_)))
+                        || (to == tick % 5 && matches!(message, peer::Message::Job { .. }))
                 });
             }
             let has_gap = !cluster.nodes[leader].node.ctx.meta.covers_ring();

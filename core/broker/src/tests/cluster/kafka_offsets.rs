@@ -94,7 +94,7 @@ fn offsets_follow_their_topic_and_the_vnode_that_it_has_left_does_not_answer() {
     let mut cluster = cluster_with_outsider();
     let groups = ["a", "b", "c", "d"];
     groups.iter().for_each(|group| assert_eq!(commit_offset(&mut cluster, group, 1), STORED));
-    cluster.hold(|from, _, message| from == OUTSIDER && matches!(message, Message::Forward(_)));
+    cluster.hold(|from, _, message| from == OUTSIDER && matches!(message, Message::Job { .. }));
     let late = [true, false].map(|is_named| cluster.nodes[OUTSIDER].send(query("a", is_named)));
     let has_moved = [8, 16, 32].into_iter().any(|vnodes| {
         cluster.reshard(vnodes);
@@ -356,7 +356,7 @@ fn any_node_shows_native_members_to_those_who_may_see_their_topic() {
 fn one_users_queries_leave_room_for_those_of_others() {
     let mut cluster = cluster_with_outsider();
     assert_eq!(commit_offset(&mut cluster, "g", 3), STORED);
-    cluster.hold(|_, _, message| matches!(message, Message::Forward(_)));
+    cluster.hold(|_, _, message| matches!(message, Message::Job { .. }));
     let ids = Vec::from_iter((0..500).map(|_| cluster.nodes[OUTSIDER].send(query("g", true))));
     cluster.advance(Duration::from_millis(10));
     assert_eq!(cluster.nodes[OUTSIDER].reply(ids[499]), Some(failed(Reason::Overloaded)));

@@ -62,7 +62,7 @@ fn topic_is_loaded_on_demand_and_evicted_when_idle() {
 fn topic_that_is_evicted_during_its_description_is_not_reported_missing() {
     let (mut cluster, leader, outsider) = with_non_member();
     assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
-    cluster.hold(|_, _, message| matches!(message, Message::Forward(_)));
+    cluster.hold(|_, _, message| matches!(message, Message::Job { .. }));
     let describe = wire::Request::DescribeTopic { topic: name("t"), from_range: 0, max: 10 };
     let request = cluster.nodes[outsider].send(Request::Wire(describe));
     cluster.wait_until("it is loaded", |cluster| cluster.has_topic(outsider, "t"));
