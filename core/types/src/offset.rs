@@ -4,8 +4,8 @@ use std::fmt;
 
 use crate::codec::{self, Codec};
 
-/// A record's offset in its range. Offsets start at 0, are contiguous across segments, and are never exposed
-/// to clients.
+/// A record's offset in its range. Offsets start at 0, are contiguous across segments, and users see them
+/// only in fixed topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct Offset(pub u64);
 

@@ -16,6 +16,7 @@ mod formats;
 pub mod frame;
 pub mod import;
 mod operations;
+pub mod partitions;
 pub mod reason;
 pub mod request;
 pub mod response;

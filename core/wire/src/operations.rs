@@ -406,6 +406,17 @@ operations! {
     121 "fetch_record" FetchRecord { topic: Str, id: Bytes } -> CompressedBatches;
     /// Returns the cursor before the record with this id. Other ranges start at that record's append time.
     122 "seek_record" SeekRecord { topic: Str, id: Bytes } -> Cursor;
+    /// Lists a topic's partitions from the number `from` on, with their offsets, leaders and replicas.
+    200 "list_partitions" ListPartitions { topic: Str, from: u32, max: u32 } -> Partitions;
+    /// Reads exactly the record that a Kafka consumer gets at this partition and offset.
+    201 "fetch_offset" FetchOffset { topic: Str, partition: u32, offset: u64 } -> CompressedBatches;
+    /// Like `reset_group`, for one partition of a fixed topic. The others keep their positions.
+    202 "reset_partition" ResetPartition {
+        reset: Box<ResetGroup>,
+        partition: u32,
+        /// The next offset to read, instead of the reset's cursor or source group.
+        offset: Option<u64>,
+    } -> GroupReset;
     /// Makes a member's stream continue after `cursor`, because the client has dropped the later records.
     125 "rewind_stream" RewindStream {
         stream: u32,
@@ -523,6 +534,7 @@ mod tests {
                 .chain([156, 170, 171])
                 .chain(180..=185)
                 .chain(192..=195)
+                .chain(200..=202)
                 .collect::<Vec<_>>()
         );
     }

@@ -61,6 +61,13 @@ impl Layout {
         KeySpan::new(slot, slot + 1).filter(|_| !self.has_unrouted_keys && !can_grow)
     }
 
+    /// The span of a fixed topic's partition, whose only range has the same number and the same offsets.
+    #[must_use]
+    pub fn span_of_partition(&self, partition: u32) -> Option<KeySpan> {
+        let range = self.ranges.get(&RangeSeq(partition.into()))?;
+        self.has_unrouted_keys.then_some(range.span)
+    }
+
     /// Moves the ends of the open ranges up to `latest`, an earlier seek to the end of the topic. Returns
     /// `false` if the caller must try again, because a split or merge still hides the end of a range.
     pub fn extend_to(&mut self, latest: &types::cursor::Cursor) -> bool {

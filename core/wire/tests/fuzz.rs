@@ -182,6 +182,13 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::SkipRecord => Request::SkipRecord { topic: a, group: b, id: c },
         ApiKey::NodeNames => Request::NodeNames,
         ApiKey::ClusterTime => Request::ClusterTime,
+        ApiKey::ListPartitions => Request::ListPartitions { topic: a, from: n, max: m },
+        ApiKey::FetchOffset => Request::FetchOffset { topic: a, partition: n, offset: x },
+        ApiKey::ResetPartition => {
+            let reset =
+                ResetGroup { topic: a, group: b, cursor: c, source_group: d, force: true, dry_run: false };
+            Request::ResetPartition { reset: Box::new(reset), partition: n, offset: (n < m).then_some(x) }
+        }
         ApiKey::DescribeLayout => Request::DescribeLayout { topic: a },
         ApiKey::FetchSpan => {
             let cursor = b.unwrap_or_default();

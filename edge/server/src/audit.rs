@@ -352,6 +352,11 @@ impl Change {
             Wire::ResetGroup(reset) if !reset.dry_run => {
                 Self::named(Kind::GroupReset, &reset.topic).with("group", text(&reset.group))
             }
+            Wire::ResetPartition { reset, partition, .. } if !reset.dry_run => {
+                Self::named(Kind::GroupReset, &reset.topic)
+                    .with("group", text(&reset.group))
+                    .with("partition", partition.to_string())
+            }
             Wire::SkipRecord { topic, group, id } => {
                 Self::named(Kind::RecordSkipped, topic).with("group", text(group)).with("record", text(id))
             }

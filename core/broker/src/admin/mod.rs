@@ -67,7 +67,7 @@ use crate::kafka_groups::KafkaGroups;
 use crate::maintenance::Maintenance;
 use crate::metadata::{Catalog, cluster_error_reason};
 use crate::native::consume::{self, Consumers};
-use crate::native::lookup::Lookup;
+use crate::native::lookup::{Address, Lookup};
 use crate::native::scan;
 use crate::needs;
 use crate::read::Reader;
@@ -355,6 +355,20 @@ impl Admin {
                 ctx.reply(id, Ok(Payload::Time(ctx.rt.wall.0)));
                 PENDING
             }
+            R::ListPartitions { topic, from, max } => {
+                let topic = resolve_topic(&ctx.meta, &topic)?;
+                let page = kafka::partitions::list(ctx, session, topic, from, max)?;
+                let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
+                deps.consumers.find_ends(lower, id, topic, page);
+                PENDING
+            }
+            R::FetchOffset { topic, partition, offset } => {
+                let topic = topic.unwrap_or_default();
+                let address = Address::Offset { partition, offset };
+                let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
+                deps.consumers.look_up(lower, id, session, (&topic, address), Lookup::Fetch)?;
+                PENDING
+            }
             R::SeekTime { topic, at_ms } => {
                 let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
                 deps.consumers.seek(lower, id, &topic.unwrap_or_default(), at_ms);
@@ -369,7 +383,7 @@ impl Admin {
                     lower,
                     id,
                     session,
-                    (&topic.clone().unwrap_or_default(), record),
+                    (&topic.clone().unwrap_or_default(), Address::Id(record)),
                     lookup,
                 )?;
                 PENDING
@@ -409,7 +423,11 @@ impl Admin {
                 };
                 deps.delegate(|groups, deps| groups.find_next(deps, id, session, key, task))
             }
-            R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } | R::EvictMember { .. } => {
+            R::CreateGroup(_)
+            | R::ResetGroup(_)
+            | R::ResetPartition { .. }
+            | R::DeleteGroup { .. }
+            | R::EvictMember { .. } => {
                 deps.delegate(|groups, deps| groups.on_request(deps, id, session, Request::Wire(request)))
             }
 

@@ -143,8 +143,10 @@ impl Groups {
                 self.reset_group(deps, id, session, &new, ResetMode::Missing)
             }
             Request::Wire(wire::Request::ResetGroup(to)) => {
-                let mode = if to.force { ResetMode::Existing } else { ResetMode::Idle };
-                self.reset_group(deps, id, session, &to, mode)
+                self.reset_group(deps, id, session, &to, ResetMode::of(&to))
+            }
+            Request::Wire(wire::Request::ResetPartition { reset, partition, offset }) => {
+                self.reset_partition(deps, id, session, &reset, partition, offset)
             }
             Request::Wire(wire::Request::DeleteGroup { topic, group, .. }) => {
                 return self.delete_group(deps, id, (topic.as_ref(), group.as_ref()));

@@ -43,7 +43,7 @@ use crate::write::Writer;
 /// An operation that needs information from the group's coordinator.
 #[derive(Clone, Debug)]
 pub(super) enum GroupOperation {
-    /// Replaces the committed positions.
+    /// Replaces the committed positions of the keys that `positions` cover.
     Reset {
         positions: Vec<SpanPosition>,
         dry_run: bool,
@@ -68,6 +68,13 @@ pub(super) enum ResetMode {
     Existing,
 }
 
+impl ResetMode {
+    /// The mode for a group that must exist.
+    pub(super) fn of(request: &ResetGroup) -> Self {
+        if request.force { Self::Existing } else { Self::Idle }
+    }
+}
+
 impl Groups {
     /// Sets a group's positions. Replies once they are committed, or after the checks in a dry run.
     pub(super) fn reset_group(
@@ -78,15 +85,40 @@ impl Groups {
         request: &ResetGroup,
         mode: ResetMode,
     ) -> Result<(), Reason> {
-        let ResetGroup { topic, group, cursor, source_group, dry_run, .. } = request;
-        let key = resolve_group(deps.ctx, topic.as_ref(), group.as_ref())?;
-        let positions = match (cursor, source_group) {
-            (Some(cursor), None) => reset_positions_from_cursor(&deps.ctx.meta, key.topic, cursor)?,
-            (None, Some(like)) => reset_positions_from_group(deps.ctx, key.topic, like)?,
-            (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
+        let key = resolve_group(deps.ctx, request.topic.as_ref(), request.group.as_ref())?;
+        let positions = reset_positions(deps.ctx, key.topic, request)?;
+        self.commits.admit_group(deps.ctx, &session.user, &key)?;
+        let reset = GroupOperation::Reset { positions: positions.clone(), dry_run: request.dry_run, mode };
+        self.commits.bounds.hold(deps, (id, &key), positions, Held::Reset(reset)).map_err(Error::reason)
+    }
+
+    /// Sets a group's position in one partition. It proposes no other position, so it cannot undo a concurrent
+    /// commit, or give an offset to a partition that Kafka consumers leave to `auto.offset.reset`.
+    pub(super) fn reset_partition(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: &ResetGroup,
+        partition: u32,
+        offset: Option<u64>,
+    ) -> Result<(), Reason> {
+        let key = resolve_group(deps.ctx, request.topic.as_ref(), request.group.as_ref())?;
+        let topic = deps.ctx.meta.resolve(key.topic).map_err(|_| Reason::Unavailable)?;
+        let chain = topic.chain(partition).filter(|_| topic.is_fixed()).ok_or(Reason::NoSuchPartition)?;
+        let has_other_target = request.cursor.is_some() || request.source_group.is_some();
+        let positions = match offset.map(|offset| chain.position_at(offset)) {
+            Some(at) if has_other_target || !at.next.is_bounded() => return Err(Reason::InvalidCursor),
+            Some(at) if at.next < topic.start_of(at.range) => return Err(Reason::RecordExpired),
+            Some(at) => vec![at],
+            None => {
+                let all = reset_positions(deps.ctx, key.topic, request)?;
+                positions::resolve_in(topic, &all, &[], &[chain.span()])
+            }
         };
         self.commits.admit_group(deps.ctx, &session.user, &key)?;
-        let reset = GroupOperation::Reset { positions: positions.clone(), dry_run: *dry_run, mode };
+        let mode = ResetMode::of(request);
+        let reset = GroupOperation::Reset { positions: positions.clone(), dry_run: request.dry_run, mode };
         self.commits.bounds.hold(deps, (id, &key), positions, Held::Reset(reset)).map_err(Error::reason)
     }
 
@@ -245,7 +277,9 @@ impl Groups {
                 deps.ctx.propose(&delete, GroupsProposal(id));
             }
             GroupOperation::Reset { positions, dry_run, .. } => {
-                let [lag_before, lag_after] = [positions_of(deps.ctx, &key), &positions]
+                let before = positions_of(deps.ctx, &key);
+                let after = positions::resolve_in(topic, &positions, before, &[topic.full_span()]);
+                let [lag_before, lag_after] = [before, after.as_slice()]
                     .map(|at| estimate_lag(deps.ctx, deps.writer, deps.reader, topic, at).0);
                 let origin = (id, Origin::Reset { lag_before, lag_after });
                 if dry_run {
@@ -312,6 +346,15 @@ pub(super) fn resolve_group(
     let group = check_group_names(ctx, &name, group.ok_or(Reason::InvalidGroup)?, None)?;
     let topic = topic.and_then(|name| ctx.meta.topic(name)).ok_or(Reason::NoSuchTopic)?;
     Ok(GroupKey { topic, group })
+}
+
+/// The positions of the request's cursor or source group, for the whole topic.
+fn reset_positions(ctx: &Context, topic: TopicId, request: &ResetGroup) -> Result<Vec<SpanPosition>, Reason> {
+    match (&request.cursor, &request.source_group) {
+        (Some(cursor), None) => reset_positions_from_cursor(&ctx.meta, topic, cursor),
+        (None, Some(like)) => reset_positions_from_group(ctx, topic, like),
+        (Some(_), Some(_)) | (None, None) => Err(Reason::InvalidCursor),
+    }
 }
 
 /// Decodes a cursor, which must cover the whole topic and belong to no member.

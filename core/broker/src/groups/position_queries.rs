@@ -137,6 +137,9 @@ impl Groups {
             Request::Wire(R::Commit(Commit { topic, group, .. }) | R::DeleteGroup { topic, group, .. }) => {
                 (topic, group, &None)
             }
+            Request::Wire(R::ResetPartition { reset, .. }) => {
+                (&reset.topic, &reset.group, &reset.source_group)
+            }
             Request::Wire(R::CreateGroup(reset) | R::ResetGroup(reset)) => {
                 let ResetGroup { topic, group, source_group, .. } = reset;
                 (topic, group, source_group)

@@ -1,11 +1,13 @@
 //! Serves the consumers that name no group: their fetches and seeks.
 
 use bytes::Bytes;
-use types::WallTime;
+use types::{TopicId, WallTime};
 use wire::Reason;
+use wire::partitions::PartitionPage;
 
 use super::fetch::{ActiveFetch, Fetches, Resumed, Start};
-use super::lookup::{self, Lookup};
+use super::lookup::{self, Address, Lookup};
+use super::partition_ends::PartitionEnds;
 use super::seek::Seeks;
 use crate::api::event::RequestId;
 use crate::api::request::Fetch;
@@ -28,12 +30,13 @@ pub(crate) struct Deps<'a> {
 pub(crate) struct Consumers {
     fetches: Fetches,
     seeks: Seeks,
+    partition_ends: PartitionEnds,
 }
 
 impl Consumers {
     pub(crate) fn new() -> Self {
         let fetches = Fetches::new(|id| ReadTag::Native(NativeRead::Fetch(id)), Barrier::DeferredFetch);
-        Self { fetches, seeks: Seeks::default() }
+        Self { fetches, seeks: Seeks::default(), partition_ends: PartitionEnds::default() }
     }
 
     /// The reply follows when there are records or the wait time expires.
@@ -46,13 +49,24 @@ impl Consumers {
         self.seeks.start(deps, id, topic, WallTime(at_ms));
     }
 
+    /// Replies with `page` once it has the ends of its partitions.
+    pub(crate) fn find_ends(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        topic: TopicId,
+        page: PartitionPage,
+    ) {
+        self.partition_ends.start(deps, id, topic, page);
+    }
+
     /// The topic's metadata must be fresh.
     pub(crate) fn look_up(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
         session: &Session,
-        (topic, record): (&Bytes, &[u8]),
+        (topic, record): (&Bytes, Address<'_>),
         lookup: Lookup,
     ) -> Result<(), Reason> {
         let request = lookup::fetch_of(&deps.ctx.meta, topic, record)?;
@@ -93,6 +107,12 @@ impl Consumers {
             }
             (NativeRead::Search(id, range, keys), ReadOutcome::Searched(result)) => {
                 self.seeks.on_searched(deps, id, (range, keys), result);
+            }
+            (NativeRead::Partitions(id), ReadOutcome::Confirmed(result)) => {
+                self.partition_ends.on_confirmed(deps, id, result.is_ok());
+            }
+            (NativeRead::PartitionEnd(id, index, range), ReadOutcome::Searched(result)) => {
+                self.partition_ends.on_searched(deps, id, index, range, result);
             }
             _ => unreachable!("{tag:?} does not wait for {outcome:?}"),
         }

@@ -7,6 +7,7 @@ pub(crate) mod cursor_read;
 pub(crate) mod fetch;
 pub(crate) mod lookup;
 pub(crate) mod next_records;
+mod partition_ends;
 pub(crate) mod positions;
 pub(crate) mod produce;
 pub(crate) mod scan;

@@ -125,3 +125,29 @@ fn ids_without_a_record_are_refused_with_the_cause() {
     broker.call(produce("t", &["a"]));
     refuses(&mut broker, id, Reason::InvalidRecordId);
 }
+
+#[test]
+fn an_offset_in_a_split_topic_finds_only_the_records_of_its_partition() {
+    let (low, high) = low_and_high_keys();
+    let mut broker = TestBroker::with_topic();
+    broker.call(produce_keyed("t", &[(&low, "a"), (&high, "b")]));
+    broker.call(split(0));
+    broker.call(produce_keyed("t", &[(&high, "c")]));
+    for (partition, offset, expected) in [
+        (0, 0, Ok("a")),
+        (0, 1, Err(Reason::RecordExpired)),
+        (0, 2, Err(Reason::NoSuchRecord)),
+        (1, 0, Err(Reason::RecordExpired)),
+        (1, 1, Ok("b")),
+        (1, 2, Ok("c")),
+        (1, u64::MAX, Err(Reason::NoSuchRecord)),
+        (2, 0, Err(Reason::NoSuchPartition)),
+    ] {
+        let found = read(broker.call(wire::Request::FetchOffset { topic: name("t"), partition, offset }));
+        assert_eq!(
+            found.map(|records| records[0].1.clone()),
+            expected.map(String::from),
+            "{partition}:{offset}"
+        );
+    }
+}

@@ -81,6 +81,8 @@ pub struct Fetched {
     pub topic: Bytes,
     /// `None` if the topic does not exist, or if the response must not have record ids.
     pub topic_id: Option<TopicId>,
+    /// Whether the records come from a fixed topic, so that their ranges are partitions.
+    pub is_fixed: bool,
     /// Total number of records in `slices`.
     pub count: u32,
     /// In delivery order.

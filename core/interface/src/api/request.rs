@@ -98,7 +98,9 @@ impl Request {
     pub fn fetch_format(&self) -> FetchFormat {
         match self {
             Self::Fetch(fetch) => fetch.format,
-            Self::Wire(wire::Request::FetchRecord { .. }) => FetchFormat::Compressed,
+            Self::Wire(wire::Request::FetchRecord { .. } | wire::Request::FetchOffset { .. }) => {
+                FetchFormat::Compressed
+            }
             _ => FetchFormat::default(),
         }
     }

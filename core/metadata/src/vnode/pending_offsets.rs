@@ -196,6 +196,25 @@ impl Vnode {
         }
     }
 
+    /// Lets the offsets that were held since the reset `previous` outlast the latest one, which moved only
+    /// `reset_partition`. Otherwise their transaction would commit without them, and its input be processed twice.
+    pub(super) fn renew_pending_offsets(
+        &mut self,
+        topic: TopicId,
+        group: &GroupName,
+        previous: ResetEpoch,
+        reset_partition: u32,
+    ) {
+        let reset_epoch = self.last_reset(topic, group);
+        for (key, held) in self.tables.pending_offsets.of(topic, Some(group)) {
+            let mut renewed = Row { reset_epoch, ..Row::clone(&held) };
+            renewed.changes.offsets.remove(&reset_partition);
+            if held.reset_epoch >= previous && !renewed.changes.offsets.is_empty() {
+                self.tables.pending_offsets.insert(key, Arc::new(renewed));
+            }
+        }
+    }
+
     fn hold_offsets(
         &mut self,
         commit: Commit,

@@ -139,6 +139,11 @@ impl Vnode {
 
     pub(super) fn reset_group(&mut self, mut to: Commit) -> Result<Reply, Refusal> {
         self.narrow(to.topic, &mut to.positions);
+        if let [only] = to.positions[..]
+            && self.stored(to.topic).is_some_and(|row| row.is_fixed() && row.partition_count() > 1)
+        {
+            return self.reset_partition(to, only.range.0 as u32);
+        }
         let topic = to.topic;
         let is_deletion = to.positions.is_empty();
         let is_partial = self.is_partial;
@@ -151,6 +156,21 @@ impl Vnode {
         }
         tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets.record(group.clone(), is_deletion);
         self.forget_expired(topic, &group);
+        Ok(Reply::GroupReset)
+    }
+
+    /// Unlike a reset of the whole group, this keeps the count of lost records, and the offsets that open
+    /// transactions hold for other partitions.
+    fn reset_partition(&mut self, to: Commit, partition: u32) -> Result<Reply, Refusal> {
+        let topic = to.topic;
+        let group = GroupName::new(&to.group).map_err(|_| Refusal::InvalidGroup)?;
+        let previous = self.last_reset(topic, &group);
+        if !self.is_partial {
+            self.count_expired(to, |vnode, to| vnode.writable_tables(topic)?.commit(to))?;
+        }
+        let row = self.writable_tables(topic)?.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?;
+        row.resets.record(group.clone(), false);
+        self.renew_pending_offsets(topic, &group, previous, partition);
         Ok(Reply::GroupReset)
     }
 }

@@ -171,6 +171,8 @@ pub enum Payload {
     TierStatus(Box<crate::tier_status::Status>),
     /// The lineage and the offsets of a topic's ranges.
     Layout(Box<crate::scan::Layout>),
+    /// One page of a topic's partitions.
+    Partitions(crate::partitions::PartitionPage),
     /// The progress of a rolling upgrade.
     UpgradeStatus(Box<UpgradeStatus>),
     /// One page of segments and their replicas.

@@ -26,6 +26,7 @@ fn is_administrative(request: &Request) -> bool {
             ApiKey::NewProducer
                 | ApiKey::Routes
                 | ApiKey::DescribeLayout
+                | ApiKey::FetchOffset
                 | ApiKey::FetchRecord
                 | ApiKey::SeekRecord
                 | ApiKey::Commit

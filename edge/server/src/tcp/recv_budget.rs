@@ -151,6 +151,7 @@ impl RecvBudget {
             Request::Wire(
                 wire::Request::SeekTime { .. }
                 | wire::Request::SeekRecord { .. }
+                | wire::Request::ListPartitions { .. }
                 | wire::Request::GroupLag { .. }
                 | wire::Request::GroupProgress { .. }
                 | wire::Request::NextRecords { .. }

@@ -3,6 +3,7 @@
 mod configs;
 pub(super) mod directory;
 pub(super) mod native_members;
+pub(super) mod partitions;
 pub(super) mod reassignments;
 pub(super) mod topic_ids;
 

@@ -19,6 +19,7 @@ const SLICE_OVERHEAD_BYTES: usize = 21 + Run::BYTES_MAX;
 #[derive(Debug, Default)]
 pub(super) struct Page {
     slices: Vec<RecordSlice>,
+    is_fixed: bool,
     pub(super) count: u32,
     /// Offsets skipped because no replica has them intact.
     pub(super) lost: u64,
@@ -50,6 +51,7 @@ impl CursorRead {
     pub(super) fn take_batches(&mut self, deps: &mut Deps<'_>, range: RangeId, mut batches: Batches) {
         let topic =
             deps.ctx.meta.resolve(range.topic).expect("`read_range` returns no batches of an absent topic");
+        self.page.is_fixed = topic.is_fixed();
         let filter = self.key_filter(topic, range);
         let count = self.page.count;
         let mut unpaid = batches.shared_bytes();
@@ -116,7 +118,10 @@ impl CursorRead {
     /// `None` if the current position takes every record of its range.
     pub(super) fn key_filter(&self, topic: Live<'_>, range: RangeId) -> Option<KeyFilter> {
         let row = topic.range(range.seq)?;
-        let selected = if self.scan.span.is_some() { row.span } else { self.positions[self.index].span };
+        let span = self.positions[self.index].span;
+        // A lookup by offset must not find the record of another partition that shares the range.
+        let is_exact = self.lookup.is_some() && row.span.covers(span);
+        let selected = if self.scan.span.is_some() && !is_exact { row.span } else { span };
         let mut filter = KeyFilter::new(KeyLayout::of(topic.row()), row.span, selected);
         filter.until = self.scan.until;
         // Any other reader is notified of expired keys, so it must not pass them here.
@@ -169,6 +174,7 @@ impl CursorRead {
         let fetched = Fetched {
             topic: name,
             topic_id: Some(topic),
+            is_fixed: page.is_fixed,
             count: page.count,
             slices: page.slices,
             cursor: cursor.encode(),

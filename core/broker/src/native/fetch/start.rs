@@ -234,6 +234,7 @@ impl Fetches {
         let fetched = Fetched {
             topic,
             topic_id: None,
+            is_fixed: false,
             count: 0,
             slices: Vec::new(),
             cursor,

@@ -39,6 +39,9 @@ pub(crate) enum NativeRead {
     Seek(RequestId),
     /// A seek's search for these keys in one range.
     Search(RequestId, RangeSeq, KeySpan),
+    Partitions(RequestId),
+    /// The search for the end of the partition with this index in its page, in this range.
+    PartitionEnd(RequestId, usize, RangeSeq),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -148,6 +148,17 @@ impl Fixture {
         assert_eq!(found[0].map(|(count, next, _)| (count as usize, next)), Ok((values.len(), stable)));
         assert_eq!(self.seek(u64::MAX), stable);
     }
+
+    fn partition_at(&mut self, node: usize) -> wire::partitions::PartitionInfo {
+        let reply =
+            self.cluster.call(node, wire::Request::ListPartitions { topic: name("t"), from: 0, max: 0 });
+        let Reply::Ok(Payload::Partitions(mut page)) = reply else { panic!("{reply:?}") };
+        page.partitions.remove(0)
+    }
+
+    fn fetch_offset(&mut self, offset: u64) -> Reply {
+        self.cluster.call(self.other, wire::Request::FetchOffset { topic: name("t"), partition: 0, offset })
+    }
 }
 
 #[test]
@@ -416,4 +427,24 @@ fn end_of_a_transaction_wakes_an_idle_partition() {
         let data = as_fetched(it.cluster.nodes[node].reply(parked).unwrap()).partitions.remove(0).unwrap();
         assert_eq!((data.frames.serve(true).unwrap().count, data.stable), (u32::from(is_commit), 3));
     }
+}
+
+#[test]
+fn an_offset_reveals_no_open_or_aborted_record_and_the_partition_table_has_both_ends() {
+    let mut it = Fixture::new();
+    it.begin(1, 0, "aborted");
+    assert_eq!(it.cluster.call(it.other, produce("t", &["plain"])), produced(1));
+    let row = it.partition_at(it.other);
+    assert_eq!((row.start, row.stable_end, row.end), (0, Some(1), Some(3)));
+    let leader = row.replicas.iter().find(|replica| Some(replica.broker) == row.leader).unwrap();
+    assert_eq!(leader.node, it.cluster.nodes[it.primary].node.ctx.rt.config.node);
+    assert_eq!(it.partition_at(it.primary), row);
+    for offset in [1, 2] {
+        assert_eq!(it.fetch_offset(offset), Reply::Failed(Reason::NoSuchRecord));
+    }
+    it.end(1, false);
+    for offset in [1, 3] {
+        assert_eq!(it.fetch_offset(offset), Reply::Failed(Reason::RecordExpired));
+    }
+    assert!(matches!(it.fetch_offset(2), Reply::Fetched(fetched) if fetched.count == 1));
 }

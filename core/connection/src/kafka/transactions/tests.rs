@@ -309,3 +309,42 @@ fn write_must_name_the_id_of_its_transaction() {
         assert_eq!([5, 4].map(|version| fixture.send_offset(version, -1)), [expected; 2], "{named}");
     }
 }
+
+#[test]
+fn a_reset_of_one_partition_drops_only_its_own_pending_offset() {
+    for (partition, expected) in [(0, [(0, 0), (-1, 0)]), (1, [(7, 0), (0, 0)])] {
+        let mut it = Fixture::new();
+        // The group has an offset in partition 0 only.
+        let first = messages::offset_commit_request::OffsetCommitRequestPartition::default();
+        let topic = messages::offset_commit_request::OffsetCommitRequestTopic::default()
+            .with_name(string("t").into())
+            .with_partitions(vec![first]);
+        let commit = messages::OffsetCommitRequest::default()
+            .with_group_id(string("g").into())
+            .with_topics(vec![topic]);
+        assert_eq!(it.broker.call(it.client, 8, commit).topics[0].partitions[0].error_code, 0);
+        assert_eq!(it.send_offset(5, -1), None);
+
+        let reset = wire::request::ResetGroup {
+            topic: t(),
+            group: Some("g".into()),
+            cursor: None,
+            source_group: None,
+            force: false,
+            dry_run: false,
+        };
+        let reply = it.broker.native(wire::Request::ResetPartition {
+            reset: Box::new(reset),
+            partition,
+            offset: Some(0),
+        });
+        assert!(matches!(reply, broker::Reply::Ok(_)), "{reply:?}");
+        let end = messages::EndTxnRequest::default()
+            .with_transactional_id(x())
+            .with_producer_id(it.id)
+            .with_committed(true);
+        assert_eq!(it.broker.call(it.client, 5, end).error_code, 0);
+        it.broker.advance(Duration::from_secs(1));
+        assert_eq!(it.offsets(true), expected);
+    }
+}

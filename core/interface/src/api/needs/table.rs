@@ -55,7 +55,9 @@ fn of_wire(request: &R) -> Needs<'_> {
         }
         R::Routes { topic } => on_topic(Describe, topic),
         R::DescribeLayout { topic } => on_topic(Read, topic).reported(KnownTopic),
-        R::FetchRecord { topic, .. } => on_topic(Read, topic).leader().fresh(Metadata::Topic),
+        R::FetchRecord { topic, .. } | R::FetchOffset { topic, .. } => {
+            on_topic(Read, topic).leader().fresh(Metadata::Topic)
+        }
         R::SeekRecord { topic, .. } => to_seek(topic).fresh(Metadata::Topic),
         R::SeekTime { topic, at_ms: 0 } => to_seek(topic).reported(KnownTopic),
         R::SeekTime { topic, .. } => to_seek(topic),
@@ -72,6 +74,7 @@ fn of_wire(request: &R) -> Needs<'_> {
         R::DescribeTopic { topic, from_range, .. } | R::ListSegments { topic, from_range, .. } => {
             on_topic(Describe, topic).range(*from_range).reported(KnownTopic)
         }
+        R::ListPartitions { topic, .. } => on_topic(Describe, topic).reported(KnownTopic),
         R::DescribeSetup { topic } => {
             on_topic(Describe, topic).and(Access::Topic(DescribeConfigs)).reported(KnownTopic)
         }
@@ -144,6 +147,10 @@ fn of_wire(request: &R) -> Needs<'_> {
         }
         R::ResetGroup(ResetGroup { topic, group, source_group, .. }) => {
             to_change_group(Access::MoveGroup(bytes(group)), topic).and(sight_of(source_group))
+        }
+        R::ResetPartition { reset, .. } => {
+            to_change_group(Access::MoveGroup(bytes(&reset.group)), &reset.topic)
+                .and(sight_of(&reset.source_group))
         }
         R::SkipRecord { topic, group, .. } | R::EvictMember { topic, group, .. } => {
             to_change_group(Access::MoveGroup(bytes(group)), topic)

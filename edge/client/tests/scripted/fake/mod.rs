@@ -348,6 +348,9 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::GroupProgress { .. }
         | Request::DescribeLayout { .. }
         | Request::FetchRecord { .. }
+        | Request::FetchOffset { .. }
+        | Request::ListPartitions { .. }
+        | Request::ResetPartition { .. }
         | Request::SeekRecord { .. }
         | Request::CreateFixedTopic { .. }
         | Request::AddPartitions { .. }

@@ -151,6 +151,13 @@ fn role(key: ApiKey) -> Role {
         Key::CreateGroup | Key::SeekTime => {
             procedure(HARMLESS, |world, to| world.move_group(to, Wire::CreateGroup))
         }
+        Key::ResetPartition => procedure(HARMLESS, |world, to| {
+            world.move_group(to, |reset| Wire::ResetPartition {
+                reset: Box::new(reset),
+                partition: 0,
+                offset: None,
+            })
+        }),
         Key::ResetGroup => procedure(HARMLESS, |world, to| world.move_group(to, Wire::ResetGroup)),
         Key::NextRecords | Key::SkipRecord => procedure(HARMLESS, World::skip_next_record),
         Key::DeleteGroup => {
@@ -228,6 +235,7 @@ fn role(key: ApiKey) -> Role {
         Key::DescribeTopic => {
             harmless(|_, to| Wire::DescribeTopic { topic: to.name(), from_range: 0, max: 0 })
         }
+        Key::ListPartitions => harmless(|_, to| Wire::ListPartitions { topic: to.name(), from: 0, max: 0 }),
         Key::DescribeLayout => harmless(|_, to| Wire::DescribeLayout { topic: to.name() }),
         Key::DescribeSetup => harmless(|_, to| Wire::DescribeSetup { topic: to.name() }),
         Key::DescribeConfig => harmless(|world, to| Wire::DescribeConfig { scope: world.pick_scope(to) }),
@@ -293,6 +301,7 @@ fn role(key: ApiKey) -> Role {
         | Key::FetchCompressed
         | Key::FetchSpan
         | Key::FetchRecord
+        | Key::FetchOffset
         | Key::SeekRecord
         | Key::Commit
         | Key::LeaveGroup
