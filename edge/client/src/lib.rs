@@ -31,6 +31,7 @@ pub mod consumer;
 mod error;
 mod event;
 pub mod link;
+pub mod partitions;
 #[doc(hidden)]
 pub mod producer;
 #[cfg(feature = "tcp")]

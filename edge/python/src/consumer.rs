@@ -106,8 +106,13 @@ impl Consumer {
                 (Position::Time(at_ms), last) => (Some(*at_ms), last),
             };
             let key = settings.key.map(Into::into);
-            builder =
-                builder.select(Selection { key, since_ms, until_ms: None, last, follow: settings.follow });
+            builder = builder.select(Selection {
+                key,
+                since_ms,
+                last,
+                follow: settings.follow,
+                ..Selection::default()
+            });
         }
         builder = builder
             .start(match settings.start {

@@ -2,7 +2,7 @@
 //!
 //! - Doc comments here become the descriptions in the OpenAPI document.
 //! - Scripts depend on the keys: add keys, but never rename or remove one.
-//! - JavaScript rounds integers above 2^53, so node and cluster ids are strings.
+//! - JavaScript rounds integers above 2^53, so node ids, cluster ids and partitions' offsets are strings.
 
 /// Declares the JSON form of the enum of the same name in `wire::response`, which has no serde support.
 macro_rules! wire_enum {
@@ -43,6 +43,7 @@ pub mod group;
 pub mod history;
 pub mod next_records;
 mod page;
+pub mod partition;
 pub mod policy;
 pub mod quantity;
 pub mod quota;

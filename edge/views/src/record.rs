@@ -25,6 +25,12 @@ pub struct JsonRecord {
     /// Names the record for as long as its topic keeps it. Set by HTTP reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// Set by reads of a fixed topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+    /// The offset in `partition`. It is a string, because JavaScript rounds large numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offset: Option<String>,
     /// Absent if the record has no key, which differs from an empty key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -78,6 +84,8 @@ pub enum Error {
     MissingValue,
     #[error("a tombstone cannot have a value")]
     TombstoneWithValue,
+    #[error("a record cannot choose its partition; name one for the whole request or command")]
+    OwnPartition,
 }
 
 /// A record to produce. The key, the value and the headers each appear as JSON or as base64, never both.
@@ -109,6 +117,10 @@ pub struct NewRecord {
     /// Ignored: the key decides the range.
     #[serde(rename = "range")]
     _range: Option<u64>,
+    /// Ignored together with `offset`, so that a record that was read can be produced again. Refused alone.
+    partition: Option<u32>,
+    /// Ignored: a new record gets a new offset.
+    offset: Option<String>,
     /// Ignored: a new record gets a new id.
     #[serde(rename = "id")]
     _id: Option<String>,
@@ -199,6 +211,9 @@ pub fn encode(record: &Record) -> String {
 impl NewRecord {
     /// Decodes the fields. `now` is the default timestamp.
     pub fn into_record(self, now: u64) -> Result<Record, Error> {
+        if self.partition.is_some() && self.offset.is_none() {
+            return Err(Error::OwnPartition);
+        }
         let value = decode_field("value", self.value, self.value_base64)?;
         let record = Record {
             key: decode_field("key", self.key, self.key_base64)?,

@@ -282,6 +282,21 @@ pub struct TopicCreated {
     pub topic: String,
     /// False if the topic already existed.
     pub created: bool,
+    /// Explains the two kinds of topic, if one was created without a choice between them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+}
+
+impl TopicCreated {
+    /// The note for a topic of the default kind. `option` is how the user asks for partitions.
+    #[must_use]
+    pub fn explain_default(option: &str) -> String {
+        format!(
+            "The topic is elastic, which suits Malachi's own producers: its ranges split and merge with the load. \
+             For Kafka producers, give {option} to get a fixed topic; they would fix this one at one partition, or be \
+             refused once it has split."
+        )
+    }
 }
 
 /// The result of sealing a topic.

@@ -32,6 +32,8 @@ pub(crate) enum Command {
     #[command(alias = "add")]
     Create(Create),
     /// Move a consumer group's committed position to the start, the end, a time or another group's position
+    ///
+    /// With --partition, only that partition of a fixed topic moves, and it can also move to an offset.
     #[command(alias = "seek")]
     Reset(Reset),
     /// List each range's next uncommitted record, or move a consumer group past one of them
@@ -121,6 +123,12 @@ pub(crate) struct Create {
 pub(crate) struct Reset {
     #[command(flatten)]
     position: Position,
+    /// The next offset to read in --partition
+    #[arg(long, value_name = "OFFSET", group = "to", requires = "partition")]
+    to_offset: Option<u64>,
+    /// Move only this partition of a fixed topic
+    #[arg(long, value_name = "N")]
+    partition: Option<u32>,
     /// Reset even if the group has native members; they continue from the new position
     #[arg(long)]
     force: bool,
@@ -367,18 +375,28 @@ async fn create(Create { position, target }: Create) -> anyhow::Result<()> {
     Ok(print::line(&format_args!("created group {group:?} on topic {topic:?}: lag {lag}"))?)
 }
 
-async fn reset(Reset { position, force, dry_run, target }: Reset) -> anyhow::Result<()> {
+async fn reset(
+    Reset { position, to_offset, partition, force, dry_run, target }: Reset,
+) -> anyhow::Result<()> {
     let GroupArgs { topic, group, json, connect } = target;
     let client = connect.open(connect::ADMIN).await?;
     let resolved = position.resolve(&client, &topic).await?;
-    let request = GroupReset { to: position.target(&resolved), force, dry_run };
-    let (lag_before, lag_after) = client.reset_group(&topic, &name_of(&group), request).await?;
+    let to = to_offset.map_or(position.target(&resolved), ResetTarget::Offset);
+    let request = GroupReset { to, force, dry_run };
+    let (lag_before, lag_after) = match partition {
+        Some(partition) => {
+            super::partitions::check_position(&client, &topic, partition, to_offset).await?;
+            client.reset_partition(&topic, &name_of(&group), partition, request).await?
+        }
+        None => client.reset_group(&topic, &name_of(&group), request).await?,
+    };
     if json {
         return Ok(print::json(&views::group::GroupReset { topic, group, lag_before, lag_after, dry_run })?);
     }
     let verb = if dry_run { "would reset" } else { "reset" };
+    let part = partition.map(|partition| format!("partition {partition} of ")).unwrap_or_default();
     Ok(print::line(&format_args!(
-        "{verb} group {group:?} on topic {topic:?}: lag {lag_before} before, {lag_after} after"
+        "{verb} group {group:?} on {part}topic {topic:?}: lag {lag_before} before, {lag_after} after"
     ))?)
 }
 

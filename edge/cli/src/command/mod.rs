@@ -11,6 +11,7 @@ mod consent;
 mod consume;
 #[cfg(feature = "server")]
 mod data;
+mod delete_key;
 mod doctor;
 mod exec;
 mod explain;
@@ -22,6 +23,7 @@ mod health;
 mod import;
 mod loadtest;
 mod output;
+mod partitions;
 mod pipe;
 mod policy;
 mod produce;

@@ -3,13 +3,13 @@
 //! The `value` format writes each value verbatim with a newline, so consuming a produced text file reproduces
 //! that file.
 
-use std::fmt::Display;
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
-use client::{Batch, Page, Record, Records};
+use client::{Page, Record, Records};
 use memchr::{memchr, memmem};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use types::record::RecordScanner;
+use views::partition::Place;
 use views::record as json;
 
 use crate::input::batcher::{TAB, parse_delimiter};
@@ -48,6 +48,10 @@ pub(crate) struct FormatArgs {
     /// Print each record's id: before a tab in the formats value and kv. JSON always has it
     #[arg(long)]
     print_ids: bool,
+    /// Print each record's PARTITION:OFFSET and a tab in the formats value and kv, or a dash unless the topic is fixed.
+    /// The other formats always have them
+    #[arg(long)]
+    print_offsets: bool,
 }
 
 impl FormatArgs {
@@ -60,12 +64,20 @@ impl FormatArgs {
     }
 
     /// The input of a command that handles `record`: exactly its value, unless a flag has chosen a format.
-    pub(super) fn render(&self, record: &Records, topic: Option<&str>) -> anyhow::Result<Vec<u8>> {
+    pub(super) fn render(
+        &self,
+        record: &Records,
+        topic: Option<&str>,
+        is_fixed: bool,
+    ) -> anyhow::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         // A single record needs no warning about its delimiters.
-        Output { is_ambiguous: true, ..self.open_on(&mut bytes, Format::Value)? }
+        Output { is_ambiguous: true, is_fixed, ..self.open_on(&mut bytes, Format::Value)? }
             .write_page(record.page(), topic)?;
-        if matches!(self, Self { format: None, json: false, key_delimiter: None, print_ids: false }) {
+        if matches!(
+            self,
+            Self { format: None, json: false, key_delimiter: None, print_ids: false, print_offsets: false }
+        ) {
             bytes.pop();
         }
         Ok(bytes)
@@ -80,7 +92,7 @@ impl FormatArgs {
             (None, None) => default,
         };
         let output = Output::new(format, self.key_delimiter.as_deref().unwrap_or(TAB), out);
-        Ok(Output { prints_ids: self.print_ids, ..output })
+        Ok(Output { prints_ids: self.print_ids, prints_offsets: self.print_offsets, ..output })
     }
 }
 
@@ -113,6 +125,9 @@ pub(super) struct Output<W: Write> {
     format: Format,
     delimiter: String,
     prints_ids: bool,
+    prints_offsets: bool,
+    /// Whether the next page comes from a fixed topic.
+    pub(super) is_fixed: bool,
     out: BufWriter<W>,
     written: u64,
     /// Whether a raw format has printed a record that `produce` would read back differently.
@@ -126,10 +141,16 @@ impl<W: Write> Output<W> {
             format,
             delimiter: delimiter.to_owned(),
             prints_ids: false,
+            prints_offsets: false,
+            is_fixed: false,
             out,
             written: 0,
             is_ambiguous: false,
         }
+    }
+
+    pub(super) fn shows_offsets(&self) -> bool {
+        self.prints_offsets || !matches!(self.format, Format::Value | Format::Kv)
     }
 
     /// Records written so far.
@@ -152,47 +173,42 @@ impl<W: Write> Output<W> {
 
     /// Writes and flushes the records of `page`. The formats that are not raw include `topic`.
     pub(super) fn write_page(&mut self, page: &Page, topic: Option<&str>) -> anyhow::Result<()> {
-        self.write(page, page.ids(), topic)
-    }
-
-    pub(super) fn write_record(&mut self, record: &Record, id: &str) -> anyhow::Result<()> {
-        let records = vec![Batch::from_iter([record]).into_produce(None).records];
-        self.write(&Page { count: 1, records, ..Page::default() }, std::iter::once(id), None)
-    }
-
-    fn write(
-        &mut self,
-        page: &Page,
-        mut ids: impl Iterator<Item: Display>,
-        topic: Option<&str>,
-    ) -> anyhow::Result<()> {
         let encode = match self.format {
-            Format::Value | Format::Kv => return self.write_raw(page, ids),
+            Format::Value | Format::Kv => return self.write_raw(page),
             Format::Full => None,
             Format::Json => Some(json::encode as fn(&Record) -> String),
             Format::JsonNested => Some(json::encode_nested as _),
         };
+        let mut ids = page.ids();
         for record in &page.decode_records()? {
             self.written += 1;
             let id = ids.next();
+            let place = id.filter(|_| self.is_fixed).map(Place::in_fixed_topic);
             let out = &mut self.out;
             if let Some(encode) = encode {
                 // Neither a topic name nor an id needs escaping, and a record is never an empty object.
                 out.write_all(b"{")?;
                 topic.map_or(Ok(()), |topic| write!(out, r#""topic":"{topic}","#))?;
                 id.map_or(Ok(()), |id| write!(out, r#""id":"{id}","#))?;
+                if let Some(Place { partition, offset }) = place {
+                    write!(out, r#""partition":{partition},"offset":"{offset}","#)?;
+                }
                 writeln!(out, "{}", &encode(record)[1..])?;
             } else {
                 write!(out, "[{}] ", self.written)?;
                 topic.map_or(Ok(()), |topic| write!(out, "topic={topic} "))?;
                 id.filter(|_| self.prints_ids).map_or(Ok(()), |id| write!(out, "id={id} "))?;
+                if let Some(Place { partition, offset }) = place {
+                    write!(out, "partition={partition} offset={offset} ")?;
+                }
                 writeln!(out, "{}", format_full(record))?;
             }
         }
         Ok(self.out.flush()?)
     }
 
-    fn write_raw(&mut self, page: &Page, mut ids: impl Iterator<Item: Display>) -> anyhow::Result<()> {
+    fn write_raw(&mut self, page: &Page) -> anyhow::Result<()> {
+        let mut ids = page.ids();
         let spans =
             page.records.iter().flat_map(|slice| RecordScanner::new(slice).map(move |span| (slice, span)));
         for (slice, span) in spans {
@@ -200,8 +216,15 @@ impl<W: Write> Output<W> {
             let value =
                 &slice[span.start + span.key.map_or(1, |key| 5 + key.len()) + 4..][..span.value_bytes];
             self.written += 1;
+            let id = ids.next();
+            if self.prints_offsets {
+                match id.filter(|_| self.is_fixed).map(Place::in_fixed_topic) {
+                    Some(Place { partition, offset }) => write!(self.out, "{partition}:{offset}\t")?,
+                    None => self.out.write_all(b"-\t")?,
+                }
+            }
             if self.prints_ids {
-                match ids.next() {
+                match id {
                     Some(id) => write!(self.out, "{id}\t")?,
                     None => self.out.write_all(b"-\t")?,
                 }
@@ -257,7 +280,7 @@ fn printable(bytes: &[u8]) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use bytes::Bytes;
-    use client::Header;
+    use client::{Batch, Header};
 
     use super::*;
 

@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::builder::NonEmptyStringValueParser;
-use client::{Client, CommitMode, Error, Event, Start, StreamConsumer, StreamConsumerBuilder};
+use client::{Client, CommitMode, Error, Event, Page, Start, StreamConsumer, StreamConsumerBuilder};
 use serde_json::json;
+use views::partition::Place;
 
 use super::output::{self, Output};
+use super::partitions::{self, Kinds};
 use super::pipe::Pipe;
 use crate::connect::{self, ConnectArgs};
 use crate::interrupt::{self, Interrupt};
@@ -79,6 +81,9 @@ pub(super) struct Reading<'a> {
     output: Output<StdoutLock<'static>>,
     /// Set for a member that prints to a pipe.
     pipe: Option<Pipe>,
+    kinds: Kinds,
+    /// Set while received records wait to be printed. If a signal arrives then, they must not be committed.
+    has_unprinted: bool,
 }
 
 enum Outcome {
@@ -106,7 +111,7 @@ impl<'a> Reading<'a> {
         );
         output.caption(&print::printable(&heading))?;
         let pipe = Pipe::of_stdout().filter(|_| args.group.is_some() && args.exec.is_none());
-        Ok(Self { args, client, output, pipe })
+        Ok(Self { args, client, output, pipe, kinds: Kinds::default(), has_unprinted: false })
     }
 
     /// A consumer with the common flags applied.
@@ -133,10 +138,34 @@ impl<'a> Reading<'a> {
         builder
     }
 
-    pub(super) async fn print_record(mut self, id: &str) -> anyhow::Result<ExitCode> {
-        let record = self.client.fetch_record(&self.args.topic, id).await?;
-        let outcome = self.output.write_record(&record, id).map(|()| Outcome::Done);
+    pub(super) async fn print_record(self, id: &str) -> anyhow::Result<ExitCode> {
+        let page = self.client.fetch_id(&self.args.topic, id).await?;
+        self.print_only(&page).await
+    }
+
+    pub(super) async fn print_record_at(self, place: Place) -> anyhow::Result<ExitCode> {
+        let page = partitions::fetch(&self.client, &self.args.topic, place).await?;
+        self.print_only(&page).await
+    }
+
+    pub(super) async fn check_position(&self, partition: u32, offset: Option<u64>) -> anyhow::Result<()> {
+        partitions::check_position(&self.client, &self.args.topic, partition, offset).await
+    }
+
+    async fn print_only(mut self, page: &Page) -> anyhow::Result<ExitCode> {
+        let args = self.args;
+        self.learn_kind(&args.topic, page).await;
+        let outcome = self.output.write_page(page, None).map(|()| Outcome::Done);
         self.finish(outcome)
+    }
+
+    /// Tells the output whether the records of `page` have offsets, if its format shows them.
+    async fn learn_kind(&mut self, topic: &str, page: &Page) {
+        if self.output.shows_offsets() {
+            self.has_unprinted = true;
+            self.output.is_fixed = self.kinds.is_fixed(&self.client, topic, page).await;
+            self.has_unprinted = false;
+        }
     }
 
     /// Prints everything that the consumer delivers, then commits and leaves its group.
@@ -144,7 +173,7 @@ impl<'a> Reading<'a> {
         let mut consumer = builder.open().await?;
         let mut outcome = until_stopped(self.print_events(&mut consumer)).await;
         // After an error, the last records may not have been printed.
-        if self.args.group.is_some() && self.is_all_processed(&outcome).await {
+        if self.args.group.is_some() && !self.has_unprinted && self.is_all_processed(&outcome).await {
             match consumer.commit().await {
                 Ok(()) => {}
                 Err(Error::AssignmentLost) => report(&self.args.topic, &Event::AssignmentLost),
@@ -154,7 +183,7 @@ impl<'a> Reading<'a> {
         // Nothing depends on this any more: the broker also removes a member whose connection closes.
         let _ = consumer.close().await;
         if let Some(message) = self.pipe.as_ref().filter(|_| output::is_closed()).and_then(Pipe::warning) {
-            report_closed_pipe(&self.args.topic, &message);
+            warn("pipe_closed", &self.args.topic, &message);
         }
         self.finish(outcome)
     }
@@ -207,9 +236,13 @@ impl<'a> Reading<'a> {
                 Some(topic) => event.with_context(|| format!("topic {topic}"))?,
                 None => event?,
             };
+            if let Event::Records(records) = &event {
+                self.learn_kind(consumer.topic(), records.page()).await;
+            }
             match (event, &self.args.exec) {
                 (Event::Records(record), Some(command)) => {
-                    super::exec::run(command, &record, &self.args.output.render(&record, topic)?)?;
+                    let input = self.args.output.render(&record, topic, self.output.is_fixed)?;
+                    super::exec::run(command, &record, &input)?;
                     self.output.count_handled();
                 }
                 (Event::Records(records), None) => {
@@ -262,11 +295,10 @@ async fn until_stopped(printing: impl Future<Output = anyhow::Result<()>>) -> an
     }
 }
 
-fn report_closed_pipe(topic: &str, message: &str) {
+/// Prints a warning on standard error. `kind` names it in JSON.
+pub(super) fn warn(kind: &str, topic: &str, message: &str) {
     if failure::reports_json() {
-        return print::note(
-            &json!({ "event": { "kind": "pipe_closed", "topic": topic, "message": message } }),
-        );
+        return print::note(&json!({ "event": { "kind": kind, "topic": topic, "message": message } }));
     }
     print::note(&format_args!("warning: topic {topic}: {message}"));
 }

@@ -1,5 +1,6 @@
 //! `malachi topic`: creates, lists, describes, alters, seals and deletes topics.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use client::topic_setup::{self, Change, Limit, SetupError, TopicSettings};
@@ -33,9 +34,14 @@ pub(crate) enum Command {
     /// Show a topic's state, kind, size, settings, and range and segment counts
     #[command(alias = "info")]
     Describe(TopicArgs),
+    /// List a topic's partitions as Kafka clients see them, with their offsets, leaders and replicas
+    Partitions(TopicArgs),
     /// Create a topic
     ///
-    /// By default, a topic starts with one range, which splits automatically under load, and has the cluster's
+    /// With --partitions, the topic is fixed: it has Kafka's partitions and offsets, and suits any producer.
+    /// Otherwise it is elastic: its ranges split and merge with the load, which suits only Malachi's own producers.
+    ///
+    /// By default, a topic starts with one range, and has the cluster's
     /// retention and replication factor. That needs the `produce` or `create` grant, and setting any of these needs
     /// `manage`. The partition count of a fixed topic does not, up to 1,024.
     #[command(alias = "add")]
@@ -53,6 +59,10 @@ pub(crate) enum Command {
     /// `topic undelete` brings it back, by default for 24 h. A node that runs short of space purges it earlier.
     #[command(visible_alias = "rm")]
     Delete(trash::Delete),
+    /// Delete a key from a compacted topic, with a tombstone in each partition that stores it
+    ///
+    /// This reads all of a fixed topic, because a key need not be in the partition that it hashes to.
+    DeleteKey(super::delete_key::Args),
     /// List the deleted topics that can be undeleted
     Trash(trash::List),
     /// Take a topic out of the trash
@@ -85,7 +95,7 @@ pub(crate) struct TopicArgs {
     pub(super) topic: String,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     #[command(flatten)]
     pub(super) connect: ConnectArgs,
 }
@@ -215,10 +225,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(args) => list(args).await,
         Command::Describe(args) => describe(args).await,
+        Command::Partitions(args) => super::partitions::list(args).await,
         Command::Create(args) => create(args).await,
         Command::Alter(args) => alter(args).await,
         Command::Seal(args) => seal(args).await,
         Command::Delete(args) => trash::delete(args).await,
+        Command::DeleteKey(args) => super::delete_key::run(args).await,
         Command::Trash(args) => trash::list(args).await,
         Command::Undelete(args) => trash::undelete(args).await,
         Command::Purge(args) => trash::purge(args).await,
@@ -437,10 +449,15 @@ async fn create(args: Create) -> anyhow::Result<()> {
     if created && settings.ranges.is_some() {
         note_uneven_ranges(&client, &args.topic).await;
     }
+    let has_default_kind = created && settings.partitions.is_none() && settings.ranges.is_none();
+    let note = has_default_kind.then(|| TopicCreated::explain_default("--partitions"));
     if args.json {
-        print::json(&TopicCreated { topic: args.topic, created })?;
+        print::json(&TopicCreated { topic: args.topic, created, note })?;
     } else if created {
         print::line(&format_args!("Topic \"{}\" created", args.topic))?;
+        if let Some(note) = note.filter(|_| std::io::stderr().is_terminal()) {
+            print::note(&note);
+        }
     } else {
         print::line(&format_args!("Topic \"{}\" already exists", args.topic))?;
     }

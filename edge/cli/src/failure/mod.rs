@@ -38,7 +38,7 @@ const TARGET_ARGS: &[&str] = &[
 ];
 /// Commands that change nothing, so that their outcome is never in doubt.
 const READ_ONLY: &[&str] =
-    &["list", "ls", "get", "describe", "status", "verify", "explain", "ring", "add", "doctor"];
+    &["list", "ls", "get", "describe", "status", "verify", "explain", "ring", "add", "doctor", "partitions"];
 
 static INVOCATION: OnceLock<Invocation> = OnceLock::new();
 static DESTINATION: OnceLock<Destination> = OnceLock::new();

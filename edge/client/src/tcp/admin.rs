@@ -38,6 +38,7 @@ impl GroupReset<'_> {
         let (cursor, source_group) = match to {
             ResetTarget::Cursor(cursor) => (string(cursor), None),
             ResetTarget::Group(other) => (None, string(other)),
+            ResetTarget::Offset(_) => (None, None),
         };
         ResetGroup { topic: text(topic), group: string(group), cursor, source_group, force, dry_run }
     }
@@ -46,6 +47,8 @@ impl GroupReset<'_> {
 /// The position that a consumer group is reset to.
 #[derive(Clone, Copy, Debug)]
 pub enum ResetTarget<'a> {
+    /// The next offset to read. Only [`Client::reset_partition`] accepts it.
+    Offset(u64),
     /// A cursor of the same topic. It must not have been issued to a group member.
     Cursor(&'a [u8]),
     /// The committed position of another consumer group on the same topic.
@@ -326,6 +329,19 @@ impl Client {
         reset: GroupReset<'_>,
     ) -> Result<(u64, u64), Error> {
         self.position_group(Request::ResetGroup(reset.into_request(topic, group))).await
+    }
+
+    /// Like [`reset_group`](Self::reset_group), for one partition of a fixed topic. The lags cover all partitions.
+    pub async fn reset_partition(
+        &self,
+        topic: &str,
+        group: &[u8],
+        partition: u32,
+        reset: GroupReset<'_>,
+    ) -> Result<(u64, u64), Error> {
+        let offset = if let ResetTarget::Offset(offset) = reset.to { Some(offset) } else { None };
+        let reset = Box::new(reset.into_request(topic, group));
+        self.position_group(Request::ResetPartition { reset, partition, offset }).await
     }
 
     /// Creates a consumer group at a position, before its consumers start. Returns its lag in records. Fails

@@ -186,9 +186,21 @@ impl Client {
 
     /// Reads the record with this id. Fails with `invalid_record_id`, `record_expired` or `no_such_record`.
     pub async fn fetch_record(&self, topic: &str, id: &str) -> Result<Record, Error> {
-        let request = Request::FetchRecord { topic: string(topic.as_bytes()), id: id.to_owned().into() };
-        let page = Delivery::decode(self.call(request).await?, self.options.frame_bytes_max)?.page;
+        let page = self.fetch_id(topic, id).await?;
         page.decode_records().ok().and_then(|mut records| records.pop()).ok_or_else(unexpected_payload)
+    }
+
+    /// Like [`fetch_record`](Self::fetch_record), as a page of one.
+    pub async fn fetch_id(&self, topic: &str, id: &str) -> Result<Page, Error> {
+        let request = Request::FetchRecord { topic: string(topic.as_bytes()), id: id.to_owned().into() };
+        Ok(Delivery::decode(self.call(request).await?, self.options.frame_bytes_max)?.page)
+    }
+
+    /// Reads the record that a Kafka consumer gets at this partition and offset, as a page of one. If there is none,
+    /// [`explain_absence`](crate::partitions::explain_absence) says why.
+    pub async fn fetch_offset(&self, topic: &str, partition: u32, offset: u64) -> Result<Page, Error> {
+        let request = Request::FetchOffset { topic: string(topic.as_bytes()), partition, offset };
+        Ok(Delivery::decode(self.call(request).await?, self.options.frame_bytes_max)?.page)
     }
 
     /// Returns a cursor before the record with this id. The keys of its range continue exactly there, and all

@@ -66,6 +66,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::DescribeTopic
             | ApiKey::DescribeUsers
             | ApiKey::Explain
+            | ApiKey::FetchOffset
             | ApiKey::FetchRecord
             | ApiKey::GetPolicy
             | ApiKey::NodeNames
@@ -74,6 +75,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::ListAcls
             | ApiKey::ListFlags
             | ApiKey::ListGroups
+            | ApiKey::ListPartitions
             | ApiKey::ListPolicies
             | ApiKey::ListRules
             | ApiKey::CheckAccess

@@ -8,6 +8,7 @@ use utoipa_axum::routes;
 use views::explain::Explanation;
 use views::group::{Group, GroupDeleted, GroupReset, MemberEvicted, name_of, nearest};
 use views::next_records::{NextRecords, RecordSkipped};
+use views::partition::OffsetInput;
 use views::{Source, wire_name};
 use wire::request::Subject;
 use wire::response::GroupLag;
@@ -112,7 +113,7 @@ async fn explain_group(
     Ok(Json(Explanation::new(&explanation, &node_names(&mut caller).await?)))
 }
 
-/// The earliest retained record, after the latest record, `time_ms`, or the position of `source_group`.
+/// The earliest retained record, after the latest record, `time_ms`, the position of `source_group`, or `offset`.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 enum ResetTarget {
@@ -120,6 +121,7 @@ enum ResetTarget {
     End,
     Time,
     Group,
+    Offset,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -130,6 +132,11 @@ struct ResetGroup {
     time_ms: Option<u64>,
     /// Only with `group`: the name or id of another group of this topic.
     source_group: Option<String>,
+    /// Move only this partition of a fixed topic. The group must exist.
+    partition: Option<u32>,
+    /// Only with `offset`: the next offset to read in `partition`.
+    #[schema(value_type = Option<String>)]
+    offset: Option<OffsetInput>,
     /// Reset even if the group has native members, which then follow. A dry run needs this too.
     #[serde(default)]
     force: bool,
@@ -165,6 +172,9 @@ async fn create_group(
     Path(GroupPath { topic, group }): Path<GroupPath>,
     Json(body): Json<ResetGroup>,
 ) -> Result<Json<GroupReset>, ApiError> {
+    if body.partition.is_some() {
+        return Err(ApiError::invalid("a group is created for all partitions; reset one of them afterwards"));
+    }
     match set_position(&mut caller, topic, &group, body, Request::CreateGroup).await {
         Err(error) if error.is(Reason::AlreadyExists) => {
             Err(error.with_message("The group already exists. Reset it, or choose another name."))
@@ -180,19 +190,26 @@ async fn set_position(
     body: ResetGroup,
     request: fn(wire::request::ResetGroup) -> Request,
 ) -> Result<Json<GroupReset>, ApiError> {
-    let ResetGroup { to, time_ms, source_group, force, dry_run } = body;
+    let ResetGroup { to, time_ms, source_group, partition, offset, force, dry_run } = body;
+    let offset = offset.map(|offset| offset.0);
+    if matches!(to, ResetTarget::Offset) != offset.is_some() || (offset.is_some() && partition.is_none()) {
+        return Err(ApiError::invalid("give offset exactly when `to` is offset, and a partition with it"));
+    }
     let name = name_of(group);
     let source_group = source_group.as_deref().map(name_of);
     let at_ms = match (to, time_ms, &source_group) {
         (ResetTarget::Start, None, None) => Some(0),
         (ResetTarget::End, None, None) => Some(u64::MAX),
         (ResetTarget::Time, Some(at_ms), None) => Some(at_ms),
-        (ResetTarget::Group, None, Some(_)) => None,
+        (ResetTarget::Group, None, Some(_)) | (ResetTarget::Offset, None, None) => None,
         _ => {
             let message = "give time_ms exactly when `to` is time, and source_group exactly when it is group";
             return Err(ApiError::invalid(message));
         }
     };
+    if let Some(partition) = partition {
+        client::partitions::check_position(caller, &topic, partition, offset).await?;
+    }
     // A reset computes its lags from the high watermarks that this node knows. A measurement refreshes them.
     measure_lag(caller, &topic, &name, 0).await?;
     let cursor = match at_ms {
@@ -208,7 +225,11 @@ async fn set_position(
         force,
         dry_run,
     };
-    let result = caller.request(request(reset)).await;
+    let request = match partition {
+        Some(partition) => Request::ResetPartition { reset: Box::new(reset), partition, offset },
+        None => request(reset),
+    };
+    let result = caller.request(request).await;
     let names: Vec<&[u8]> = source_group.as_deref().into_iter().chain([&name[..]]).collect();
     match name_missing(caller, &topic, &names, result).await? {
         Payload::GroupReset { lag_before, lag_after } => {

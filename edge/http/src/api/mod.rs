@@ -12,6 +12,7 @@ pub(super) mod listing;
 mod name_paging;
 mod openapi;
 mod params;
+mod partitions;
 pub(super) mod policies;
 mod quotas;
 mod ranges;
@@ -55,6 +56,7 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(group_lists::routes())
         .merge(groups::routes())
         .merge(history::routes())
+        .merge(partitions::routes())
         .merge(ranges::routes())
         .merge(records::routes())
         .merge(tier::routes())

@@ -177,8 +177,9 @@ impl From<SetupError<Self>> for ApiError {
 
 /// Create a topic
 ///
-/// By default, a topic starts with one range, which splits under load. It is created with all its
-/// settings or not at all.
+/// With `partitions`, the topic is fixed: it has Kafka's partitions and offsets, and suits any producer.
+/// Otherwise it is elastic: its ranges split and merge with the load, which suits only Malachi's own producers.
+/// It is created with all its settings or not at all.
 #[utoipa::path(
     post, path = "/api/v1/topics", tag = "topics",
     request_body = CreateTopic,
@@ -222,10 +223,12 @@ async fn create_topic(
         settings,
     };
     let settings = settings.parse()?;
+    let has_default_kind = partitions.is_none() && ranges.is_none();
+    let note = has_default_kind.then(|| TopicCreated::explain_default("`partitions`"));
     match topic_setup::create(&mut caller, &topic, keyspace_bits, settings).await {
-        Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
+        Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true, note }))),
         Err(SetupError::Failed(error)) if if_not_exists && error.is(Reason::AlreadyExists) => {
-            Ok((StatusCode::OK, Json(TopicCreated { topic, created: false })))
+            Ok((StatusCode::OK, Json(TopicCreated { topic, created: false, note: None })))
         }
         Err(error) => Err(error.into()),
     }

@@ -8,6 +8,7 @@ mod console;
 mod dashboard;
 mod lists;
 mod metrics;
+mod offsets;
 mod prometheus;
 mod record_ids;
 mod records;

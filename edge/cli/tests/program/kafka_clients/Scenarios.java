@@ -43,7 +43,8 @@ class Scenarios {
                 {"key":"%s","value":"","timestamp":%d,"headers":[["malachi-tombstone",""]],"tombstone":true}
                 """.formatted(codec, time, codec, time + 1);
         }
-        equal(malachi("consume records --json", "").replaceAll("\"id\":\"\\w+\",", ""), json);
+        String place = "\"id\":\"\\w+\",\"partition\":\\d+,\"offset\":\"\\d+\",";
+        equal(malachi("consume records --json", "").replaceAll(place, ""), json);
         malachi("produce records --format json -z zstd", json);
         written.addAll(List.copyOf(written));
 

@@ -125,10 +125,13 @@ def records():
     equal(offsets, list(range(9, 24)))
 
     printed = [json.loads(it) for it in malachi("consume t --json").splitlines()]
+    for offset, record in enumerate(printed):
+        for address in (f"--id {record['id']}", f"--at 0:{offset}"):
+            equal(json.loads(malachi(f"consume t --json {address}")), record)
+        equal((record.pop("partition"), record.pop("offset")), (0, str(offset)))
     ids = [it.pop("id") for it in printed]
     equal(printed, [native(*it) for it in written])
-    for record_id, record in zip(ids, printed, strict=True):
-        equal(json.loads(malachi(f"consume t --json --id {record_id}")), {"id": record_id, **record})
+    equal(len(set(ids)), len(written))
     group = Group("g", {"check.crcs": True})
     consumer = group.join()
     poll_until([group], lambda it: len(it.read) >= len(written))

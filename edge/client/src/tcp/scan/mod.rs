@@ -9,14 +9,15 @@ mod source;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use types::Offset;
 use types::cursor::{Cursor, SpanPosition};
-use wire::Page;
+use types::{KeySpan, Offset};
 use wire::scan::Layout;
+use wire::{Page, Reason};
 
 use self::merge::{Direction, Merge, Plan};
 use self::source::{Source, decode};
 use super::Client;
+use crate::partitions::{self, OffsetError};
 use crate::{Error, Event};
 
 /// Long-poll timeout of a following scan.
@@ -30,6 +31,10 @@ pub struct Selection {
     /// Only records with exactly this key. Ranges that cannot hold it are not read, but any range of a fixed
     /// topic can. A scan that begins before a topic's first split follows all of its later ranges.
     pub key: Option<Bytes>,
+    /// Only records in this partition of a fixed topic.
+    pub partition: Option<u32>,
+    /// Only records at or after this offset of `partition`. It must be retained, or be the partition's end.
+    pub offset: Option<u64>,
     /// Only records appended at or after this time.
     pub since_ms: Option<u64>,
     /// Only records appended before this time.
@@ -41,6 +46,20 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// The keys to read, unless they are all of the topic's.
+    fn span(&self, layout: &Layout) -> Result<Option<KeySpan>, Error> {
+        match self.partition {
+            Some(partition) => {
+                layout.span_of_partition(partition).map(Some).ok_or(Error::Refused(Reason::NoSuchPartition))
+            }
+            None => Ok(self.key.as_ref().and_then(|key| layout.slot_of(key))),
+        }
+    }
+
+    fn first_offset(&self) -> Offset {
+        Offset(self.offset.unwrap_or(0))
+    }
+
     /// How long to wait for new records. `None` if the scan does not follow, or no longer does.
     fn wait(&self) -> Option<Duration> {
         let until = self.until_ms.map_or(Duration::MAX, Duration::from_millis);
@@ -52,9 +71,19 @@ impl Selection {
 impl Client {
     /// Starts reading the selected records on a connection of its own, without a consumer group.
     ///
-    /// Fails with `no_such_topic`.
+    /// Fails with `no_such_topic`, or like [`partitions::check_position`].
     pub async fn scan(&self, topic: &str, selection: Selection) -> Result<Scanner, Error> {
-        let client = Self::open(self.connection().options()).await?;
+        if selection.offset.is_some() && selection.partition.is_none() {
+            return Err(Error::InvalidUsage("an offset needs a partition"));
+        }
+        let mut client = Self::open(self.connection().options()).await?;
+        if let Some(partition) = selection.partition {
+            match partitions::check_position(&mut client, topic, partition, selection.offset).await {
+                Ok(()) => {}
+                Err(OffsetError::Refused(reason, _)) => return Err(Error::Refused(reason)),
+                Err(OffsetError::Failed(error)) => return Err(error),
+            }
+        }
         let follows = selection.wait().is_some();
         let mut source = Source::new(client, topic, selection);
         let start = source.seek_start().await?;
@@ -62,8 +91,8 @@ impl Client {
         if let Some(count) = source.selection.last {
             plan = Merge::new(layout.clone(), plan, Direction::Backward).last(&mut source, count).await?;
         }
-        let tail = follows.then(|| end_of(&layout, source.selection.key.as_deref())).transpose()?;
-        source.follows_slot = source.selection.key.as_ref().is_some_and(|key| layout.slot_of(key).is_some());
+        let tail = follows.then(|| end_of(&layout, &source.selection)).transpose()?;
+        source.follows_slot = source.selection.span(&layout)?.is_some();
         Ok(Scanner { source, stored: Merge::new(layout, plan, Direction::Forward), tail })
     }
 }
@@ -133,7 +162,7 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
     if layout.topic != start.topic {
         return Err(Error::TopicDeleted);
     }
-    let slot = source.selection.key.as_ref().and_then(|key| layout.slot_of(key));
+    let slot = source.selection.span(&layout)?;
     let mut plan = Plan::new();
     for (&seq, range) in &layout.ranges {
         let span = slot.unwrap_or(range.span);
@@ -147,20 +176,22 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
             }
         };
         if range.span.covers(span) {
-            plan.insert(seq, cut(start)..end.as_ref().map_or(range.end, cut));
+            let first = cut(start).max(source.selection.first_offset());
+            plan.insert(seq, first..end.as_ref().map_or(range.end, cut));
         }
     }
     Ok((layout, plan))
 }
 
-/// The cursor after the last record of `layout`, for one key or for all.
-fn end_of(layout: &Layout, key: Option<&[u8]>) -> Result<Bytes, Error> {
-    let slot = key.and_then(|key| layout.slot_of(key));
+/// The cursor after the last record of `layout`, for one key, one partition or all.
+fn end_of(layout: &Layout, selection: &Selection) -> Result<Bytes, Error> {
+    let slot = selection.span(layout)?;
     let mut positions = Vec::new();
     for (&seq, range) in &layout.ranges {
         let span = slot.unwrap_or(range.span);
         if range.children.is_empty() && range.span.covers(span) {
-            positions.push(SpanPosition { range: seq, span, next: range.end });
+            // An open transaction can hold the range's end before the first offset.
+            positions.push(SpanPosition { range: seq, span, next: range.end.max(selection.first_offset()) });
         }
     }
     positions.sort_unstable_by_key(|at| at.span.start());

@@ -64,7 +64,7 @@ pub(super) struct Source {
     pub(super) on_event: Box<dyn FnMut(&Event) + Send>,
     pub(super) fail_on_loss: bool,
     pub(super) reconnect_timeout: Duration,
-    /// Whether the cursor for new records covers only the key's hash slot.
+    /// Whether the cursor for new records covers only the key's hash slot, or one partition.
     pub(super) follows_slot: bool,
     causes: Causes,
     clock: Clock,

@@ -1,4 +1,4 @@
-//! Reads one record by its id, and finds the position that commits it.
+//! Reads one record by its id or its offset, and finds the position that commits it.
 
 use axum::Extension;
 use axum::response::Response;
@@ -6,6 +6,7 @@ use broker::{Fetch, Scan};
 use bytes::Bytes;
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset, RecordId};
+use views::partition::OffsetInput;
 use views::record::JsonRecord;
 use wire::Reason;
 
@@ -31,6 +32,30 @@ pub(super) async fn read_record(
     Path((topic, id)): Path<(String, String)>,
 ) -> Result<Response, ApiError> {
     let fetched = Topic::open(caller, topic).await?.fetch_record(id).await?;
+    Ok(respond(&Stored::decode_one(&fetched)?.to_json(), &fetched.memory, &connection))
+}
+
+/// Read the record at a partition and offset
+///
+/// It also finds what a Kafka consumer got from an elastic topic. If there is no record, the error says why.
+#[utoipa::path(
+    get,
+    path = "/api/v1/topics/{topic}/partitions/{partition}/offsets/{offset}",
+    tag = "records",
+    params(
+        ("topic" = String, Path, description = "The topic's name."),
+        ("partition" = u32, Path),
+        ("offset" = String, Path),
+    ),
+    responses((status = 200, description = "The record.", body = JsonRecord)),
+)]
+pub(super) async fn read_offset(
+    Extension(connection): Extension<ConnectionBudget>,
+    AnyCaller(caller): AnyCaller,
+    Path((topic, partition, offset)): Path<(String, u32, String)>,
+) -> Result<Response, ApiError> {
+    let offset = OffsetInput::try_from(serde_json::Value::String(offset)).map_err(ApiError::invalid)?;
+    let fetched = Topic::open(caller, topic).await?.fetch_offset(partition, offset.0).await?;
     Ok(respond(&Stored::decode_one(&fetched)?.to_json(), &fetched.memory, &connection))
 }
 

@@ -14,7 +14,7 @@ pub(super) struct Start {
     /// `None` starts at the group's committed position.
     pub(super) cursor: Option<Bytes>,
     pub(super) group: Option<Bytes>,
-    /// The hash slot of the key to read, if there is one.
+    /// The partition or the hash slot of the key to read, if there is one.
     pub(super) span: Option<KeySpan>,
 }
 

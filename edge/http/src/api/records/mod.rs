@@ -4,6 +4,7 @@
 //! [`query`] finds the start, [`in_log_order`] or [`in_time_order`] fetches, and [`page`] bounds the work.
 
 mod by_id;
+mod delete_key;
 mod encoding;
 mod frontier;
 mod in_log_order;
@@ -20,6 +21,7 @@ use broker::{Dispatch, Reply};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::cursor::Cursor;
+use types::record::Record;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -41,6 +43,8 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(commit_cursor))
         .routes(routes!(record_access))
         .routes(routes!(by_id::read_record))
+        .routes(routes!(by_id::read_offset))
+        .routes(routes!(delete_key::delete_key))
         .routes(routes!(tail::tail_records))
 }
 
@@ -122,7 +126,16 @@ fn parse_produce(
         record.into_record(now).map_err(|error| ApiError::invalid(format!("records[{index}]: {error}")))
     });
     let records = records.collect::<Result<Vec<_>, _>>()?;
-    let request = wire::Request::Produce(Produce::new(topic.as_bytes(), &records));
+    produce_request(topic, &records, body.partition, frame_bytes_max)
+}
+
+fn produce_request(
+    topic: &str,
+    records: &[Record],
+    partition: Option<u32>,
+    frame_bytes_max: usize,
+) -> Result<broker::Produce, ApiError> {
+    let request = wire::Request::Produce(Produce::new(topic.as_bytes(), records));
     // Consumers on the client port must be able to receive whatever is stored here.
     let mut frame = bytes::BytesMut::new();
     request.encode(0, &mut frame);
@@ -132,7 +145,7 @@ fn parse_produce(
     let Dispatch::Core(broker::Request::Produce(produce)) = Dispatch::from_wire(request)? else {
         return Err(ApiError::unexpected_reply());
     };
-    let routing = body.partition.map_or(Routing::Current, Routing::Partition);
+    let routing = partition.map_or(Routing::Current, Routing::Partition);
     Ok(broker::Produce { routing, wants_ids: true, ..produce })
 }
 

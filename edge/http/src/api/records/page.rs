@@ -13,6 +13,7 @@ use types::RecordId;
 use types::codec::Reader;
 use types::record::Record;
 use utoipa::ToSchema;
+use views::partition::Place;
 use views::record::JsonRecord;
 use wire::Reason;
 
@@ -65,6 +66,7 @@ pub(super) struct Stored {
     pub(super) record: Record,
     pub(super) append_time: u64,
     pub(super) id: RecordId,
+    is_fixed: bool,
 }
 
 impl Stored {
@@ -77,7 +79,12 @@ impl Stored {
             for _ in 0..slice.batch.count {
                 let record = Record::decode(&mut reader).map_err(|_| Reason::Storage)?;
                 let id = ids.next().ok_or(Reason::InternalError)?;
-                records.push(Self { record, append_time: slice.batch.append_time.0, id });
+                records.push(Self {
+                    record,
+                    append_time: slice.batch.append_time.0,
+                    id,
+                    is_fixed: fetched.is_fixed,
+                });
             }
         }
         Ok(records)
@@ -90,7 +97,15 @@ impl Stored {
     pub(super) fn to_json(&self) -> JsonRecord {
         let append_time = Some(self.append_time);
         let range = Some(self.id.range.0);
-        JsonRecord { id: Some(self.id.to_string()), append_time, range, ..JsonRecord::from(&self.record) }
+        let place = self.is_fixed.then(|| Place::in_fixed_topic(self.id));
+        JsonRecord {
+            id: Some(self.id.to_string()),
+            partition: place.map(|place| place.partition),
+            offset: place.map(|place| place.offset.to_string()),
+            append_time,
+            range,
+            ..JsonRecord::from(&self.record)
+        }
     }
 
     /// Copies the record, so that a small match does not keep a large batch in memory.

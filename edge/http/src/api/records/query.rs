@@ -10,6 +10,7 @@ use time::format_description::well_known::Rfc3339;
 use types::cursor::{Cursor, SpanPosition};
 use types::{GroupName, KeySpan, Offset, limits};
 use utoipa::{IntoParams, ToSchema};
+use views::partition::OffsetInput;
 use wire::Reason;
 use wire::scan::Layout;
 
@@ -39,6 +40,12 @@ pub(super) struct RecordQuery {
     /// Starts at the record with this id instead of `from`, and at its append time in other ranges. `newest` reads
     /// what is before the record.
     pub(super) from_id: Option<String>,
+    /// Reads only this partition of a fixed topic.
+    pub(super) partition: Option<u32>,
+    /// Starts at this offset of `partition`, instead of `from`. `newest` reads what is before it.
+    #[param(value_type = Option<String>)]
+    #[schema(value_type = Option<String>)]
+    pub(super) offset: Option<OffsetInput>,
     /// The cursor of the previous page. Takes precedence over `from` and over the group's position.
     pub(super) cursor: Option<String>,
     /// Starts at this consumer group's committed position. Needs `order=log`, and excludes `from` and `key`.
@@ -79,6 +86,8 @@ pub(super) struct Read {
     order: RecordOrder,
     from: u64,
     from_id: Option<String>,
+    partition: Option<u32>,
+    offset: Option<u64>,
     cursor: Option<Bytes>,
     group: Option<Bytes>,
     filter: Filter,
@@ -117,10 +126,17 @@ impl TryFrom<RecordQuery> for Read {
         if query.from_id.is_some() && (query.from.is_some() || query.group.is_some()) {
             return Err(ApiError::invalid("from_id cannot be combined with from or group"));
         }
+        if query.offset.is_some()
+            && (query.partition.is_none() || query.from.is_some() || query.from_id.is_some())
+        {
+            return Err(ApiError::invalid(
+                "offset needs partition, and cannot be combined with from or from_id",
+            ));
+        }
         if let Some(group) = &query.group {
             GroupName::new(group.as_bytes()).map_err(|_| Reason::InvalidGroup)?;
-            if key.is_some() || query.from.is_some() {
-                return Err(ApiError::invalid("group cannot be combined with from or key"));
+            if key.is_some() || query.from.is_some() || query.partition.is_some() {
+                return Err(ApiError::invalid("group cannot be combined with from, key or partition"));
             }
         }
         let from = match &query.from {
@@ -136,6 +152,8 @@ impl TryFrom<RecordQuery> for Read {
             order,
             from,
             from_id: query.from_id,
+            partition: query.partition,
+            offset: query.offset.map(|offset| offset.0),
             cursor: query.cursor.map(Bytes::from),
             group: query.group.map(Bytes::from),
             filter: Filter::new(key, query.contains.as_deref(), query.field.map(|path| (path, query.equals))),
@@ -174,6 +192,7 @@ impl Read {
     }
 
     pub(super) async fn start_in_log_order(&self, topic: &mut Topic) -> Result<Start, ApiError> {
+        self.check_position(topic).await?;
         let layout = topic.layout().await?;
         let cursor = match &self.cursor {
             Some(token) => {
@@ -184,15 +203,16 @@ impl Read {
             None if self.group.is_some() => None,
             None => Some(self.seek(topic).await?.encode()),
         };
-        Ok(Start { cursor, group: self.group.clone(), span: self.key_slot(&layout) })
+        Ok(Start { cursor, group: self.group.clone(), span: self.span(&layout)? })
     }
 
-    async fn run_in_time_order(&self, topic: &mut Topic) -> Result<RecordPage, ApiError> {
+    pub(super) async fn run_in_time_order(&self, topic: &mut Topic) -> Result<RecordPage, ApiError> {
+        self.check_position(topic).await?;
         let is_newest_first = self.order == RecordOrder::Newest;
         // Seek before the snapshot, so that the layout has every range that the seek found.
         let start = match &self.cursor {
             Some(token) => Some(frontier::decode(token, is_newest_first).map_err(|_| invalid_cursor())?),
-            None if self.from == LATEST && self.from_id.is_none() => None,
+            None if self.from == LATEST && self.from_id.is_none() && self.offset.is_none() => None,
             None => Some((self.seek(topic).await?, Vec::new())),
         };
         let (latest, layout) = topic.snapshot().await?;
@@ -206,7 +226,7 @@ impl Read {
         if !cursor.positions.iter().all(is_known) {
             // Only the broker can tell a removed range from an invalid one, and what was unread in it.
             self.select(&layout, &cursor, &times)?;
-            let scan = Scan { span: self.key_slot(&layout), until: Some(Offset::ZERO) };
+            let scan = Scan { span: self.span(&layout)?, until: Some(Offset::ZERO) };
             let mut fetched = topic.fetch(topic.scan(Some(cursor.encode()), 1, scan)).await?;
             if is_newest_first {
                 let removed = cursor.positions.iter().filter(|at| !layout.ranges.contains_key(&at.range));
@@ -223,15 +243,30 @@ impl Read {
         in_time_order::read(topic, frontier, page).await
     }
 
+    /// Only the first page is checked, because its offset may expire while the read goes on.
+    async fn check_position(&self, topic: &mut Topic) -> Result<(), ApiError> {
+        match self.partition {
+            Some(partition) if self.cursor.is_none() => topic.check_position(partition, self.offset).await,
+            _ => Ok(()),
+        }
+    }
+
     async fn seek(&self, topic: &mut Topic) -> Result<Cursor, ApiError> {
+        if let Some((partition, offset)) = self.partition.zip(self.offset) {
+            return topic.seek_offset(partition, offset).await;
+        }
         match &self.from_id {
             Some(id) => topic.seek_record(id.clone()).await,
             None => topic.seek(self.from).await,
         }
     }
 
-    fn key_slot(&self, layout: &Layout) -> Option<KeySpan> {
-        self.filter.key.as_ref().and_then(|key| layout.slot_of(key))
+    /// The keys to read, unless they are all of the topic's.
+    fn span(&self, layout: &Layout) -> Result<Option<KeySpan>, Reason> {
+        match self.partition {
+            Some(partition) => layout.span_of_partition(partition).map(Some).ok_or(Reason::NoSuchPartition),
+            None => Ok(self.filter.key.as_ref().and_then(|key| layout.slot_of(key))),
+        }
     }
 
     /// The cursor's positions for the keys of this read. Fails if some are missing, as after a change of
@@ -242,7 +277,7 @@ impl Read {
         cursor: &Cursor,
         times: &[Option<u64>],
     ) -> Result<Vec<Progress>, ApiError> {
-        let wanted = self.key_slot(layout).unwrap_or(layout.keyspace.full_span());
+        let wanted = self.span(layout)?.unwrap_or(layout.keyspace.full_span());
         let narrow = |(index, position): (usize, &SpanPosition)| {
             let span = if position.span.covers(wanted) { wanted } else { position.span };
             let time = times.get(index).copied().flatten();
@@ -269,8 +304,9 @@ impl Read {
 }
 
 fn invalid_cursor() -> ApiError {
-    ApiError::from(Reason::InvalidCursor)
-        .with_message("The cursor does not come from a read of this topic with the same order and key.")
+    ApiError::from(Reason::InvalidCursor).with_message(
+        "The cursor does not come from a read of this topic with the same order, key and partition.",
+    )
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use broker::budget::{Account, Charge};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
+use views::partition::OffsetInput;
 
 use super::in_log_order::{self, Start};
 use super::query::{Read, RecordQuery};
@@ -34,6 +35,11 @@ pub(super) struct TailQuery {
     from: Option<String>,
     /// Starts at the record with this id, instead of `from`.
     from_id: Option<String>,
+    /// Follows only this partition of a fixed topic.
+    partition: Option<u32>,
+    /// Starts at this offset of `partition`, instead of `from`.
+    #[param(value_type = Option<String>)]
+    offset: Option<OffsetInput>,
     /// The cursor of an event, or of a page in log order. Takes precedence over `from`.
     cursor: Option<String>,
     /// Sends only the records with this key.
@@ -75,13 +81,27 @@ pub(super) async fn tail_records(
     Query(query): Query<TailQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let TailQuery { from, from_id, cursor, key, key_base64, contains, field, equals, limit } = query;
+    let TailQuery {
+        from,
+        from_id,
+        partition,
+        offset,
+        cursor,
+        key,
+        key_base64,
+        contains,
+        field,
+        equals,
+        limit,
+    } = query;
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
     let cursor = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).or(cursor);
-    let from = from.or_else(|| from_id.is_none().then(|| "latest".to_owned()));
+    let from = from.or_else(|| (from_id.is_none() && offset.is_none()).then(|| "latest".to_owned()));
     let read = Read::try_from(RecordQuery {
         from,
         from_id,
+        partition,
+        offset,
         cursor,
         key,
         key_base64,

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use broker::{Fetch, FetchFormat, Fetched, Reply, Request, Scan};
 use bytes::Bytes;
-use types::cursor::Cursor;
+use client::partitions;
+use types::cursor::{Cursor, SpanPosition};
+use types::{Offset, RangeSeq};
 use wire::scan::Layout;
 use wire::{ApiKey, Payload, Reason};
 
@@ -50,6 +52,28 @@ impl Topic {
     /// The position before the record `id`, and at its append time in other ranges.
     pub(super) async fn seek_record(&mut self, id: String) -> Result<Cursor, ApiError> {
         self.request_cursor(wire::Request::SeekRecord { topic: self.name.clone(), id: id.into() }).await
+    }
+
+    /// The position before `offset` in a partition, and at the start of the others.
+    pub(super) async fn seek_offset(&mut self, partition: u32, offset: u64) -> Result<Cursor, ApiError> {
+        let mut cursor = self.seek(EARLIEST).await?;
+        let span = self.layout().await?.span_of_partition(partition).ok_or(Reason::NoSuchPartition)?;
+        cursor.set(SpanPosition { range: RangeSeq(partition.into()), span, next: Offset(offset) });
+        Ok(cursor)
+    }
+
+    /// Fails with an explanation unless a read can start at this partition and offset.
+    pub(super) async fn check_position(
+        &mut self,
+        partition: u32,
+        offset: Option<u64>,
+    ) -> Result<(), ApiError> {
+        let name = self.text_name();
+        Ok(partitions::check_position(&mut self.caller, &name, partition, offset).await?)
+    }
+
+    fn text_name(&self) -> String {
+        String::from_utf8_lossy(self.name.as_deref().unwrap_or_default()).into_owned()
     }
 
     async fn request_cursor(&mut self, request: wire::Request) -> Result<Cursor, ApiError> {
@@ -106,6 +130,16 @@ impl Topic {
     pub(super) async fn fetch_record(&mut self, id: String) -> Result<Fetched, ApiError> {
         let request = wire::Request::FetchRecord { topic: self.name.clone(), id: id.into() };
         self.request_records(ApiKey::FetchRecord, Request::Wire(request)).await
+    }
+
+    pub(super) async fn fetch_offset(&mut self, partition: u32, offset: u64) -> Result<Fetched, ApiError> {
+        let request = wire::Request::FetchOffset { topic: self.name.clone(), partition, offset };
+        let error = match self.request_records(ApiKey::FetchOffset, Request::Wire(request)).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(error) => error,
+        };
+        let name = self.text_name();
+        Err(partitions::explain_absence(&mut self.caller, &name, partition, offset, error).await.into())
     }
 
     async fn request_records(&mut self, operation: ApiKey, request: Request) -> Result<Fetched, ApiError> {

@@ -8,10 +8,12 @@ use crate::http::client::Http;
 /// A line that is not indented names the rule for the requests below it: method, path and body.
 const ROUTES: &str = include_str!("http_forms.txt");
 const NO_RULE: &str = "No rule";
-const PARAMETERS: [(&str, &str); 10] = [
+const PARAMETERS: &[(&str, &str)] = &[
     ("{topic}", "t"),
     ("{group}", "g"),
     ("{range}", "0"),
+    ("{partition}", "0"),
+    ("{offset}", "0"),
     ("{segment}", "0"),
     ("{round}", "1"),
     ("{id}", "00000000000000000000000000000001"),
