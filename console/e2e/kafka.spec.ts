@@ -6,7 +6,9 @@ test("a fixed topic is created, grown and configured", async ({ page, cluster })
   await page.goto("/topics");
   await button(page, "Create topic").click();
   await dialog.getByLabel("Name").fill("kafka.fixed");
-  await dialog.getByLabel("Kind").selectOption("fixed");
+  await expect(dialog.getByRole("radio", { name: "Elastic, for Malachi’s own producers" })).toBeChecked();
+  await expect(dialog).toContainText("a Kafka producer would fix it at one partition");
+  await dialog.getByRole("radio", { name: "Fixed, for Kafka producers" }).check();
   await dialog.getByLabel("Partitions", { exact: true }).fill("3");
   await confirm(page, "Create");
   await expect(page.getByText("Fixed at 3 partitions")).toBeVisible();

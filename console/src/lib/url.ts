@@ -82,6 +82,16 @@ export function recordPath(topic: string, record: string): string {
   return `${topicPath(topic, "records")}?${new URLSearchParams({ record })}`;
 }
 
+/** Opens the record at a partition and offset. An offset is text, because a number would round it. */
+export function offsetPath(topic: string, partition: number, offset: string): string {
+  return `${topicPath(topic, "records")}?at=${partition}:${offset}`;
+}
+
+/** Lists one partition: its newest records, or those from `offset` on. */
+export function partitionPath(topic: string, partition: number, offset?: string): string {
+  return `${topicPath(topic, "records")}?partition=${partition}${offset ? `&mode=oldest&offset=${offset}` : ""}`;
+}
+
 /** A group name can be any text, including "..", which no path segment can hold. */
 export function groupPath(topic: string, group: string): string {
   return `/groups/detail?${new URLSearchParams({ topic, group })}`;

@@ -6,6 +6,7 @@ import { api, unwrap, type Schema } from "@/api/client";
 import { ActionButton, Confirm, Loaded, Notice } from "@/components";
 import { formatCount, plural } from "@/lib/format";
 import { useUrlState } from "@/lib/url";
+import { PartitionInput } from "../topics/PartitionInput";
 
 export type GroupPath = { topic: string; group: string };
 
@@ -38,22 +39,32 @@ function useForce({ members }: Schema<"Group">) {
   return { force, checkbox, blocked: members.length > 0 && !force };
 }
 
-/** The fields that choose a position. */
-function useTarget(label: string) {
+/** The fields that choose a position. Only a single partition can move to an offset. */
+function useTarget(label: string, partition?: number) {
   const [to, setTo] = useState<Target>("start");
+  const [offset, setOffset] = useState("");
   const [time, setTime] = useState("");
   const [source, setSource] = useState("");
   const target = {
     to,
+    partition,
+    ...(to === "offset" && { offset }),
     ...(to === "time" && { time_ms: Date.parse(time) }),
     ...(to === "group" && { source_group: source }),
   };
-  const complete = to === "time" ? !!time : to !== "group" || !!source;
+  const complete = {
+    start: true,
+    end: true,
+    time: !!time,
+    group: !!source,
+    offset: partition !== undefined && /^\d+$/.test(offset),
+  }[to];
+  const offersOffset = partition !== undefined || to === "offset";
   const fields = (
     <>
       <NativeSelect
         label={label}
-        data={TARGETS}
+        data={offersOffset ? [...TARGETS, { value: "offset", label: "An offset" }] : TARGETS}
         value={to}
         onChange={(event) => setTo(event.target.value as Target)}
         data-autofocus
@@ -65,6 +76,15 @@ function useTarget(label: string) {
           step={1}
           value={time}
           onChange={(event) => setTime(event.target.value)}
+        />
+      )}
+      {to === "offset" && (
+        <TextInput
+          label="Next offset to read"
+          inputMode="numeric"
+          error={partition === undefined && "An offset needs a partition."}
+          value={offset}
+          onChange={(event) => setOffset(event.target.value.trim())}
         />
       )}
       {to === "group" && (
@@ -109,7 +129,8 @@ export function CreateGroup({ topic, onClose }: { topic: string; onClose: () => 
 }
 
 export function ResetGroup({ path, group, onClose }: Props) {
-  const { target, complete, fields } = useTarget("Move to");
+  const [partition, setPartition] = useState<number>();
+  const { target, complete, fields } = useTarget("Move to", partition);
   const { force, checkbox, blocked } = useForce(group);
   const send = (body: Schema<"ResetGroup">) =>
     unwrap(api.POST("/api/v1/topics/{topic}/groups/{group}/reset", { params: { path }, body }));
@@ -134,6 +155,13 @@ export function ResetGroup({ path, group, onClose }: Props) {
       onConfirm={reset.mutate}
       onClose={onClose}
     >
+      <PartitionInput
+        topic={path.topic}
+        description="Name one to move only that partition, also to an offset."
+        placeholder="All"
+        value={partition}
+        onChange={setPartition}
+      />
       {fields}
       {complete && <Loaded query={preview}>{(data) => <Preview {...data} />}</Loaded>}
       {checkbox}

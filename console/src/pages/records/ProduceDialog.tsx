@@ -3,10 +3,12 @@ import { useForm } from "@mantine/form";
 import { notifications } from "@mantine/notifications";
 import { useMutation } from "@tanstack/react-query";
 import { Plus } from "lucide-react";
+import { useState } from "react";
 import { api, unwrap } from "@/api/client";
 import { Confirm } from "@/components";
 import { PREFIX } from "@/lib/deployment";
 import { recordPath } from "@/lib/url";
+import { PartitionInput } from "../topics/PartitionInput";
 import { formatJson } from "./content";
 import classes from "./records.module.css";
 
@@ -29,6 +31,7 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
     },
   });
   const { key, value, isBase64, tombstone, headers } = form.values;
+  const [partition, setPartition] = useState<number>();
   const produce = useMutation({
     mutationFn() {
       const record = {
@@ -39,7 +42,7 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
       return unwrap(
         api.POST("/api/v1/topics/{topic}/records", {
           params: { path: { topic } },
-          body: { records: [record] },
+          body: { records: [record], partition },
         }),
       );
     },
@@ -73,6 +76,12 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
         data-autofocus
         classNames={{ input: classes.content }}
         {...form.getInputProps("key")}
+      />
+      <PartitionInput
+        topic={topic}
+        placeholder="Where the key hashes to"
+        value={partition}
+        onChange={setPartition}
       />
       <Textarea
         label="Value"

@@ -1,12 +1,13 @@
 import { Button, CopyButton, Drawer, Group, Stack, Text } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
-import { memo, type ReactNode } from "react";
+import { memo, useState, type ReactNode } from "react";
 import { useHref, useParams } from "react-router";
-import { api, unwrap } from "@/api/client";
-import { Facts, Link, Loaded } from "@/components";
+import { api, hasStatus, unwrap } from "@/api/client";
+import { Facts, Link, Loaded, Notice } from "@/components";
 import { saveFile } from "@/lib/download";
 import { formatBytes, formatTime } from "@/lib/format";
-import { recordPath, useUrlState } from "@/lib/url";
+import { offsetPath, partitionPath, recordPath, topicPath, useUrlState } from "@/lib/url";
+import { topicQuery } from "../topics/topicQuery";
 import {
   bytesOf,
   formatJson,
@@ -18,6 +19,8 @@ import {
   type Content,
   type LogRecord,
 } from "./content";
+import { DeleteKey } from "./DeleteKey";
+import { parsePlace, type Place } from "./place";
 import classes from "./records.module.css";
 import { useView } from "./view";
 
@@ -39,6 +42,8 @@ export function RecordDrawer({ record, onClose }: { record?: LogRecord; onClose:
 /** The record that the URL names, if any. */
 export function LinkedRecord({ topic }: { topic: string }) {
   const [id, setId] = useUrlState("record");
+  const [at, setAt] = useUrlState("at");
+  const place = parsePlace(at);
   const query = useQuery({
     queryKey: ["record", topic, id],
     queryFn: ({ signal }) =>
@@ -46,11 +51,68 @@ export function LinkedRecord({ topic }: { topic: string }) {
     enabled: id !== "",
     meta: { manual: true },
   });
+  if (at) {
+    return (
+      <Frame onClose={() => setAt(null)}>
+        {place ? (
+          <RecordAt key={at} topic={topic} {...place} />
+        ) : (
+          <Notice tone="warn">The link needs a partition and an offset, as in at=3:1842.</Notice>
+        )}
+      </Frame>
+    );
+  }
   return (
     <Frame onClose={() => setId(null)}>
       {id && <Loaded query={query}>{(record) => <Details record={record} />}</Loaded>}
     </Frame>
   );
+}
+
+function RecordAt(path: Place & { topic: string }) {
+  const { topic, partition, offset } = path;
+  const isFixed = useQuery(topicQuery(topic)).data?.kind === "fixed";
+  const query = useQuery({
+    queryKey: ["record", path],
+    queryFn: ({ signal }) =>
+      unwrap(
+        api.GET("/api/v1/topics/{topic}/partitions/{partition}/offsets/{offset}", {
+          params: { path },
+          signal,
+        }),
+      ),
+    meta: { manual: true },
+  });
+  if (![404, 409, 410].some((status) => hasStatus(query.error, status))) {
+    return <Loaded query={query}>{(record) => <Details record={record} />}</Loaded>;
+  }
+  return (
+    <Stack>
+      <Notice tone="info" title="No record here">
+        {query.error?.message}
+      </Notice>
+      {isFixed && hasStatus(query.error, 410) && (
+        <ReadOn topic={topic} partition={partition} offset={offset} />
+      )}
+      <Link to={topicPath(topic, "partitions")}>See the partitions and their offsets</Link>
+    </Stack>
+  );
+}
+
+/** A link to what follows a removed record, which may be the start of its partition. */
+function ReadOn({ topic, partition, offset }: Place & { topic: string }) {
+  const params = {
+    path: { topic },
+    query: { after: partition > 0 ? String(partition - 1) : undefined, limit: 1 },
+  };
+  const { data } = useQuery({
+    queryKey: ["partitions", params],
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/topics/{topic}/partitions", { params, signal })),
+  });
+  const start = data?.items[0]?.start_offset;
+  if (!start) return null;
+  const from = BigInt(offset) < BigInt(start) ? start : offset;
+  return <Link to={partitionPath(topic, partition, from)}>Read from the next record</Link>;
 }
 
 function Frame({ onClose, children }: { onClose: () => void; children: ReactNode }) {
@@ -73,6 +135,10 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
   const [, setView] = useView();
   const { topic = "" } = useParams();
   const id = record.id ?? "";
+  const [isDeleting, setDeleting] = useState(false);
+  const { partition, offset } = record;
+  const place = partition != null && offset ? { partition, offset } : undefined;
+  // Unlike an offset, an id never names a record of a later topic with the same name.
   const path = recordPath(topic, id);
   const url = location.origin + useHref(path);
   const [key, value, headers] = [keyOf(record), valueOf(record), headersOf(record)];
@@ -87,7 +153,14 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
         items={[
           ["Appended", formatExactTime(record.append_time)],
           ["Producer's timestamp", formatExactTime(record.timestamp)],
-          ["Range", record.range],
+          place
+            ? [
+                "Position",
+                <Link to={offsetPath(topic, place.partition, place.offset)}>
+                  Partition {partition}, offset {offset}
+                </Link>,
+              ]
+            : ["Range", record.range],
         ]}
       />
       <Section
@@ -96,16 +169,29 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
           <>
             <Copy value={id}>Copy id</Copy>
             <Copy value={url}>Copy link</Copy>
-            <Action onClick={() => setView({ mode: "oldest", from_id: id })}>Read from here</Action>
+            <Action onClick={() => setView({ mode: "oldest", ...(place ?? { from_id: id }) })}>
+              Read from here
+            </Action>
           </>
         }
       >
         <Link to={path}>{id}</Link>
       </Section>
       {key && (
-        <Section title="Key" actions={<Action onClick={showKey}>All records with this key</Action>}>
+        <Section
+          title="Key"
+          actions={
+            <>
+              <Action onClick={showKey}>All records with this key</Action>
+              <Action onClick={() => setDeleting(true)}>Delete key</Action>
+            </>
+          }
+        >
           {field(key)}
         </Section>
+      )}
+      {isDeleting && (
+        <DeleteKey topic={topic} record={record} onDeleted={showKey} onClose={() => setDeleting(false)} />
       )}
       {headers.length > 0 && (
         <Section

@@ -26,6 +26,8 @@ interface Props {
 export function RecordList({ results, highlight, error, onRetry, empty }: Props) {
   const [opened, setOpened] = useState<LogRecord>();
   const { rows, expired, lost, lost_unknown } = results;
+  const offsetDigits = Math.max(0, ...rows.map(({ record }) => record.offset?.length ?? 0));
+  const hasOffsets = offsetDigits > 0;
   return (
     <>
       <div className={classes.notices}>
@@ -55,9 +57,14 @@ export function RecordList({ results, highlight, error, onRetry, empty }: Props)
                 <Table.Th w={96} ta="right">
                   Size
                 </Table.Th>
-                <Table.Th w={76} ta="right">
-                  Range
+                <Table.Th w={hasOffsets ? 88 : 76} ta="right">
+                  {hasOffsets ? "Partition" : "Range"}
                 </Table.Th>
+                {hasOffsets && (
+                  <Table.Th w={`calc(${Math.max(offsetDigits, 5)} * 1.2ch + 32px)`} ta="right">
+                    Offset
+                  </Table.Th>
+                )}
               </Table.Tr>
             </Table.Thead>
             <Table.Tbody>
@@ -102,7 +109,8 @@ const RecordRow = memo(function RecordRow({ record, highlight, onOpen }: RowProp
         )}
       </td>
       <td align="right">{formatBytes(sizeOf(value))}</td>
-      <td align="right">{record.range}</td>
+      <td align="right">{record.partition ?? record.range}</td>
+      {record.offset && <td align="right">{record.offset}</td>}
     </tr>
   );
 });

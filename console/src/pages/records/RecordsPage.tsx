@@ -1,10 +1,11 @@
-import { Stack } from "@mantine/core";
+import { Button, Stack } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { Lock, Plus } from "lucide-react";
 import { useState } from "react";
 import { useLocation, useParams } from "react-router";
 import { api, unwrap } from "@/api/client";
 import { ActionButton, Empty, Panel } from "@/components";
+import { GoToOffset } from "./GoToOffset";
 import { LiveTail } from "./LiveTail";
 import { ProduceDialog } from "./ProduceDialog";
 import { LinkedRecord } from "./RecordDrawer";
@@ -15,10 +16,11 @@ import { useView } from "./view";
 export function RecordsPage() {
   const { topic = "" } = useParams();
   const [view, setView] = useView();
-  const { mode, from, from_id, ...filter } = view;
+  const { mode, from, from_id, offset, ...filter } = view;
   // Every navigation starts a new read, even one to the same URL.
   const { key } = useLocation();
   const [isProducing, setProducing] = useState(false);
+  const [isGoing, setGoing] = useState(false);
   const { data: access } = useQuery({
     queryKey: ["record-access", topic],
     queryFn: ({ signal }) =>
@@ -27,7 +29,10 @@ export function RecordsPage() {
 
   return (
     <Stack>
-      <Toolbar view={view} onChange={setView}>
+      <Toolbar topic={topic} view={view} onChange={setView}>
+        <Button variant="default" onClick={() => setGoing(true)}>
+          Go to offset
+        </Button>
         <ActionButton
           leftSection={<Plus size={16} />}
           disabledReason={
@@ -48,9 +53,10 @@ export function RecordsPage() {
       ) : mode === "live" ? (
         <LiveTail key={key} topic={topic} filter={filter} onRestart={() => setView(view)} />
       ) : (
-        <Scan key={key} topic={topic} query={{ order: mode, from, from_id, ...filter }} />
+        <Scan key={key} topic={topic} query={{ order: mode, from, from_id, offset, ...filter }} />
       )}
       <LinkedRecord topic={topic} />
+      {isGoing && <GoToOffset topic={topic} onClose={() => setGoing(false)} />}
       {isProducing && (
         <ProduceDialog
           topic={topic}

@@ -65,12 +65,14 @@ export function Scan(props: Props) {
   const { results, isRunning, isComplete, page, error, cancel, resume, previous, next } = useScan(props);
   const isNewest = props.query.order === "newest";
   const filtered = isFiltered(props.query);
+  const scope = props.query.partition === undefined ? "topic" : "partition";
   const summary = [
     page > 1 && `Page ${page}`,
     props.query.from_id && `From record ${props.query.from_id}`,
+    props.query.offset && `From offset ${props.query.offset}`,
     plural(results.rows.length, filtered ? "matching record" : "record"),
     filtered && describeScan(results),
-    !results.more && `reached the ${isNewest ? "start" : "end"} of the topic`,
+    !results.more && `reached the ${isNewest ? "start" : "end"} of the ${scope}`,
     !isComplete && !isRunning && "stopped",
   ];
 
@@ -92,7 +94,10 @@ export function Scan(props: Props) {
         </Empty>
       );
     if (props.query.from) return <Empty title={`No records ${isNewest ? "before" : "since"} that time`} />;
-    return <Empty title="This topic has no records">Produce one, or choose Live to watch them arrive.</Empty>;
+    if (props.query.offset) return <Empty title="No records from that offset on" />;
+    return (
+      <Empty title={`This ${scope} has no records`}>Produce one, or choose Live to watch them arrive.</Empty>
+    );
   }
 
   return (

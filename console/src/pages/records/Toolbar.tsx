@@ -3,16 +3,18 @@ import { useHotkeys } from "@mantine/hooks";
 import { Braces, KeyRound, Search } from "lucide-react";
 import { useRef, useState, type ReactNode } from "react";
 import { formatTime } from "@/lib/format";
+import { PartitionInput } from "../topics/PartitionInput";
 import { MODES, type View } from "./view";
 
 interface Props {
+  topic: string;
   view: View;
   onChange: (view: View) => void;
   children: ReactNode;
 }
 
 /** Applies its fields on Enter and not while typing, because a search can read the entire topic. */
-export function Toolbar({ view, onChange, children }: Props) {
+export function Toolbar({ topic, view, onChange, children }: Props) {
   const applied = JSON.stringify(view);
   const [edits, setEdits] = useState({ applied, view });
   if (edits.applied !== applied) setEdits({ applied, view });
@@ -39,7 +41,13 @@ export function Toolbar({ view, onChange, children }: Props) {
           data={[...MODES]}
           value={view.mode}
           onChange={(mode) =>
-            onChange({ ...draft, from: view.from, from_id: undefined, mode: mode as View["mode"] })
+            onChange({
+              ...draft,
+              from: view.from,
+              from_id: undefined,
+              offset: undefined,
+              mode: mode as View["mode"],
+            })
           }
         />
         {view.mode !== "live" && (
@@ -51,6 +59,13 @@ export function Toolbar({ view, onChange, children }: Props) {
             onChange={({ target }) => edit("from", target.value)}
           />
         )}
+        <PartitionInput
+          topic={topic}
+          w={90}
+          placeholder="All"
+          value={draft.partition}
+          onChange={(partition) => setEdits({ applied, view: { ...draft, partition, offset: undefined } })}
+        />
         <Group ml="auto">{children}</Group>
       </Group>
       <Group align="end" gap="xs" mt="xs">

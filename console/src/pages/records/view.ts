@@ -8,6 +8,7 @@ export const MODES = [
 ] as const;
 
 export interface Filter {
+  partition?: number;
   key?: string;
   key_base64?: string;
   contains?: string;
@@ -22,17 +23,22 @@ export interface View extends Filter {
   from?: string;
   /** The id of the record to start at, instead of `from`. Only for oldest first. */
   from_id?: string;
+  /** The offset of `partition` to start at, instead of `from`. Only for oldest first. */
+  offset?: string;
 }
 
 export function useView(): [View, (view: View) => void] {
   const [params, setParams] = useSearchParams();
   const get = (name: keyof View) => params.get(name) ?? undefined;
   const mode = MODES.find(({ value }) => value === get("mode"))?.value ?? "newest";
+  const partition = /^\d+$/.test(get("partition") ?? "") ? Number(get("partition")) : undefined;
   return [
     {
       mode,
       from: get("from"),
       from_id: mode === "oldest" && !get("from") ? get("from_id") : undefined,
+      partition,
+      offset: mode === "oldest" && partition !== undefined && !get("from") ? get("offset") : undefined,
       key: get("key"),
       key_base64: get("key_base64"),
       contains: get("contains"),

@@ -14,7 +14,14 @@ import { State } from "./State";
 import { topicQuery } from "./topicQuery";
 import { trashQuery } from "./TrashPage";
 
-const TABS = { Keyspace: "", Records: "records", Segments: "segments", Groups: "groups", Policy: "policy" };
+const TABS = {
+  Keyspace: "",
+  Partitions: "partitions",
+  Records: "records",
+  Segments: "segments",
+  Groups: "groups",
+  Policy: "policy",
+};
 
 /** The heading and tabs of a topic. */
 export function TopicPage() {

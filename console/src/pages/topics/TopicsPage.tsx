@@ -1,4 +1,4 @@
-import { Checkbox, NativeSelect, NumberInput, TextInput } from "@mantine/core";
+import { Checkbox, NumberInput, Radio, TextInput } from "@mantine/core";
 import { keepPreviousData, useMutation, useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Layers, Plus } from "lucide-react";
@@ -106,7 +106,7 @@ export function TopicsPage() {
           !missing.vnodes.length &&
           !paging.after && (
             <Empty icon={Layers} title={search ? "No topic has that in its name" : "No topics yet"}>
-              {!search && "Create one. It needs only a name, not a partition count."}
+              {!search && "Create one: fixed for Kafka producers, or elastic for Malachi’s own."}
             </Empty>
           )
         }
@@ -164,14 +164,24 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
         onChange={(event) => setTopic(event.target.value)}
         data-autofocus
       />
-      <NativeSelect
+      <Radio.Group
         label="Kind"
-        data={[
-          { value: "elastic", label: "Elastic: ranges split and merge with the load" },
-          { value: "fixed", label: "Fixed: Kafka’s partitions, for Kafka producers" },
-        ]}
-        onChange={(event) => setFixed(event.target.value === "fixed")}
-      />
+        value={fixed ? "fixed" : "elastic"}
+        onChange={(kind) => setFixed(kind === "fixed")}
+      >
+        <Radio
+          mt="xs"
+          value="fixed"
+          label="Fixed, for Kafka producers"
+          description="It has a set number of partitions with offsets, as in Kafka, and any client can write to it."
+        />
+        <Radio
+          mt="xs"
+          value="elastic"
+          label="Elastic, for Malachi’s own producers"
+          description="Its ranges split and merge with the load; a Kafka producer would fix it at one partition, or be refused once it has split."
+        />
+      </Radio.Group>
       <NumberInput
         label={fixed ? "Partitions" : "Initial ranges"}
         description="At least one for each consumer of a group"

@@ -2,6 +2,7 @@ import type { RouteObject } from "react-router";
 import { GroupList } from "../groups/GroupList";
 import { RecordsPage } from "../records/RecordsPage";
 import { KeyspaceTab } from "./keyspace/KeyspaceTab";
+import { PartitionsTab } from "./PartitionsTab";
 import { PolicyTab } from "./PolicyTab";
 import { SegmentsTab } from "./SegmentsTab";
 import { TopicPage } from "./TopicPage";
@@ -16,6 +17,7 @@ export const topicRoutes: RouteObject[] = [
     element: <TopicPage />,
     children: [
       { index: true, element: <KeyspaceTab /> },
+      { path: "partitions", element: <PartitionsTab /> },
       { path: "records", element: <RecordsPage /> },
       { path: "segments", element: <SegmentsTab /> },
       { path: "groups", element: <GroupList /> },

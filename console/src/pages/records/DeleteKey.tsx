@@ -1,0 +1,87 @@
+import { notifications } from "@mantine/notifications";
+import { useMutation, useQuery } from "@tanstack/react-query";
+import { api, unwrap, type Schema } from "@/api/client";
+import { Confirm, Loaded, Notice } from "@/components";
+import { plural } from "@/lib/format";
+import { topicQuery } from "../topics/topicQuery";
+import type { LogRecord } from "./content";
+
+/** Repeats the request until the broker has searched the whole topic. */
+async function deleteKey(topic: string, request: Schema<"DeleteKey">, signal?: AbortSignal) {
+  const all: Schema<"KeyDeleted"> = { deleted: [], unstable_partitions: [], next: null };
+  do {
+    const body: Schema<"DeleteKey"> = { ...request, after: all.next };
+    const page = await unwrap(
+      api.POST("/api/v1/topics/{topic}/records/delete-key", { params: { path: { topic } }, body, signal }),
+    );
+    all.deleted.push(...page.deleted);
+    all.unstable_partitions.push(...page.unstable_partitions);
+    all.next = page.next;
+  } while (all.next);
+  return all;
+}
+
+interface Props {
+  topic: string;
+  record: LogRecord;
+  onDeleted: () => void;
+  onClose: () => void;
+}
+
+export function DeleteKey({ topic, record: { key, key_base64 }, onDeleted, onClose }: Props) {
+  const { data: setup } = useQuery(topicQuery(topic));
+  const preview = useQuery({
+    queryKey: ["delete-key", topic, key, key_base64],
+    queryFn: ({ signal }) => deleteKey(topic, { key, key_base64, dry_run: true }, signal),
+    gcTime: 0,
+    meta: { manual: true },
+  });
+  const remove = useMutation({
+    mutationFn: () => deleteKey(topic, { key, key_base64 }),
+    onSuccess({ deleted, unstable_partitions }) {
+      notifications.show({
+        message: `Wrote ${plural(deleted.length, "tombstone")}`,
+        withCloseButton: false,
+        withBorder: true,
+      });
+      if (unstable_partitions.length > 0) {
+        const message = `The search stopped at an open transaction in partition ${unstable_partitions.join(", ")}. Delete the key again once it ends.`;
+        notifications.show({ title: "The key may remain", message, color: "yellow", autoClose: false });
+      }
+      onDeleted();
+    },
+  });
+  return (
+    <Confirm
+      title="Delete this key"
+      confirmLabel="Delete"
+      destructive
+      disabled={!preview.data?.deleted.length}
+      mutation={remove}
+      onConfirm={remove.mutate}
+      onClose={onClose}
+    >
+      <Loaded query={preview}>
+        {({ deleted }) =>
+          deleted.length === 0 ? (
+            <div>The key has no committed value that lacks a tombstone.</div>
+          ) : (
+            <div>
+              This writes a tombstone after each of the key’s last values:
+              <ul>
+                {deleted.map(({ id, partition, offset }) => (
+                  <li key={id}>{offset ? `Partition ${partition}, offset ${offset}` : `Record ${id}`}</li>
+                ))}
+              </ul>
+            </div>
+          )
+        }
+      </Loaded>
+      {setup && !setup.settings["cleanup.policy"]?.includes("compact") && (
+        <Notice tone="warn" title="The topic is not compacted">
+          Consumers get the tombstone, but the values stay until retention deletes them.
+        </Notice>
+      )}
+    </Confirm>
+  );
+}
