@@ -11,6 +11,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod clients;
 pub mod features;
 mod formats;
 pub mod frame;

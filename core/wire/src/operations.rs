@@ -373,6 +373,8 @@ operations! {
     184 "set_quota" SetQuota { entity: Box<types::quota::Entity>, rates: SettingChanges, dry_run: bool } -> Empty, ADMIN;
     /// Lists all quotas.
     185 "list_quotas" ListQuotas -> Quotas, ADMIN;
+    /// Lists the largest clients of all nodes. A user who may not describe the cluster gets only their own.
+    196 "list_clients" ListClients(Box<crate::clients::Query>) -> Clients;
     /// Creates a topic whose ranges are Kafka's partitions, and neither split nor merge.
     114 "create_fixed_topic" CreateFixedTopic {
         topic: Str,
@@ -533,7 +535,7 @@ mod tests {
                 .chain(151..=153)
                 .chain([156, 170, 171])
                 .chain(180..=185)
-                .chain(192..=195)
+                .chain(192..=196)
                 .chain(200..=202)
                 .collect::<Vec<_>>()
         );

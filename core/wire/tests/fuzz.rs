@@ -149,6 +149,9 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::BindTopicPolicy => Request::BindTopicPolicy { topic: a, name: b },
         ApiKey::GetPolicy => Request::GetPolicy { topic: a },
         ApiKey::ListPolicies => Request::ListPolicies,
+        ApiKey::ListClients => {
+            Request::ListClients(Box::new(wire::clients::Query { max: n, ..Default::default() }))
+        }
         ApiKey::ListQuotas => Request::ListQuotas,
         ApiKey::SetQuota => Request::SetQuota {
             entity: Box::new(types::quota::Entity {

@@ -73,4 +73,6 @@ pub use wire::response::{
     UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::trash::{TrashPage, TrashedTopic};
-pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features, tier, tier_status};
+pub use wire::{
+    Effect, Payload, Reason, Request, Response, Retry, Str, access, clients, features, tier, tier_status,
+};

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
+use axum::http::header::USER_AGENT;
 use axum::http::request::Parts;
 use broker::api::overview::{self, Report};
 use broker::api::session::Resource;
@@ -16,7 +17,9 @@ use server::audit::Change;
 use server::budget::UserBudget;
 use server::core_client::CoreClient;
 use server::identity::{LoginLimit, PasswordChange, TokenError, hash_new_password, importable_hash};
+use server::metrics::{Activity, stored_bytes};
 use tokio::time::Instant;
+use wire::clients::Protocol;
 use wire::{ApiKey, Payload, Reason, Response};
 
 use super::auth::Visitor;
@@ -30,6 +33,7 @@ pub(super) struct Caller {
     pub(super) user: UserInfo,
     pub(super) visitor: Visitor,
     pub(super) budget: Arc<UserBudget>,
+    pub(super) activity: Activity,
     pub(super) session: Session,
     /// The role that the route requires.
     role_min: Option<Role>,
@@ -56,6 +60,7 @@ macro_rules! extractor {
                 if let Some(connection) = parts.extensions.get::<ConnectionBudget>() {
                     connection.set_user(caller.budget.clone());
                 }
+                caller.activity.set_software(software_of(parts).unwrap_or_default());
                 Ok($wrap(caller))
             }
         }
@@ -72,7 +77,11 @@ impl Caller {
         let session = Session { address: Some(visitor.address), ..visitor.authenticate().await? };
         let user = authorize(&visitor.shared, session.clone(), role_min).await;
         visitor.audit_access(&session.user, user.as_ref().err());
+        let clients = &visitor.shared.metrics.clients;
+        let activity = Activity::open(clients, Protocol::Http, visitor.address, session.user.clone());
+        activity.on_request();
         Ok(Self {
+            activity,
             shared: visitor.shared.clone(),
             budget: visitor.shared.budgets.of_user(&session.user),
             user: user?,
@@ -192,7 +201,7 @@ impl Caller {
         let mut produced = None;
         if let Request::Produce(produce) = &mut request {
             self.check_produce_rate(operation)?;
-            self.budget.throttle_produce(produce.records.len()).await;
+            self.budget.throttle_produce(produce.records.len(), &self.activity).await;
             produced = Some(self.prepare(produce).await?);
         }
         self.shared.metrics.record_request(operation);
@@ -201,6 +210,10 @@ impl Caller {
             None => self.send_read(operation.name(), request).await?,
         };
         self.shared.metrics.record_reply(operation, &reply, started_at.elapsed());
+        self.activity.on_reply(&reply, produced.as_ref());
+        if let Reply::Fetched(fetched) = &reply {
+            self.activity.on_sent(stored_bytes(fetched));
+        }
         if let (Reply::Ok(payload), Some(produced)) = (&reply, &produced)
             && let Some(count) = payload.stored_count()
         {
@@ -267,6 +280,7 @@ impl Caller {
 
     /// Refuses a produce of `bytes` before they are parsed, if it is denied or its topic's codec is unknown.
     pub(super) async fn check_produce(&mut self, topic: &str, bytes: usize) -> Result<(), ApiError> {
+        self.activity.on_received(bytes);
         let check = Request::CheckProduce { topic: Some(topic.to_owned().into()) };
         let reply = self.send_cancellable(check).await;
         if let Ok(Reply::Routes(routes)) = &reply {
@@ -291,8 +305,14 @@ impl Caller {
 
     fn refuse(&self, operation: ApiKey, reason: Reason) -> ApiError {
         self.shared.metrics.record_refusal(operation, reason);
+        self.activity.on_refused(reason);
         reason.into()
     }
+}
+
+/// The first product in the `User-Agent` header, such as `curl/8.5.0`.
+fn software_of(parts: &Parts) -> Option<&str> {
+    parts.headers.get(USER_AGENT)?.to_str().ok()?.split(' ').next()
 }
 
 async fn call(client: &mut CoreClient, session: Session, request: Request) -> Reply {

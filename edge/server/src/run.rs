@@ -167,6 +167,7 @@ async fn serve(config: Arc<Config>, options: &Options, http: &dyn HttpPorts) -> 
     let key_refresher = tokio::spawn(auth.external.clone().run());
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
     let sampler = tokio::spawn(history::record(metrics.clone(), queues.weak()));
+    let client_sampler = tokio::spawn(metrics.clients.clone().measure(queues.weak()));
     let limits = config.connections;
     let clients = ClientPort {
         limiter: ConnectionLimiter::new(limits.per_address_max, limits.total_max, fd_limit::SHARES.clients),
@@ -184,6 +185,7 @@ async fn serve(config: Arc<Config>, options: &Options, http: &dyn HttpPorts) -> 
     sweeper.abort();
     key_refresher.abort();
     sampler.abort();
+    client_sampler.abort();
     ready.set_phase(Phase::ShuttingDown);
     dashboard_stop.send_replace(true);
     drop(tokio::time::timeout(config.shutdown_grace, dashboard).await);

@@ -36,6 +36,7 @@ macro_rules! wire_enum {
 pub mod access;
 pub mod change;
 pub mod checkup;
+pub mod clients;
 pub mod cluster;
 pub mod config;
 pub mod explain;

@@ -16,6 +16,7 @@ use crate::jobs::calls::{Call, serve};
 async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
     let job = &job;
     match kind {
+        super::clients::Largest::KIND => serve::<super::clients::Largest>(job, body).await,
         super::census::Request::KIND => serve::<super::census::Request>(job, body).await,
         super::leader::ChangeRing::KIND => serve::<super::leader::ChangeRing>(job, body).await,
         super::group_progress::Measure::KIND => serve::<super::group_progress::Measure>(job, body).await,

@@ -10,6 +10,7 @@ mod backup;
 mod calls;
 mod capacity;
 mod census;
+mod clients;
 mod cluster;
 mod cluster_wide;
 mod drain;
@@ -108,6 +109,8 @@ pub(crate) struct Admin {
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: cluster_wide::SummariesAsked,
     violations: violations::Violations,
+    /// The driver's latest measurement of this node's clients.
+    clients: std::sync::Arc<Vec<wire::clients::Row>>,
 }
 
 /// The owners below `Admin`.
@@ -154,6 +157,7 @@ impl Admin {
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
             violations: violations::Violations::default(),
+            clients: std::sync::Arc::default(),
         }
     }
 
@@ -294,6 +298,7 @@ impl Admin {
             R::DescribeConfig { scope } => settings::describe(&ctx.meta, &scope),
             R::SetQuota { entity, rates, dry_run } => quotas::set(ctx, id, *entity, &rates, dry_run),
             R::ListQuotas => quotas::list(ctx),
+            R::ListClients(query) => self.list_clients(ctx, id, session, *query),
             R::AcceptLoss { topic, loss } => accept_loss::serve(ctx, id, &topic, loss),
             R::AddPartitions { topic, total, dry_run, assignments } => {
                 let growth = topics::Growth { total, assignments };

@@ -199,6 +199,12 @@ impl Node {
         self.admin.record_activity(&self.ctx, sample);
     }
 
+    /// Keeps the driver's measurement of its clients, for any node's `list_clients`. Returns the previous one, so
+    /// that another thread can free it.
+    pub fn record_clients(&mut self, rows: Vec<wire::clients::Row>) -> Arc<Vec<wire::clients::Row>> {
+        self.admin.record_clients(rows)
+    }
+
     /// Append outcomes since startup. Takes constant time.
     pub fn quorum_totals(&self) -> QuorumStats {
         self.writer.quorum_totals()

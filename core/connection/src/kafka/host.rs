@@ -38,6 +38,12 @@ pub trait Host {
     /// The quotas of this client id apply from now on.
     fn set_client_id(&mut self, _: &Arc<str>) {}
 
+    /// An ApiVersions request has introduced the client. Before version 3, its software is empty.
+    fn on_greeting(&mut self, _client_id: &[u8], _software: &str, _version: &str) {}
+
+    /// A quota holds the connection's next request for this long.
+    fn on_throttled(&mut self, _pause: Duration) {}
+
     /// Counts the time spent on the connection since the last call, and returns how long the client must now pause.
     fn charge_time(&mut self) -> Duration {
         Duration::ZERO

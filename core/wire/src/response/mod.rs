@@ -142,6 +142,8 @@ pub enum Payload {
     Policies(Bytes),
     /// All quotas.
     Quotas(types::quota::Quotas),
+    /// The largest clients.
+    Clients(Box<crate::clients::List>),
     /// The cluster's status and one page of nodes.
     ClusterStatus(Box<ClusterStatus>),
     /// The result of a node change or its dry run.

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::Client;
+use client::access::Question;
 use types::acl::{Effect, Filter, Operation, PatternType, Resource, Rule, WILDCARD};
 use types::collections::SharedSort;
 use views::access;
-use wire::access::Question;
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure;

@@ -4,6 +4,7 @@ mod accept_loss;
 mod acl;
 mod backup;
 mod cert;
+mod clients;
 mod cluster;
 mod completions;
 mod config;
@@ -134,6 +135,9 @@ pub(crate) enum Command {
     /// topic, unless a rule denies it or the broker sets MALACHI_ACL_STRICT.
     #[command(subcommand)]
     Acl(acl::Command),
+    /// Find the clients that cause the most load or errors
+    #[command(subcommand)]
+    Client(clients::Command),
     /// Limit the rates of users, client ids and addresses
     #[command(subcommand)]
     Quota(quota::Command),
@@ -219,6 +223,7 @@ impl Command {
             Self::Group(command) => client_command(group::run(command)),
             Self::User(command) => client_command(user::run(command)),
             Self::Acl(command) => client_command(acl::run(command)),
+            Self::Client(command) => client_command(clients::run(command)),
             Self::Quota(command) => client_command(quota::run(command)),
             Self::Cluster(command) => client_command(cluster::run(command)),
             Self::Ring(args) => client_command(ring::run(args)),

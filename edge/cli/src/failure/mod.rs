@@ -37,8 +37,20 @@ const TARGET_ARGS: &[&str] = &[
     "file",
 ];
 /// Commands that change nothing, so that their outcome is never in doubt.
-const READ_ONLY: &[&str] =
-    &["list", "ls", "get", "describe", "status", "verify", "explain", "ring", "add", "doctor", "partitions"];
+const READ_ONLY: &[&str] = &[
+    "list",
+    "ls",
+    "get",
+    "describe",
+    "status",
+    "verify",
+    "explain",
+    "ring",
+    "add",
+    "doctor",
+    "check",
+    "partitions",
+];
 
 static INVOCATION: OnceLock<Invocation> = OnceLock::new();
 static DESTINATION: OnceLock<Destination> = OnceLock::new();

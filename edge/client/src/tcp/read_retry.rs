@@ -90,6 +90,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::PreviewConfigure
             | ApiKey::DescribeConfig
             | ApiKey::ListQuotas
+            | ApiKey::ListClients
             | ApiKey::PreviewRetention
             | ApiKey::SeekRecord
             | ApiKey::SeekTime

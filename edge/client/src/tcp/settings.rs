@@ -23,6 +23,14 @@ impl Client {
         self.call_empty(Request::Configure { scope, settings, dry_run: false }).await
     }
 
+    /// Returns the largest clients of all nodes. A user who may not describe the cluster gets only their own.
+    pub async fn list_clients(&self, query: wire::clients::Query) -> Result<wire::clients::List, Error> {
+        match self.call(Request::ListClients(Box::new(query))).await? {
+            Payload::Clients(list) => Ok(*list),
+            _ => Err(unexpected_payload()),
+        }
+    }
+
     /// Returns all quotas.
     pub async fn list_quotas(&self) -> Result<Quotas, Error> {
         let Payload::Quotas(quotas) = self.call(Request::ListQuotas).await? else {

@@ -3,6 +3,7 @@
 mod accept_loss;
 mod acl_rules;
 mod changes;
+mod clients;
 mod cluster;
 mod config;
 mod group_lists;
@@ -49,6 +50,7 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(policies::routes())
         .merge(config::routes())
         .merge(quotas::routes())
+        .merge(clients::routes())
         .merge(accept_loss::routes())
         .merge(rate_limits::routes())
         .merge(changes::routes())

@@ -22,7 +22,7 @@ pub(crate) use self::quotas::{ClientQuotas, NodeQuotas, Stopwatch};
 pub(crate) use self::share::Share;
 use crate::config::Config;
 use crate::fd_limit::SHARES;
-use crate::metrics::BudgetSeries;
+use crate::metrics::{Activity, BudgetSeries};
 
 /// The account of HTTP and Kafka clients that have not logged in. No user has this name.
 pub const ANONYMOUS: &str = "";
@@ -163,8 +163,8 @@ impl UserBudget {
     }
 
     /// Waits until the quota allows a produce without a client id, and counts its `bytes`.
-    pub async fn throttle_produce(&self, bytes: usize) {
-        self.quotas().throttle_produce(bytes).await;
+    pub async fn throttle_produce(&self, bytes: usize, activity: &Activity) {
+        self.quotas().throttle_produce(bytes, activity).await;
     }
 
     /// Resolves, and logs why, once `client` has had long enough to read `bytes`. That is soon if anybody

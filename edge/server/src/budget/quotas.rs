@@ -14,7 +14,7 @@ use types::collections::SortedMap;
 use types::quota::{Client, Entity, Kind, Limit, Quotas};
 
 use crate::clock::Clock;
-use crate::metrics::BudgetSeries;
+use crate::metrics::{Activity, BudgetSeries};
 
 /// Kafka's longest pause for request time and for new connections.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -162,7 +162,7 @@ impl ClientQuotas {
     }
 
     /// Waits until the quota allows a produce, and counts its `bytes`. A cancelled call counts nothing.
-    pub(crate) async fn throttle_produce(mut self, bytes: usize) {
+    pub(crate) async fn throttle_produce(mut self, bytes: usize, activity: &Activity) {
         let mut has_waited = false;
         loop {
             self.refresh();
@@ -178,6 +178,7 @@ impl ClientQuotas {
                     self.node.series.produces_throttled.inc();
                     has_waited = true;
                 }
+                activity.on_throttled(delay.min(RECHECK_INTERVAL));
                 tokio::time::sleep(delay.min(RECHECK_INTERVAL)).await;
             }
         }

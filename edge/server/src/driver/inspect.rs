@@ -54,6 +54,11 @@ impl WeakCoreHandle {
         self.read_within(METRICS_TIMEOUT, move |driver| driver.node.record_activity(sample)).await;
     }
 
+    /// Calls [`Node::record_clients`], unless the core is stopped or stuck.
+    pub(crate) async fn record_clients(&self, rows: Vec<wire::clients::Row>) {
+        self.read_within(TIMEOUT, move |driver| driver.node.record_clients(rows)).await;
+    }
+
     /// Calls [`Node::poll_recovery`]. Returns `None` if the core is stopped or stuck.
     pub(crate) async fn poll_recovery(
         &self,

@@ -37,7 +37,7 @@ Core, store and Raft log metrics are sampled at scrape time. If the core is too 
 sample is served, and `malachi_core_sample_age_seconds` gives its age. The `volume` label is `log` for the
 segment directory and `raft` for the Raft directory.
 
-The number of `topic` and `group` labels is [capped](../operators/monitoring.md#labels). The members of a
+The number of `topic`, `group` and `user` labels is [capped](../operators/monitoring.md#labels). The members of a
 topic's vnode export the same gauges for it, so take their `max`.
 Counters count one node's work, so take their `sum`.
 

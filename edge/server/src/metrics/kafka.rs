@@ -66,7 +66,7 @@ impl KafkaSeries {
 }
 
 /// The name in Kafka's documentation, such as `NOT_COORDINATOR`.
-fn error_name(error: ErrorCode) -> String {
+pub(super) fn error_name(error: ErrorCode) -> String {
     let mut name = String::new();
     for letter in format!("{error:?}").chars() {
         name.extend((letter.is_ascii_uppercase() && !name.is_empty()).then_some('_'));

@@ -4,6 +4,7 @@
 //! Statistics kept by the core and the disks are sampled on demand (see `sampled` and `totals`).
 
 mod budget;
+mod clients;
 #[cfg(test)]
 mod docs;
 mod family;
@@ -22,6 +23,7 @@ mod topic_list;
 mod topics;
 mod totals;
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use broker::{Reply, SealCause, Volume};
@@ -43,6 +45,7 @@ use self::topics::{Count, TopicSeries};
 use self::totals::TotalSeries;
 
 pub(crate) use budget::BudgetSeries;
+pub use clients::{Activity, Clients};
 pub use json::JsonSnapshot;
 pub(crate) use maintenance::MaintenanceSeries;
 pub use restricted::RestrictedReader;
@@ -101,6 +104,7 @@ pub struct Metrics {
     /// Retention, orphans, scrub.
     pub(crate) maintenance: MaintenanceSeries,
     pub(crate) budget: BudgetSeries,
+    pub clients: Arc<Clients>,
     pub(crate) kafka: kafka::KafkaSeries,
     pause_seconds: Histogram,
     roll_seconds: Histogram,
@@ -261,6 +265,7 @@ impl Metrics {
                 &["size", "restart", "failure", "age", "replaced", "moved", "lost"],
             ),
             budget: BudgetSeries::new(&registrar),
+            clients: Clients::new(&registrar),
             kafka: kafka::KafkaSeries::new(&registrar),
             pause_seconds: registrar.latency_histogram(
                 "malachi_range_pause_seconds",
@@ -369,8 +374,7 @@ impl Metrics {
 
     /// Counts records delivered to a consumer.
     pub(crate) fn record_consumed(&self, fetched: &broker::Fetched) {
-        let bytes: usize = fetched.slices.iter().map(|slice| slice.batch.cut_len()).sum();
-        self.record_consumed_from(&fetched.topic, fetched.count, bytes as u64);
+        self.record_consumed_from(&fetched.topic, fetched.count, stored_bytes(fetched) as u64);
     }
 
     pub(crate) fn record_consumed_from(&self, topic: &[u8], records: u32, bytes: u64) {
@@ -488,6 +492,12 @@ pub fn encode(mut families: Vec<MetricFamily>) -> String {
         tracing::error!(reason = %error, "failed to encode metrics");
     }
     String::from_utf8_lossy(&text).into_owned()
+}
+
+/// The size of a reply's records as they are stored.
+#[must_use]
+pub fn stored_bytes(fetched: &broker::Fetched) -> usize {
+    fetched.slices.iter().map(|slice| slice.batch.cut_len()).sum()
 }
 
 fn unix_time() -> Duration {

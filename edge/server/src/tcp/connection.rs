@@ -17,6 +17,7 @@ use connection::{ClientEvent, Connection, Exit, ParseJob, Step};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use wire::clients::Protocol;
 use wire::response::LoginRefusal;
 use wire::{Reason, VectoredBuf, features};
 
@@ -30,7 +31,7 @@ use crate::budget::{Stopwatch, UserBudget};
 use crate::clock::Clock;
 use crate::core_client::CoreClient;
 use crate::identity::{LoginLimit, PasswordChange, hash_new_password};
-use crate::metrics::ConnectionState;
+use crate::metrics::{Activity, ConnectionState};
 
 /// How long a connection decodes frames before it yields to the others on its thread.
 pub(super) const TIME_SLICE: Duration = Duration::from_millis(1);
@@ -58,8 +59,10 @@ pub(super) async fn run(
     let clock = Clock::new();
     let gauge = shared.metrics.track_connection(ConnectionState::Serving);
     let stopwatch = Arc::new(Stopwatch::default());
-    let host =
-        ServerHost { shared, client, clock, budget: RecvBudget::new(user.clone(), stopwatch.clone()), gauge };
+    let activity =
+        Activity::open(&shared.metrics.clients, Protocol::Native, client, verified.session.user.clone());
+    let budget = RecvBudget::new(user.clone(), stopwatch.clone(), activity);
+    let host = ServerHost { shared, client, clock, budget, gauge };
     let first = RequestId { connection: core_client.id, number: core_client.next_number };
     let connection = handshake.accept(token, verified.session, first, host, clock.now());
     let mut driver = Driver { socket, client, shared, user, core_client, connection, job: None };
@@ -156,6 +159,7 @@ impl Driver<'_> {
                     0 => connection.on_eof().then_some(())?,
                     read => {
                         self.shared.metrics.input_bytes.inc_by(read as u64);
+                        connection.host().budget.activity.on_received(read);
                         last_activity = clock.now();
                         connection.on_read(last_activity);
                     }
@@ -284,7 +288,10 @@ impl Driver<'_> {
             return true;
         }
         let written = write_output(&mut self.socket, output, self.client, &self.user, self.shared).await;
-        written.map(|bytes| self.connection.on_written(bytes)).is_some()
+        let Some(bytes) = written else { return false };
+        self.connection.host().budget.activity.on_sent(bytes);
+        self.connection.on_written(bytes);
+        true
     }
 }
 

@@ -76,6 +76,11 @@ impl Host for ServerHost<'_> {
 
     fn on_hello(&mut self, client_id: &Arc<str>) {
         self.budget.quotas.set_client_id(client_id);
+        self.budget.activity.set_client_id(client_id);
+        // A `hello` has only one name, which is the library's with its version unless the application sets another.
+        if client_id.starts_with("malachi-") {
+            self.budget.activity.set_software(client_id);
+        }
         tracing::debug!(client = crate::telemetry::to_bounded_string(client_id.as_bytes()), "hello");
     }
 
@@ -85,6 +90,9 @@ impl Host for ServerHost<'_> {
 
     fn on_reply(&mut self, operation: ApiKey, reply: &Reply, elapsed: Duration, produced: Option<&Produced>) {
         self.shared.metrics.record_reply(operation, reply, elapsed);
+        // Counted here, because `on_request` misses what the connection itself refuses.
+        self.budget.activity.on_request();
+        self.budget.activity.on_reply(reply, produced);
         if let (Reply::Ok(payload), Some(produced)) = (reply, produced)
             && let Some(count) = payload.stored_count()
         {
@@ -98,6 +106,7 @@ impl Host for ServerHost<'_> {
 
     fn on_push(&mut self, fetched: &Fetched) {
         self.shared.metrics.record_consumed(fetched);
+        self.budget.activity.on_fetched(fetched);
     }
 
     fn on_streaming(&mut self, is_streaming: bool) {

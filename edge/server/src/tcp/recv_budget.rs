@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use types::limits::{self, RECEIVE_UNRESERVED_BYTES};
 
 use crate::budget::{ClientQuotas, Stopwatch, UserBudget};
+use crate::metrics::Activity;
 
 /// How long a frame may take to arrive while other connections wait for its memory.
 const RECEIVE_TIMEOUT: Duration = Duration::from_millis(limits::RECEIVE_TIMEOUT_MS);
@@ -34,6 +35,7 @@ pub(super) struct RecvBudget {
     pub(super) user: Arc<UserBudget>,
     pub(super) quotas: ClientQuotas,
     pub(super) stopwatch: Arc<Stopwatch>,
+    pub(super) activity: Activity,
     /// Whether the next request has been checked against the quota on time.
     is_time_charged: bool,
     /// The memory for the frame being read, and when its time began.
@@ -55,11 +57,12 @@ enum Granted {
 pub(super) struct SlowSender;
 
 impl RecvBudget {
-    pub(super) fn new(user: Arc<UserBudget>, stopwatch: Arc<Stopwatch>) -> Self {
+    pub(super) fn new(user: Arc<UserBudget>, stopwatch: Arc<Stopwatch>, activity: Activity) -> Self {
         Self {
             quotas: user.quotas(),
             user,
             stopwatch,
+            activity,
             is_time_charged: false,
             frame: None,
             denied_bytes: 0,
@@ -129,6 +132,7 @@ impl RecvBudget {
             self.is_time_charged = true;
             let pause = self.charge_time();
             if !pause.is_zero() {
+                self.activity.on_throttled(pause);
                 self.begin_wait(tokio::time::sleep(pause).map(|()| Granted::Time));
             }
         }
@@ -192,9 +196,10 @@ impl RecvBudget {
                 return true;
             }
             let user = self.user.clone();
+            let activity = self.activity.clone();
             self.begin_wait(async move {
                 if let Some(quotas) = quotas {
-                    quotas.throttle_produce(bytes).await;
+                    quotas.throttle_produce(bytes, &activity).await;
                 }
                 Granted::Start(if is_paid { Charge::default() } else { user.requests(cost).take(cost).await })
             });

@@ -185,6 +185,14 @@ impl<H: Host> Connection<H> {
 
     fn start(&mut self, frame: Frame, Decoded { header, request, .. }: Decoded) -> Result<Step, Close> {
         let expires_at = self.login.as_ref().and_then(|login| login.expires_at);
+        if let Request::ApiVersions(greeting) = &request {
+            let software = greeting.client_software_name.as_str();
+            self.host.on_greeting(
+                header.client_id.as_bytes(),
+                software,
+                greeting.client_software_version.as_str(),
+            );
+        }
         match request {
             Request::SaslHandshake(request) => self.on_sasl_handshake(&header, &request.mechanism)?,
             Request::SaslAuthenticate(request) => {
@@ -219,6 +227,7 @@ impl<H: Host> Connection<H> {
             self.knows_debt = false;
         }
         if !delay.is_zero() {
+            self.host.on_throttled(delay.min(THROTTLE_MAX));
             self.mailbox.lock().state.redirects.on_throttle(self.throttled_until);
         }
     }

@@ -189,6 +189,10 @@ fn of_wire(request: &R) -> Needs<'_> {
         | R::ListAcls { .. } => on_cluster_as(Role::Admin, Describe).reported(Cluster),
 
         // The cluster.
+        R::ListClients(query) => match &query.topic {
+            Some(topic) => only(Access::On(Describe, Resource::Topic(topic.as_bytes()))),
+            None => only(Access::Session),
+        },
         R::ClusterTime | R::NodeNames => only(Access::Session),
         R::ClusterStatus { .. } | R::DescribeRing { .. } | R::UpgradeStatus { .. } | R::TierStatus => {
             on_cluster(Describe)

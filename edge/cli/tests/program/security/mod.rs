@@ -3,6 +3,7 @@ mod access;
 mod audit;
 pub(crate) mod authentication;
 mod budget;
+mod clients;
 mod deny;
 mod logins;
 mod overload;

@@ -11,7 +11,7 @@ use crate::process::hostile::metric;
 use crate::process::raw::{RawClient, produce};
 use crate::process::{Fixture, wait_for};
 
-fn kafka_produce(codec: Codec) -> ProduceRequest {
+pub(super) fn kafka_produce(codec: Codec) -> ProduceRequest {
     let batch = kafka::client::batch(&[Record::new(1, Some(&vec![0; 100_000]), None)], codec, None);
     let mut topic = TopicProduceData::default().with_name(kafka::string("t").into());
     topic.partition_data = vec![PartitionProduceData::default().with_records(Some(batch))];

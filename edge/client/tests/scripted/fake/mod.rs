@@ -336,6 +336,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
         | Request::CheckAccess(_)
+        | Request::ListClients(_)
         | Request::AddRules { .. }
         | Request::RemoveRules { .. }
         | Request::Backup(_)

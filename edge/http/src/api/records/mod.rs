@@ -98,7 +98,7 @@ async fn produce_records(
     let produce = body.and_then(|body| parse_produce(&topic, &body, frame_bytes_max));
     if produce.is_err() {
         // A valid request pays when it is sent.
-        caller.budget.throttle_produce(bytes).await;
+        caller.budget.throttle_produce(bytes, &caller.activity).await;
     }
     let produce = produce?;
     let encoded = produce.records.clone();

@@ -16,6 +16,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use wire::Reason;
+use wire::clients::Protocol;
 
 use super::host::KafkaHost;
 use super::login::Authenticator;
@@ -24,7 +25,7 @@ use crate::budget::{ANONYMOUS, Stopwatch};
 use crate::clock::Clock;
 use crate::core_client::CoreClient;
 use crate::identity::Verified;
-use crate::metrics::{ConnectionState, GaugeGuard};
+use crate::metrics::{Activity, ConnectionState, GaugeGuard};
 use crate::tcp::conn_limits::ConnectionSlot;
 use crate::tcp::connection::{TIME_SLICE, write_output};
 use crate::tcp::recv_budget::{RecvBudget, SlowSender};
@@ -50,7 +51,8 @@ pub(in crate::tcp) async fn run(
         idle_timeout: shared.kafka.idle_timeout,
     };
     let stopwatch = Arc::new(Stopwatch::default());
-    let budget = RecvBudget::new(shared.budgets.of_user(ANONYMOUS), stopwatch.clone());
+    let activity = Activity::open(&shared.metrics.clients, Protocol::Kafka, client, ANONYMOUS.into());
+    let budget = RecvBudget::new(shared.budgets.of_user(ANONYMOUS), stopwatch.clone(), activity);
     let host = KafkaHost { shared, client, budget };
     let mut driver = Driver {
         connection: Connection::new(settings, client.to_string().into(), host, clock.now()),
@@ -131,6 +133,7 @@ impl Driver<'_> {
                 read = self.socket.read_buf(buffer), if reading => match read {
                     Ok(read @ 1..) => {
                         self.shared.metrics.input_bytes.inc_by(read as u64);
+                        connection.host().budget.activity.on_received(read);
                         connection.on_read(clock.now());
                     }
                     // Many clients close without ending TLS, also right after a Produce with `acks=0`.
@@ -217,7 +220,9 @@ impl Driver<'_> {
             self.slot.set_authenticated();
             self.gauge = self.shared.metrics.track_connection(ConnectionState::Serving);
             let host = self.connection.host();
-            host.budget = RecvBudget::new(budget, host.budget.stopwatch.clone());
+            let activity = host.budget.activity.clone();
+            activity.set_user(session.user.clone());
+            host.budget = RecvBudget::new(budget, host.budget.stopwatch.clone(), activity);
             self.user = Some(User { core_client, _connection_slot: slot });
         }
         let expires_at = expires_at.map(|at| self.clock.now().plus(at - Instant::now()));
@@ -250,6 +255,7 @@ impl Driver<'_> {
             let user = self.connection.host().budget.user.clone();
             let output = self.connection.outgoing();
             let bytes = write_output(&mut self.socket, output, self.client, &user, self.shared).await?;
+            self.connection.host().budget.activity.on_sent(bytes);
             self.connection.on_written(bytes);
         }
         Some(())

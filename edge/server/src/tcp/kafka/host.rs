@@ -50,6 +50,18 @@ impl Host for KafkaHost<'_> {
 
     fn set_client_id(&mut self, id: &Arc<str>) {
         self.budget.quotas.set_client_id(id);
+        self.budget.activity.set_client_id(id);
+    }
+
+    fn on_greeting(&mut self, client_id: &[u8], software: &str, version: &str) {
+        self.budget.activity.set_client_id(&types::quota::client_id(client_id));
+        if !software.is_empty() {
+            self.budget.activity.set_software(&format!("{software:.32}/{version:.32}"));
+        }
+    }
+
+    fn on_throttled(&mut self, pause: Duration) {
+        self.budget.activity.on_throttled(pause);
     }
 
     fn charge_time(&mut self) -> Duration {
@@ -76,6 +88,7 @@ impl Host for KafkaHost<'_> {
     fn on_response(&mut self, key: ApiKey, elapsed: Duration, errors: &[ErrorCode]) {
         tracing::debug!(client = %self.client, api = ?key, ?errors, ?elapsed, "answered Kafka request");
         self.shared.metrics.kafka.record_response(key, elapsed, errors);
+        self.budget.activity.on_kafka_response(errors);
         if key == ApiKey::Produce && errors.is_empty() {
             self.shared.metrics.produce_seconds.observe(elapsed.as_secs_f64());
         }
@@ -88,6 +101,7 @@ impl Host for KafkaHost<'_> {
     fn on_produced(&mut self, topic: &TopicName, records: u32, bytes: u64) {
         self.shared.metrics.records_produced.inc_by(records.into());
         self.shared.metrics.record_produced_to(topic.as_str().as_bytes(), records, bytes);
+        self.budget.activity.on_produced(topic.as_str().as_bytes(), records, bytes);
     }
 
     fn on_split(&mut self, topic: &TopicName, partition: u32, client_id: &[u8]) {
@@ -106,5 +120,6 @@ impl Host for KafkaHost<'_> {
 
     fn on_consumed(&mut self, topic: &TopicName, records: u32, bytes: u64) {
         self.shared.metrics.record_consumed_from(topic.as_str().as_bytes(), records, bytes);
+        self.budget.activity.on_consumed(topic.as_str().as_bytes(), records, bytes);
     }
 }

@@ -52,6 +52,7 @@ const NOT_STOPPED: &[&str] = &[
     // A rule ends the stream itself.
     "stream_ack ack_stream rewind_stream close_stream",
     // A rule shortens the list.
+    "list_clients",
     "list_topics list_trash",
     // These need the `admin` permission, which beats every rule.
     "backup import import_append",

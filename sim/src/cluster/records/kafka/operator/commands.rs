@@ -216,6 +216,7 @@ fn role(key: ApiKey) -> Role {
         Key::DescribeUsers => harmless(|_, _| Wire::DescribeUsers { from: None, max: 0 }),
         Key::ListAcls => harmless(|_, _| Wire::ListAcls { username: text(USER) }),
         Key::GetPolicy => harmless(|_, to| Wire::GetPolicy { topic: to.name() }),
+        Key::ListClients => harmless(|_, _| Wire::ListClients(Box::default())),
         Key::ListQuotas => harmless(|_, _| Wire::ListQuotas),
         // High enough that the readers still finish.
         Key::SetQuota => harmless(|world, _| Wire::SetQuota {

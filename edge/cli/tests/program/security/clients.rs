@@ -1,0 +1,129 @@
+//! Finding the largest clients, on every protocol, and who may see them.
+
+use kafka::batch::Codec;
+use kafka::messages::ApiVersionsRequest;
+use serde_json::{Value, json};
+use wire::Request;
+
+use super::authentication::kafka_port::{connect, with_kafka};
+use super::quotas::kafka_produce;
+use crate::http::client::{Http, with_console};
+use crate::process::hostile::metric;
+use crate::process::node::{start_cluster, three_nodes};
+use crate::process::raw::{RawClient, fetch, produce, text};
+use crate::process::{Fixture, wait_for};
+
+fn list(fixture: &Fixture, arguments: &str) -> Value {
+    serde_json::from_str(&fixture.run(&format!("client list --json {arguments}")).unwrap()).unwrap()
+}
+
+fn call(client: &mut RawClient, request: &Request) {
+    client.request(1, request);
+    client.reply();
+}
+
+fn hello(id: &str) -> Request {
+    Request::Hello { client: text(id), features: 0 }
+}
+
+#[test]
+fn flooding_kafka_client_is_first_among_a_thousand_and_shows_its_throttling() {
+    let (fixture, port) = with_kafka(Fixture::new().with("MALACHI_DASHBOARD_AUTH_ENABLED", "false"));
+    let _broker = fixture.start();
+    fixture.run("topic create t --partitions 1").unwrap();
+    let mut crowd = RawClient::logged_in(&fixture, "app");
+    let mut flooder = connect(port);
+    let greeting = ApiVersionsRequest::default()
+        .with_client_software_name(kafka::string("hose"))
+        .with_client_software_version(kafka::string("1.2"));
+    flooder.call_in(3, greeting).unwrap();
+    let mut found = Value::Null;
+    wait_for("the flooder above a thousand others", || {
+        for number in 0..1000 {
+            call(&mut crowd, &hello(&format!("small-{number}")));
+        }
+        // More than the list itself, whose reader is a client too.
+        for _ in 0..5 {
+            flooder.call(kafka_produce(Codec::None)).unwrap();
+        }
+        found = list(&fixture, "--limit 1000");
+        found["more"] == true && found["items"][0]["topics"] == json!(["t"])
+    });
+    let first = &found["items"][0];
+    assert_eq!(first["client_id"], "test");
+    assert_eq!(first["software"], "hose/1.2");
+    assert_eq!(first["address"], "127.0.0.1");
+    assert_eq!(first["throttled"], false);
+    let series = format!("malachi_user_bytes_received_total{{user={}}}", first["user"]);
+    assert!(metric(&fixture, &series) > 0);
+
+    fixture.run("quota set --for-client test producer_byte_rate=1000").unwrap();
+    flooder.call(kafka_produce(Codec::None)).unwrap();
+    wait_for("the throttling", || fixture.run("client list hose").unwrap().contains("throttled"));
+    assert_eq!(list(&fixture, "hose")["items"][0]["producer_byte_rate"], 1000);
+}
+
+#[test]
+fn native_producers_and_consumers_show_their_throttling() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    fixture.run("topic create t").unwrap();
+    fixture.run("quota set --default-user producer_byte_rate=10 consumer_byte_rate=10").unwrap();
+    let mut producer = RawClient::logged_in(&fixture, "producer");
+    let mut consumer = RawClient::logged_in(&fixture, "consumer");
+    let large = produce("t", &[&"v".repeat(10_000)]);
+    call(&mut producer, &large);
+    producer.request(2, &large);
+    call(&mut consumer, &fetch("t", 0));
+    for user in ["consumer", "producer"] {
+        wait_for(user, || list(&fixture, &format!("--for-user {user}"))["items"][0]["throttled"] == true);
+    }
+}
+
+#[test]
+fn tenants_see_only_their_own_clients_and_a_deny_rule_hides_a_topic() {
+    let (fixture, api) = with_console(Fixture::new());
+    let _broker = fixture.start();
+    let admin = api.login("admin", "admin123");
+    let tenant = admin.new_user("ann", &["produce"], None);
+    let viewer = admin.new_user("vera", &[], Some("viewer"));
+    fixture.run("topic create payroll").unwrap();
+    fixture.run("acl add deny vera describe --topic payroll").unwrap();
+    let items = |api: &Http, query: &str| api.get(&format!("/api/v1/clients?{query}")).ok()["items"].clone();
+    wait_for("the tenant's traffic", || {
+        tenant.post("/api/v1/topics/payroll/records", json!({ "records": [{ "value": "v" }] })).ok();
+        let is_measured = items(&admin, "topic=payroll")[0]["user"] == "ann";
+        let own = items(&tenant, "");
+        assert!(own.as_array().unwrap().iter().all(|item| item["user"] == "ann"), "{own}");
+        let restricted = items(&viewer, "user=ann");
+        assert!(!restricted.to_string().contains("payroll"), "{restricted}");
+        is_measured && own[0]["topics"] == json!(["payroll"]) && restricted[0]["protocol"] == "http"
+    });
+    assert_eq!(items(&tenant, "search=admin&by_user=true"), json!([]));
+    assert_eq!(tenant.get("/api/v1/clients?user=admin").status, 403);
+    assert_eq!(viewer.get("/api/v1/clients?topic=payroll").status, 403);
+    assert_eq!(admin.get("/api/v1/clients?sort=size").status, 400);
+    fixture.run("acl add deny vera describe --cluster").unwrap();
+    assert_eq!(items(&viewer, "search=ann"), json!([]));
+}
+
+#[test]
+fn any_node_sums_the_clients_of_all_and_names_a_silent_one() {
+    let nodes = three_nodes();
+    let mut brokers = start_cluster(&nodes);
+    let mut clients = nodes.each_ref().map(|node| RawClient::logged_in(&node.fixture, "app"));
+    for (client, id) in clients.iter_mut().zip(["single", "spread", "spread"]) {
+        call(client, &hello(id));
+    }
+    let fixture = &nodes[0].fixture;
+    wait_for("one row for two nodes", || list(fixture, "spread")["items"][0]["connections"] == 2);
+    wait_for("one row for the user", || {
+        list(fixture, "--by-user --for-user app")["items"][0]["connections"] == 3
+    });
+
+    brokers[2].take().unwrap().kill();
+    wait_for("a list without the node", || {
+        let found = list(fixture, "spread");
+        found["items"][0]["connections"] == 1 && found["missing"]["nodes"].as_array().unwrap().len() == 1
+    });
+}
