@@ -172,7 +172,8 @@ fn topic_inherits_broker_configs_and_marks_those_without_effect() {
 #[test]
 fn http_takes_units_and_previews_the_risks_that_the_cli_asks_about() {
     let (fixture, api) = with_console(Fixture::new());
-    let _broker = fixture.start();
+    let mut broker = fixture.start();
+    broker.allow_log("a live value overrides");
     let api = api.login("admin", "admin123");
     let change = |value: &str| json!({ "settings": { "trash.retention.ms": value } });
     api.send("PATCH", "/api/v1/config", &change("2h").to_string()).ok();

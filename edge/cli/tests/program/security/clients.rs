@@ -121,6 +121,9 @@ fn any_node_sums_the_clients_of_all_and_names_a_silent_one() {
         list(fixture, "--by-user --for-user app")["items"][0]["connections"] == 3
     });
 
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
     brokers[2].take().unwrap().kill();
     wait_for("a list without the node", || {
         let found = list(fixture, "spread");
