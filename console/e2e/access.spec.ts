@@ -90,3 +90,36 @@ test("users are imported and exported, and change their own password", async ({ 
   await button(page, "Change password").click();
   await expect(page.getByLabel("Username")).toBeVisible();
 });
+
+test("a rule is added, decides a check, and is removed", async ({ page, cluster }) => {
+  await cluster.api("POST", "/users", {
+    username: "intern",
+    password: "the-first-password",
+    permissions: ["consume"],
+  });
+  const dialog = page.getByRole("dialog");
+  await page.goto("/access/rules");
+  await button(page, "Add rule").click();
+  await dialog.getByLabel("Effect").selectOption("deny");
+  await dialog.getByLabel("User").fill("intern");
+  await dialog.getByLabel("Name").fill("pay*");
+  await dialog.getByLabel("Only from").fill("office");
+  await button(dialog, "Add rule").click();
+  await expect(dialog.getByRole("alert")).toContainText("IP address or a network");
+  await dialog.getByLabel("Only from").fill("");
+  await button(dialog, "Add rule").click();
+  await expect(dialog).toBeHidden();
+
+  await page.getByRole("link", { name: "Check access" }).click();
+  await page.getByLabel("User", { exact: true }).fill("intern");
+  await page.getByLabel("Name", { exact: true }).fill("payments");
+  await button(page, "Check").click();
+  const answer = page.getByRole("main").getByRole("status");
+  await expect(answer).toContainText(/Denied.*deny User:intern read on topic prefix "pay"/);
+
+  await page.getByRole("link", { name: "Show the rules" }).click();
+  await button(page.getByRole("row", { name: "deny intern read" }), "Remove").click();
+  await confirm(page, "Remove rule");
+  await page.goBack();
+  await expect(answer).toContainText(/Allowed.*global permission/);
+});

@@ -5,6 +5,7 @@ test("the keyboard reaches sections, filters and topics", async ({ page }) => {
   await page.goto("/");
   await expectLoaded(page);
   await page.keyboard.type("gt");
+  await expect(page.locator("h1")).toHaveText("Topics");
   await expect(page.getByRole("link", { name: "payments" })).toBeVisible();
   await page.keyboard.type("/go");
   await expect(page).toHaveURL("/topics?search=go");

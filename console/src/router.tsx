@@ -1,6 +1,7 @@
 import { createBrowserRouter } from "react-router";
 import { PREFIX } from "./lib/deployment";
 import { accessRoutes } from "./pages/access/routes";
+import { clientRoutes } from "./pages/clients/routes";
 import { clusterRoutes } from "./pages/cluster/routes";
 import { groupRoutes } from "./pages/groups/routes";
 import { OverviewPage } from "./pages/overview/OverviewPage";
@@ -12,6 +13,7 @@ const pages = [
   { index: true, element: <OverviewPage /> },
   ...topicRoutes,
   ...groupRoutes,
+  ...clientRoutes,
   ...clusterRoutes,
   ...accessRoutes,
   { path: "*", element: <NotFound /> },

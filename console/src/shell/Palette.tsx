@@ -2,13 +2,14 @@ import { Kbd } from "@mantine/core";
 import { useDebouncedValue } from "@mantine/hooks";
 import { Spotlight, type SpotlightActionData } from "@mantine/spotlight";
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import { KeyRound, Layers, Search, Server, Users, type LucideIcon } from "lucide-react";
+import { KeyRound, Layers, Search, Plug, Server, Users, type LucideIcon } from "lucide-react";
 import { useState } from "react";
 import { useNavigate } from "react-router";
 import { api, unwrap } from "@/api/client";
 import { groupPath, nodePath, topicPath } from "@/lib/url";
 import { ACCESS_TABS } from "@/pages/access/routes";
 import { useCluster } from "@/pages/cluster/queries";
+import { CLIENT_TABS } from "@/pages/clients/routes";
 import { CLUSTER_TABS } from "@/pages/cluster/routes";
 import { SECTIONS } from "./navigation";
 
@@ -42,6 +43,7 @@ export function Palette() {
       ...link(label, to, icon),
       rightSection: <Kbd size="xs">g {key}</Kbd>,
     })),
+    ...CLIENT_TABS.map(({ label, to }) => link(label, to, Plug)),
     ...CLUSTER_TABS.map(({ label, to }) => link(label, to, Server)),
     ...ACCESS_TABS.map(({ label, to }) => link(label, to, KeyRound)),
   ];

@@ -1,5 +1,5 @@
 import { useWindowEvent } from "@mantine/hooks";
-import { Activity, KeyRound, Layers, Server, Users } from "lucide-react";
+import { Activity, KeyRound, Layers, Plug, Server, Users } from "lucide-react";
 import { useRef } from "react";
 import { useNavigate } from "react-router";
 
@@ -7,6 +7,7 @@ export const SECTIONS = [
   { label: "Overview", to: "/", icon: Activity, key: "o" },
   { label: "Topics", to: "/topics", icon: Layers, key: "t" },
   { label: "Consumer groups", to: "/groups", icon: Users, key: "g" },
+  { label: "Clients", to: "/clients", icon: Plug, key: "l" },
   { label: "Cluster", to: "/cluster", icon: Server, key: "c" },
   { label: "Access", to: "/access", icon: KeyRound, key: "a" },
 ];

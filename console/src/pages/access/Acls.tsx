@@ -5,33 +5,14 @@ import type { ColumnDef } from "@tanstack/react-table";
 import { KeyRound } from "lucide-react";
 import { useState } from "react";
 import { api, unwrap, type Schema } from "@/api/client";
-import { Confirm, DataTable, Empty, ErrorNotice, Notice, Pager, Panel, Status } from "@/components";
+import { Confirm, DataTable, Empty, ErrorNotice, Link, Notice, Pager, Panel } from "@/components";
 import { useReturnFocus } from "@/lib/focus";
 import { usePaging } from "@/lib/url";
+import { ruleColumns } from "./ruleFields";
 
 type Acl = Schema<"AclEntry">;
 
 const ROUTE = "/api/v1/users/{username}/acls";
-
-const RULE_COLUMNS: ColumnDef<Schema<"AclRule">>[] = [
-  {
-    header: "Effect",
-    cell: ({ row: { original: rule } }) => (
-      <Status tone={rule.effect === "deny" ? "bad" : "good"}>{rule.effect}</Status>
-    ),
-  },
-  { header: "For", cell: ({ row }) => (row.original.principal === "User:*" ? "every user" : "this user") },
-  { header: "Operation", accessorKey: "operation" },
-  {
-    header: "Resource",
-    cell: ({ row: { original: rule } }) => (
-      <>
-        {rule.resource_type} {rule.pattern_type === "prefixed" && "prefix"} <Code>{rule.name}</Code>
-      </>
-    ),
-  },
-  { header: "Host", accessorKey: "host" },
-];
 
 export function Acls({ username, onClose }: { username: string; onClose: () => void }) {
   useReturnFocus();
@@ -161,12 +142,16 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
             title="Other rules"
             description={
               <>
-                A deny rule beats every grant. Change rules with <Code>malachi acl</Code> or Kafka's tools.
+                A deny rule beats every grant. Change them under{" "}
+                <Link to="/access/rules" underline="always">
+                  ACL rules
+                </Link>
+                .
               </>
             }
             flush
           >
-            <DataTable label="Rules" columns={RULE_COLUMNS} rows={acls.data.rules} />
+            <DataTable label="Rules" columns={ruleColumns(() => "this user")} rows={acls.data.rules} />
           </Panel>
         )}
       </Stack>

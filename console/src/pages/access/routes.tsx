@@ -3,8 +3,10 @@ import type { ReactNode } from "react";
 import { Outlet, type RouteObject } from "react-router";
 import { Empty, Link, Page, Panel, TabLinks } from "@/components";
 import { hasRole, roleOf, useSession } from "@/session/session";
+import { Check } from "./Check";
 import { Lockouts } from "./Lockouts";
 import { Roles } from "./Roles";
+import { Rules } from "./Rules";
 import { Users } from "./Users";
 
 export const ACCESS_TABS = [
@@ -15,6 +17,24 @@ export const ACCESS_TABS = [
     element: (
       <AdminOnly>
         <Users />
+      </AdminOnly>
+    ),
+  },
+  {
+    label: "ACL rules",
+    to: "/access/rules",
+    element: (
+      <AdminOnly>
+        <Rules />
+      </AdminOnly>
+    ),
+  },
+  {
+    label: "Check access",
+    to: "/access/check",
+    element: (
+      <AdminOnly>
+        <Check />
       </AdminOnly>
     ),
   },

@@ -1,6 +1,7 @@
 import { Outlet, type RouteObject } from "react-router";
 import { Page, TabLinks } from "@/components";
 import { Flags } from "./Flags";
+import { LiveSettings } from "./LiveSettings";
 import { Nodes } from "./Nodes";
 import { nodeName, useCluster } from "./queries";
 import { Ring } from "./Ring";
@@ -14,6 +15,7 @@ export const CLUSTER_TABS = [
   { label: "Tiered storage", to: "/cluster/tier", element: <Tier /> },
   { label: "Upgrade", to: "/cluster/upgrade", element: <Upgrade /> },
   { label: "Feature flags", to: "/cluster/flags", element: <Flags /> },
+  { label: "Live settings", to: "/cluster/live-settings", element: <LiveSettings /> },
   { label: "Settings", to: "/cluster/settings", element: <Settings /> },
 ];
 

@@ -1,9 +1,10 @@
 import { Group, SegmentedControl, SimpleGrid, Text, Title } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
-import { listNames, Page, Panel, Stat, Stats, TimeChart } from "@/components";
+import { Link, listNames, Page, Panel, Stat, Stats, TimeChart } from "@/components";
 import { formatByteRate, formatBytes, formatDuration, formatRate } from "@/lib/format";
 import { useUrlState } from "@/lib/url";
+import { ClientPanel } from "@/pages/clients/ClientPanel";
 import { Health } from "./Health";
 import { TroubledGroups } from "./TroubledGroups";
 
@@ -109,6 +110,11 @@ export function OverviewPage() {
           </Panel>
         ))}
       </SimpleGrid>
+      <ClientPanel
+        title="Busiest clients"
+        query={{ limit: 3 }}
+        actions={<Link to="/clients">All clients</Link>}
+      />
     </Page>
   );
 }

@@ -16,17 +16,25 @@ export function ConfirmRetention({ change, preview, mutation, onConfirm, childre
   const check = useMutation<Schema<"RetentionPreview">, Error, string>({ mutationFn: preview });
   const current = check.variables === values ? check : undefined;
   const losses = current?.data?.topics ?? [];
+  const risks = current?.data?.risks ?? [];
   const isUnknown = current?.error instanceof ApiError && current.error.status >= 500;
-  const warning = losses.length ? "Apply and delete records" : isUnknown ? "Apply anyway" : undefined;
+  const warning = losses.length
+    ? "Apply and delete records"
+    : isUnknown || risks.length
+      ? "Apply anyway"
+      : undefined;
   function submit() {
     if (warning) onConfirm();
-    else check.mutate(values, { onSuccess: ({ topics }) => topics.length === 0 && onConfirm() });
+    else
+      check.mutate(values, {
+        onSuccess: (found) => !found.topics.length && !found.risks?.length && onConfirm(),
+      });
   }
   return (
     <Confirm
       {...props}
       confirmLabel={warning ?? props.confirmLabel}
-      typeToConfirm={warning && "delete"}
+      typeToConfirm={warning && (losses.length || isUnknown ? "delete" : "apply")}
       mutation={{
         ...mutation,
         isPending: mutation.isPending || check.isPending,
@@ -50,6 +58,11 @@ export function ConfirmRetention({ change, preview, mutation, onConfirm, childre
           </ul>
         </Notice>
       )}
+      {risks.map((risk) => (
+        <Notice key={risk} tone="warn">
+          After this change, {risk}.
+        </Notice>
+      ))}
       {isUnknown && <Notice tone="warn">The broker cannot tell which records this change deletes.</Notice>}
     </Confirm>
   );

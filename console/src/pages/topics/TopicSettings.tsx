@@ -2,7 +2,8 @@ import { Code, TextInput } from "@mantine/core";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, unwrap } from "@/api/client";
-import { ActionButton, Facts, Panel } from "@/components";
+import { ActionButton, Facts, Link, Panel } from "@/components";
+import { liveSettingsPath } from "@/pages/cluster/LiveSettings";
 import { ConfirmRetention } from "./ConfirmRetention";
 import { topicQuery } from "./topicQuery";
 
@@ -18,9 +19,12 @@ export function TopicSettings({ topic }: { topic: string }) {
         query={query}
         empty={(settings) => !settings.length && "None"}
         actions={
-          <ActionButton needs="admin" size="xs" variant="default" onClick={() => setEditing(true)}>
-            Change a setting
-          </ActionButton>
+          <>
+            <Link to={liveSettingsPath("topic", topic)}>All settings</Link>
+            <ActionButton needs="admin" size="xs" variant="default" onClick={() => setEditing(true)}>
+              Change a setting
+            </ActionButton>
+          </>
         }
       >
         {(settings) => <Facts items={settings.map(([name, value]) => [name, <Code>{value}</Code>])} />}
