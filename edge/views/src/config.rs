@@ -135,7 +135,11 @@ impl LiveConfig {
 
     fn direction_of(&self, name: &str, changes: &Changes) -> Option<Ordering> {
         let current = self.settings.iter().find(|setting| setting.name == name)?;
-        let new = changes.get(name)?.as_ref().or(current.overridden.as_ref())?;
+        let new = match changes.get(name)? {
+            Some(value) => value.as_str(),
+            None if current.source != ConfigSource::Cluster => return None,
+            None => current.overridden.as_deref().unwrap_or(settings::definition(name)?.default),
+        };
         // The only value that is no such number turns the limit off.
         let amount = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
         Some(amount(new).cmp(&amount(&current.value)))

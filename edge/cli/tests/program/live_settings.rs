@@ -182,4 +182,8 @@ fn http_takes_units_and_previews_the_risks_that_the_cli_asks_about() {
     let preview = |value: &str| api.post("/api/v1/config/preview", change(value)).ok();
     assert_eq!(preview("1h")["risks"], json!(["older topics in the trash are permanently deleted"]));
     assert!(preview("3h")["risks"].is_null());
+
+    api.send("PATCH", "/api/v1/config", &change("30d").to_string()).ok();
+    let reset = json!({ "settings": { "trash.retention.ms": null } });
+    assert!(api.post("/api/v1/config/preview", reset).ok()["risks"].is_array());
 }
