@@ -191,6 +191,13 @@ groups:
           summary: "Retention deleted records of {{ $labels.topic }} before {{ $labels.group }} committed them"
           runbook: docs/operators/alerts.md#malachiconsumerlostrecords
 
+      - alert: MalachiConsumerBlocked
+        expr: max by (job, topic, group) (malachi_group_blocked_seconds) > 300
+        labels: { severity: warning }
+        annotations:
+          summary: "An open transaction keeps {{ $labels.group }} from reading {{ $labels.topic }}"
+          runbook: docs/operators/alerts.md#malachiconsumerblocked
+
       - alert: MalachiSlowFlushes
         expr: histogram_quantile(0.99, rate(malachi_storage_flush_duration_seconds_bucket[5m])) > 0.5
         for: 10m

@@ -14,13 +14,14 @@ const SEGMENTS_CHECKED_MAX: u32 = 256;
 const SEGMENTS_REPORTED_MAX: usize = 16;
 
 /// `waiting` resolves by itself, and `stalled` needs an operator or a client to act. Only consumer groups can be
-/// `falling_behind` or have `lost_records`.
+/// `falling_behind` or `blocked`, or have `lost_records`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     Progressing,
     Waiting,
     FallingBehind,
+    Blocked,
     Stalled,
     LostRecords,
 }
@@ -30,6 +31,7 @@ impl Verdict {
     pub fn of(explanation: &response::Explanation) -> Self {
         match (&explanation.cause[..], explanation.verdict) {
             (b"falling_behind", _) => Self::FallingBehind,
+            (b"blocked", _) => Self::Blocked,
             (b"lost_records", _) => Self::LostRecords,
             (_, response::Verdict::Progressing) => Self::Progressing,
             (_, response::Verdict::Waiting) => Self::Waiting,
@@ -43,6 +45,7 @@ impl Verdict {
             Self::Progressing => "progressing",
             Self::Waiting => "waiting",
             Self::FallingBehind => "falling_behind",
+            Self::Blocked => "blocked",
             Self::Stalled => "stalled",
             Self::LostRecords => "lost_records",
         }

@@ -20,7 +20,7 @@ const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
 wire_enum! {
     /// Whether a consumer group keeps up, by its measured progress. `unknown` until its coordinator has measured it.
-    GroupState: CaughtUp, Progressing, Unknown, FallingBehind, Stalled, LostRecords
+    GroupState: CaughtUp, Progressing, Unknown, FallingBehind, Blocked, Stalled, LostRecords
 }
 
 /// A consumer group's measured state and rates.
@@ -42,8 +42,10 @@ pub struct Progress {
     /// Records that retention deleted before the group committed them. They count until an hour after the group has
     /// moved past them, or until it is reset.
     pub lost_records: u64,
-    /// Ids of the first 64 ranges in which the group is stalled or falling behind.
+    /// Ids of the first 64 ranges in which the group is stalled, blocked or falling behind.
     pub troubled_ranges: Vec<u64>,
+    /// The part of the lag that open transactions keep from the group.
+    pub withheld_records: u64,
 }
 
 impl Progress {
@@ -63,6 +65,7 @@ impl Progress {
             retention_headroom_ms: measured.retention_headroom_ms.map(capped),
             lost_records: capped(measured.lost_records),
             troubled_ranges: measured.ranges.clone(),
+            withheld_records: capped(measured.withheld),
         }
     }
 }

@@ -49,7 +49,7 @@ use crate::write::Writer;
 pub(crate) use caller::Caller;
 pub(crate) use empty_intervals::EmptyInterval;
 pub(crate) use gap::Gap;
-pub(crate) use high_watermark::stable::Stable;
+pub(crate) use high_watermark::stable::{Stable, Withheld};
 pub(crate) use long_poll::Keys;
 pub(crate) use range_reader::Found;
 pub(crate) use range_reader::batches::Batches;

@@ -145,14 +145,18 @@ pub struct GroupProgress {
     /// Records that were deleted before the group committed them. They count until an hour after the group has
     /// moved past them, or until it is reset.
     pub lost_records: u64,
-    /// The first 64 of the ranges that are stalled or falling behind.
+    /// The first 64 of the ranges that are stalled, blocked or falling behind.
     pub ranges: Vec<u64>,
+    /// The part of `lag` that open transactions keep from the group.
+    pub withheld: u64,
+    /// The age of the oldest transaction that blocks the group, in milliseconds.
+    pub blocked_ms: Option<u64>,
 }
 
 /// Whether a consumer group keeps up with its topic, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum GroupState {
-    /// It has committed every record.
+    /// It has committed every record that it can read.
     CaughtUp = 0,
     /// It commits in every range with lag, and at least as fast as records arrive.
     Progressing = 1,
@@ -161,10 +165,12 @@ pub enum GroupState {
     Unknown = 2,
     /// It commits, but its lag keeps growing or retention will overtake it.
     FallingBehind = 3,
+    /// It has read up to a transaction that has been open for long.
+    Blocked = 4,
     /// A range has unread records, and the group has stopped committing there.
-    Stalled = 4,
+    Stalled = 5,
     /// Records were deleted before it committed them.
-    LostRecords = 5,
+    LostRecords = 6,
 }
 
 impl GroupState {
@@ -176,6 +182,7 @@ impl GroupState {
             Self::Progressing => "progressing",
             Self::Unknown => "unknown",
             Self::FallingBehind => "falling_behind",
+            Self::Blocked => "blocked",
             Self::Stalled => "stalled",
             Self::LostRecords => "lost_records",
         }

@@ -60,6 +60,8 @@ fn progress() {
         stalled_ms: Some(6),
         lost_records: 7,
         ranges: vec![8],
+        withheld: 9,
+        blocked_ms: Some(10),
     };
     check_payload("GP2", ApiKey::GroupProgress, Payload::GroupProgress(Box::new(progress)));
     let client = MemberClient { user: "u".into(), address: "a".into(), held_ms: Some(3), is_blocked: true };

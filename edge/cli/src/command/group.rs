@@ -274,6 +274,7 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
     let fields = [
         ("state", Some(progress.state.name().to_owned())),
         ("lag", Some(lag_cell(group.lag, group.lag_exact))),
+        ("withheld_records", (progress.withheld_records > 0).then(|| progress.withheld_records.to_string())),
         ("oldest_age_ms", group.oldest_age_ms.map(|age| age.to_string())),
         ("appended_records_per_s", progress.appended_records_per_s.map(|rate| rate.to_string())),
         ("committed_records_per_s", progress.committed_records_per_s.map(|rate| rate.to_string())),

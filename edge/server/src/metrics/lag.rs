@@ -19,7 +19,7 @@ type AggregateSeries = (&'static str, &'static str, fn(&GroupLags) -> f64);
 /// Labels of the per-group series.
 pub(super) const LABELS: [&str; 2] = ["topic", "group"];
 
-pub(super) const PER_GROUP: [Series; 6] = [
+pub(super) const PER_GROUP: [Series; 7] = [
     (
         "malachi_group_lag_records",
         "Records after the consumer group's committed position; exported by the topic's vnode leader for \
@@ -48,6 +48,11 @@ pub(super) const PER_GROUP: [Series; 6] = [
         "malachi_group_stalled_seconds",
         "Time for which a range has had unread records and no commit; absent unless the consumer group is stalled",
         |group| group.progress.stalled_ms.map(seconds),
+    ),
+    (
+        "malachi_group_blocked_seconds",
+        "Age of the open transaction that blocks the consumer group; absent unless one does",
+        |group| group.progress.blocked_ms.map(seconds),
     ),
     (
         "malachi_group_lost_records",

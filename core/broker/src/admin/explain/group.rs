@@ -131,6 +131,7 @@ fn describe_stream(view: &View<'_>, stream: &StreamInfo) -> String {
 fn lag_facts(lag: &GroupLag, progress: &GroupProgress) -> Facts {
     let mut facts = vec![("state", progress.state.name().to_owned())];
     facts.push(("lag", format!("{}{}", if lag.exact { "" } else { "at most " }, lag.records)));
+    facts.extend((progress.withheld > 0).then(|| ("withheld_records", progress.withheld.to_string())));
     facts.extend(lag.oldest_ms.map(|age| ("oldest_unread_ms", age.to_string())));
     let per_second = |rate: u64| format!("{}.{:03} records per second", rate / 1000, rate % 1000);
     facts.extend(progress.append_rate.map(|rate| ("append_rate", per_second(rate))));

@@ -12,7 +12,7 @@ use wire::response::{GroupProgress, GroupState};
 use super::cause::{Cause, Facts, join_names};
 use super::gaps::cause_of_stopped_reads;
 use super::kafka_group;
-use super::transaction::cause_of_unstable_records;
+use super::transaction::cause_of_pending_scan;
 use super::view::View;
 use crate::groups::{GroupKey, MemberStatus, StreamInfo};
 use crate::runtime::tags::groups::{KafkaAnswer, LagReport};
@@ -42,16 +42,13 @@ impl Evidence<'_> {
             }),
             GroupState::Progressing => self.progressing(),
             GroupState::FallingBehind => self.falling_behind(),
+            GroupState::Blocked => self.blocked(),
             GroupState::Stalled | GroupState::LostRecords => {
                 let cause = self.obstacle(facts).map_or_else(|| self.consumer_stall(), Cause::lasting);
                 cause.since(self.progress().stalled_ms.map(Duration::from_millis))
             }
             GroupState::Unknown => self.obstacle(facts).unwrap_or_else(|| self.unmeasured()),
         });
-        let mut ranges = self.view.ctx.meta.state_for(self.key.topic).leaf_ranges_of(self.key.topic);
-        let unstable = ranges.find_map(|(id, _)| cause_of_unstable_records(self.view, id, facts));
-        let unstable = unstable.filter(|_| cause.is_progressing());
-        let cause = cause.outranked_by(unstable, facts);
         let loss = self.loss(&cause);
         cause.outranked_by(loss, facts)
     }
@@ -192,6 +189,20 @@ impl Evidence<'_> {
         Cause::waiting("falling_behind", text, next)
     }
 
+    fn blocked(&self) -> Cause {
+        let GroupProgress { withheld, blocked_ms, .. } = *self.progress();
+        let text = format!(
+            "the group waits in {} for an open transaction, which withholds up to {withheld} record(s)",
+            self.ranges()
+        );
+        let next = format!(
+            "`malachi transaction list --topic {}` names it. It is aborted at its timeout, or at once by \
+             `malachi transaction abort`",
+            self.view.ctx.meta.topic_display_name(self.key.topic)
+        );
+        Cause::waiting("blocked", text, next).since(blocked_ms.map(Duration::from_millis))
+    }
+
     fn rebalance(&self, facts: &mut Facts) -> Option<Cause> {
         let view = self.view;
         if let Some(left) = view.groups.coordinator().rebalance_delay_remaining(view.ctx.rt.now, self.key) {
@@ -214,6 +225,12 @@ impl Evidence<'_> {
         let topic = self.key.topic;
         let is_cut_off = |id: &RangeId| view.active_primary(*id).is_some_and(|node| !view.is_up(node));
         let cut_off = view.ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).find(is_cut_off);
+        let scan = view
+            .ctx
+            .meta
+            .state_for(topic)
+            .leaf_ranges_of(topic)
+            .find_map(|(id, _)| cause_of_pending_scan(view, id));
         let may_use_kafka = self.positions().is_empty()
             || view.ctx.meta.state_for(topic).has_kafka_commit(topic, &self.key.group);
         if let Some(cause) = self.rebalance(facts) {
@@ -222,6 +239,8 @@ impl Evidence<'_> {
             let vnode = view.ctx.meta.vnode_for_name(&self.key.group.coordinator_topic());
             view.lost_majority_cause(vnode)
                 .or_else(|| Some(self.cause_of_no_report("Kafka coordinator", vnode)))
+        } else if scan.is_some() {
+            scan
         } else if let Some(range) = cut_off {
             let text = format!("the primary of range {} is unreachable, so the lag is unknown", range.seq.0);
             Some(Cause::waiting("unreadable", text, "run `malachi explain range` on that range"))

@@ -15,17 +15,9 @@ pub(super) const ID_FACT: &str = "transactional_id";
 pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId, facts: &mut Facts) -> Option<Cause> {
     let ctx = view.ctx;
     let range = id.seq.0;
-    let vnode = view.ctx.meta.state_for(id.topic);
     let stable = view.reader.stable(ctx, view.writer, id)?;
-    if let Some(ledger) = vnode.ledger(id).filter(|it| Some(it.through) < vnode.sealed_end_of(id)) {
-        let text = format!(
-            "transactions and readers of committed records wait until the vnode leader has scanned range {range} \
-             from offset {}",
-            ledger.through.0
-        );
-        let next =
-            "this follows a failover or a restore; if it lasts, check the replicas with `malachi segment ls`";
-        return Some(Cause::waiting("transaction_scan", text, next));
+    if let Some(scan) = cause_of_pending_scan(view, id) {
+        return Some(scan);
     }
     let open = stable.oldest.filter(|_| stable.is_current)?;
     let age = Duration::from_millis(ctx.rt.wall.0.saturating_sub(open.since.0));
@@ -33,15 +25,12 @@ pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId, facts: &mu
         Some((name, deadline)) => {
             facts.push((ID_FACT, types::name::abbreviate(name.as_bytes())));
             format!(
-                "it is aborted in {} s unless its producer ends it, or at once if a producer starts with its \
-                 transactional id",
+                "it is aborted in {} s unless its producer ends it, or at once by `malachi transaction abort`",
                 deadline.since(ctx.rt.now).as_secs()
             )
         }
         None if age < OVERDUE_AFTER => return None,
-        None => "it is aborted at its timeout; `malachi explain range` names its transactional id if the \
-                 coordinator answers"
-            .to_owned(),
+        None => "it is aborted at its timeout; `malachi transaction list` names it".to_owned(),
     };
     let text = format!(
         "readers of committed records wait at offset {} of range {range} for an open transaction: producer {}, \
@@ -49,6 +38,20 @@ pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId, facts: &mu
         open.first.0, open.producer.0, open.epoch.0
     );
     Some(Cause::waiting("open_transaction", text, next).since(Some(age)))
+}
+
+pub(super) fn cause_of_pending_scan(view: &View<'_>, id: RangeId) -> Option<Cause> {
+    let range = id.seq.0;
+    let vnode = view.ctx.meta.state_for(id.topic);
+    let ledger = vnode.ledger(id).filter(|ledger| Some(ledger.through) < vnode.sealed_end_of(id))?;
+    let text = format!(
+        "transactions and readers of committed records wait until the vnode leader has scanned range {range} \
+             from offset {}",
+        ledger.through.0
+    );
+    let next =
+        "this follows a failover or a restore; if it lasts, check the replicas with `malachi segment ls`";
+    Some(Cause::waiting("transaction_scan", text, next))
 }
 
 pub(super) fn cause_of_refused_transactions(view: &View<'_>, id: RangeId) -> Option<Cause> {

@@ -104,6 +104,8 @@ impl Tracked {
 }
 
 impl Assessment {
+    /// Decides the state that lists, metrics and `explain` report.
+    ///
     /// `lag` has the forecasts for this `movement`. A position beyond the end makes no progress, whatever the lag.
     pub(super) fn new(
         seen: &Observation,
@@ -118,10 +120,18 @@ impl Assessment {
             .commit_rate
             .and_then(time_to_read)
             .is_some_and(|ms| u128::from(ms) > stall_after.as_millis());
+        // What a silent primary last said of a transaction may be long out of date.
+        let blocked =
+            || seen.held_up.iter().filter(|(_, age)| **age >= stall_after && seen.appended.is_some());
+        let blocked_for = blocked().map(|(_, age)| *age).max();
         let state = match (movement.state, past_end) {
             (_, Some(range)) => {
                 ranges = [range.0].into();
                 GroupState::Stalled
+            }
+            (state, _) if state < GroupState::Blocked && blocked_for.is_some() => {
+                ranges = blocked().map(|(range, _)| range.0).collect();
+                GroupState::Blocked
             }
             // Retention is faster than the group drains its backlog.
             (GroupState::Progressing, _) if is_far_behind && lag.retention_headroom_ms.is_some() => {
@@ -144,6 +154,8 @@ impl Assessment {
             stalled_ms: movement.stalled_for.map(|time| time.as_millis() as u64),
             lost_records: seen.lost_records,
             ranges: ranges.into_iter().take(RANGES_NAMED_MAX).collect(),
+            withheld: seen.withheld,
+            blocked_ms: blocked_for.map(|time| time.as_millis() as u64),
         };
         let has = |unread| seen.ranges.values().any(|range| range.unread == unread);
         Self {

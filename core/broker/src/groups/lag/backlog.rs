@@ -21,6 +21,7 @@ use types::{KeySpan, Offset, RangeId, RangeSeq};
 
 use super::progress::scale;
 use crate::native::positions;
+use crate::read::Withheld;
 use crate::write::Gaps;
 
 /// A key span and its first unread offset.
@@ -46,6 +47,8 @@ pub(crate) struct RangeBacklog {
     /// Offsets of `partial` and of `full` that lie in gaps, and so hold no records.
     gaps: (u64, u64),
     pub(super) empty: EmptyPrefix,
+    /// What follows `full`. It counts as lag, but the group cannot be expected to read it.
+    pub(super) withheld: Option<Withheld>,
 }
 
 /// The start of [`RangeBacklog::full`] that is known to hold no record. No consumer need ever commit it.
@@ -60,6 +63,10 @@ impl RangeBacklog {
     /// An upper bound on the number of unread records.
     pub(super) fn upper_bound(&self) -> u64 {
         self.partial.end.since(self.partial.start) - self.gaps.0 + self.full_records()
+    }
+
+    pub(super) fn withheld_offsets(&self) -> u64 {
+        self.withheld.map_or(0, |withheld| withheld.offsets)
     }
 
     /// The number of records that are unread for all keys.
@@ -102,7 +109,7 @@ impl RangeBacklog {
         let partial = partial_start..full_start;
         let full = full_start..stored.end;
         let empty = EmptyPrefix { end: full_start, offsets: 0 };
-        Self { range, span, position, starts, partial, full, gaps: (0, 0), empty }
+        Self { range, span, position, starts, partial, full, gaps: (0, 0), empty, withheld: None }
     }
 }
 

@@ -431,7 +431,7 @@ impl LagTracker {
         };
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         measurement.rows.shared_sort_by_key(|row| row.backlog.range);
-        measurement.settle_unread(topic);
+        measurement.settle_unread(topic, ctx.rt.wall);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, seen, .. } = measurement;
         if requester == LagRequester::Survey
@@ -544,15 +544,21 @@ impl Measurement {
         };
         let add = |sum: u64, (id, _)| Some(sum.saturating_add(end_of(id)?));
         let committed_at = ctx.positions.committed_at(&ctx.meta, &self.key);
+        let withheld: u64 = backlog.iter().map(RangeBacklog::withheld_offsets).sum();
         self.seen = Observation {
             at: ctx.rt.now,
             since_commit: committed_at.map(|at| Duration::from_millis(ctx.rt.wall.0.saturating_sub(at.0))),
-            appended: topic.ranges().try_fold(topic.removed_offsets(), add),
+            appended: topic
+                .ranges()
+                .try_fold(topic.removed_offsets(), add)
+                .map(|end| end.saturating_sub(withheld)),
             lost_records: topic.vnode().lost_records(topic.id(), &self.key.group, ctx.rt.wall),
             ranges: SortedMap::new(),
             epoch: topic.reset_epoch(),
             last_reset: ctx.meta.last_reset(&self.key),
             skipped: self.skipped_ranges(topic, positions),
+            withheld,
+            held_up: SortedMap::new(),
         };
         self.rows = backlog.into_iter().map(RangeRow::new).collect();
     }
@@ -573,7 +579,7 @@ impl Measurement {
     }
 
     /// Completes the observation with what the reads have found. Parents must precede their children.
-    fn settle_unread(&mut self, topic: Live<'_>) {
+    fn settle_unread(&mut self, topic: Live<'_>, now: WallTime) {
         let group = &self.key.group;
         let may_start_at_end =
             topic.has_kafka_commit(group) || self.positions.is_empty() && !self.has_native_members;
@@ -590,6 +596,11 @@ impl Measurement {
                 unread => unread,
             };
             unfinished.extend((is_queued || unread == Unread::Yes).then_some(seq));
+            if let Some(withheld) = row.backlog.withheld.filter(|_| unread == Unread::No) {
+                self.seen
+                    .held_up
+                    .insert(seq, Duration::from_millis(now.0.saturating_sub(withheld.by.since.0)));
+            }
             let end = row.backlog.full.end;
             let lag = row.backlog.estimate();
             let owner = self.owners.get(&seq).copied();
@@ -598,16 +609,20 @@ impl Measurement {
     }
 
     fn lag(&self, ctx: &Context, movement: &Movement) -> GroupLag {
-        let records = self.rows.iter().map(RangeRow::records).sum();
+        let records: u64 = self.rows.iter().map(RangeRow::records).sum();
         let range_lag = |row: &RangeRow| {
             // Assume that the group's commit rate is split across ranges in proportion to their backlog.
             let share = movement.commit_rate.map(|rate| scale(rate, row.records(), records));
             let trend = movement.troubled.get(&row.backlog.range).copied();
+            let withheld = row.backlog.withheld;
+            let waiting_since = withheld.filter(|_| row.records() == 0).map(|withheld| withheld.by.since);
             RangeLag {
                 range: row.backlog.range.0,
-                records: row.records(),
-                exact: row.is_exact() && (!self.is_sparse || row.backlog.full_records() == 0),
-                oldest_ms: row.oldest.map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
+                records: row.records() + row.backlog.withheld_offsets(),
+                exact: row.is_exact()
+                    && withheld.is_none()
+                    && (!self.is_sparse || row.backlog.full_records() == 0),
+                oldest_ms: row.oldest.or(waiting_since).map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
                 retention_headroom_ms: (row.records() > 0)
                     .then(|| self.headroom(ctx, row, share, trend))
                     .flatten(),
@@ -615,7 +630,7 @@ impl Measurement {
         };
         let ranges: Vec<RangeLag> = self.rows.iter().map(range_lag).collect();
         GroupLag {
-            records,
+            records: records + self.seen.withheld,
             exact: !self.timed_out && self.unknown_watermarks.is_empty() && ranges.iter().all(|it| it.exact),
             oldest_ms: ranges.iter().filter_map(|range| range.oldest_ms).max(),
             commit_rate: movement.commit_rate,

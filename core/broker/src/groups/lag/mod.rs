@@ -2,7 +2,8 @@
 //! them.
 //!
 //! `measurement` measures one group, and `sweep` periodically measures all groups coordinated by this node. From
-//! successive measurements, `progress` derives the state that `explain`, lists and metrics report. This module only reports: it never changes a position or deletes data.
+//! successive measurements, `assessment` derives the state that `explain`, lists and metrics report.
+//! This module only reports: it never changes a position or deletes data.
 //!
 //! - A measurement first gets current high watermarks from remote primaries. It then reads each range's first
 //!   unread record for its append time, and counts unread records wherever the group has read only some of
@@ -35,6 +36,7 @@ use super::members::positions_of;
 use super::{Deps, Groups};
 use crate::api::overview::LagSample;
 use crate::context::Context;
+use crate::native::positions::overlapping;
 use crate::read::Reader;
 use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use crate::write::Writer;
@@ -171,7 +173,7 @@ pub(super) fn estimate_lag(
 }
 
 fn total_of(topic: Live<'_>, backlog: &[backlog::RangeBacklog]) -> (u64, bool) {
-    let records = backlog.iter().map(backlog::RangeBacklog::upper_bound).sum();
+    let records = backlog.iter().map(|range| range.upper_bound() + range.withheld_offsets()).sum();
     let is_exact = backlog.iter().all(backlog::RangeBacklog::is_exact);
     (records, is_exact && (records == 0 || !is_sparse(topic)))
 }
@@ -196,10 +198,18 @@ fn backlog_of(
     topic: Live<'_>,
     positions: &[SpanPosition],
 ) -> Vec<backlog::RangeBacklog> {
-    backlog::backlog(topic, positions, |id| {
+    // A group that has committed inside an open transaction reads uncommitted records, so nothing holds it up.
+    let withheld = |id: RangeId| {
+        let withheld = reader.withheld(ctx, writer, id)?;
+        let own = &positions[overlapping(positions, topic.range(id.seq)?.span)];
+        own.iter().all(|at| at.range != id.seq || at.next <= withheld.from).then_some(withheld)
+    };
+    let mut ranges = backlog::backlog(topic, positions, |id| {
         let bounds = reader.bounds(ctx, writer, id);
-        // A lower bound would hide lag.
-        let stable = reader.stable(ctx, writer, id).filter(|stable| stable.is_current);
-        bounds.start..stable.map_or(bounds.committed, |stable| stable.end.max(bounds.start))
-    })
+        bounds.start..withheld(id).map_or(bounds.committed, |withheld| withheld.from)
+    });
+    for range in &mut ranges {
+        range.withheld = withheld(topic.range_id(range.range));
+    }
+    ranges
 }

@@ -82,7 +82,24 @@ impl Watermarks {
     }
 }
 
+/// The end of a range, which readers of committed records do not get until a transaction has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Withheld {
+    pub(crate) by: OpenTransaction,
+    pub(crate) from: Offset,
+    /// At least 1. It includes other producers' records, and the markers of their transactions.
+    pub(crate) offsets: u64,
+}
+
 impl Reader {
+    /// As recent as the range's high watermark on this node.
+    pub(crate) fn withheld(&self, ctx: &Context, writer: &Writer, range: RangeId) -> Option<Withheld> {
+        let by = self.stable(ctx, writer, range).filter(|stable| stable.is_current)?.oldest?;
+        let bounds = self.bounds(ctx, writer, range);
+        let from = by.first.max(bounds.start);
+        (from < bounds.committed).then(|| Withheld { by, from, offsets: bounds.committed.since(from) })
+    }
+
     /// `None` if the range is stable up to its high watermark, and has no aborted records.
     pub(crate) fn stable(&self, ctx: &Context, writer: &Writer, range: RangeId) -> Option<Stable> {
         self.ranges.watermarks.stable(ctx, writer, range)

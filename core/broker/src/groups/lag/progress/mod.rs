@@ -41,6 +41,10 @@ pub(super) struct Observation {
     pub(super) last_reset: ResetEpoch,
     /// The ranges in which a skip explains a new position.
     pub(super) skipped: SortedSet<RangeSeq>,
+    /// The offsets behind open transactions. Neither `appended` nor `ranges` counts them.
+    pub(super) withheld: u64,
+    /// The ranges in which the group has reached an open transaction, each with that transaction's age.
+    pub(super) held_up: SortedMap<RangeSeq, Duration>,
 }
 
 #[derive(Clone, Copy, Debug)]
