@@ -351,6 +351,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_group_blocked_seconds{job="malachi",instance="a",topic="t",group="g"}
+        values: 30+60x20
+    alert_rule_test:
+      - { eval_time: 4m, alertname: MalachiConsumerBlocked }
+      - eval_time: 6m
+        alertname: MalachiConsumerBlocked
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, topic: t, group: g }
+            exp_annotations:
+              summary: An open transaction keeps g from reading t
+              runbook: docs/operators/alerts.md#malachiconsumerblocked
+
+  - interval: 1m
+    input_series:
       - series: malachi_group_lost_records{job="malachi",instance="a",topic="t",group="g"}
         values: _x9 990x60
     alert_rule_test:

@@ -98,6 +98,7 @@ macro_rules! deps {
             control: &mut $node.control,
             maintenance: &$node.maintenance,
             kafka_groups: &$node.kafka_groups,
+            transactions: &mut $node.transactions,
             tier: &mut $node.tier,
         }
     };
@@ -185,10 +186,14 @@ impl Node {
     }
 
     fn complete_job(&mut self, tag: JobTag, result: impl Any) {
+        self.resume_job(tag, Box::new(result));
+    }
+
+    fn resume_job(&mut self, tag: JobTag, result: Box<dyn Any>) {
         if tag >= Admin::FIRST_TAG {
-            self.admin.jobs.complete(tag, Box::new(result));
+            self.admin.jobs.complete(tag, result);
         } else {
-            self.tier.jobs.complete(tag, Box::new(result));
+            self.tier.jobs.complete(tag, result);
         }
     }
 
@@ -556,7 +561,7 @@ impl Node {
                 ReadTag::Ledger(range) => self.kafka.ledgers.scans.on_read(deps!(self, kafka), range),
                 ReadTag::Groups(tag) => self.groups.on_read(deps!(self, groups), tag, outcome),
             },
-            Completion::Measured(tag, result) => self.complete_job(tag, result),
+            Completion::Job(tag, result) => self.resume_job(tag, result),
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
             Completion::Barrier { tag, confirmed } => match tag {
                 Barrier::Quorum(_) => {}

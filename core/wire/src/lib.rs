@@ -24,6 +24,7 @@ pub mod response;
 pub mod scan;
 pub mod tier;
 pub mod tier_status;
+pub mod transactions;
 pub mod trash;
 
 pub use operations::ApiKey;

@@ -441,6 +441,12 @@ operations! {
     131 "skip_record" SkipRecord { topic: Str, group: Str, id: Str } -> Skipped;
     /// Returns a consumer group's measured state and rates.
     135 "group_progress" GroupProgress { topic: Str, group: Str } -> GroupProgress;
+    /// Lists the oldest unfinished Kafka transactions: all, or those with this topic or transactional id.
+    210 "list_transactions" ListTransactions { topic: Str, id: Str } -> Transactions;
+    /// Aborts the transaction with this `number`, as its timeout would.
+    211 "abort_transaction" AbortTransaction { id: Str, number: u64 } -> Empty;
+    /// Says from which offsets on open transactions keep a topic's records from its readers.
+    212 "describe_withheld" DescribeWithheld { topic: Str } -> Withheld;
     /// One step of a topic's import from Kafka.
     140 "import" Import { target: import::Target, step: import::Step } -> Import, ADMIN;
     /// Appends Kafka batches at their original offsets.
@@ -537,6 +543,7 @@ mod tests {
                 .chain(180..=185)
                 .chain(192..=196)
                 .chain(200..=202)
+                .chain(210..=212)
                 .collect::<Vec<_>>()
         );
     }

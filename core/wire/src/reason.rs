@@ -269,6 +269,9 @@ reasons! {
     /// The topic does not exist.
     NoSuchTopic = "no_such_topic", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi topic list`, or create the topic with `malachi topic create TOPIC`.",
+    /// That transaction is not open. It may have committed.
+    NoSuchTransaction = "no_such_transaction", Retry::Never, Effect::None, closes: false =>
+        "List the open transactions again.",
     /// The node was never drained or still holds replicas.
     NodeNotDrained = "node_not_drained", Retry::AfterChange, Effect::None, closes: false =>
         "Run `malachi cluster drain NODE --wait` first. Use `--force` only for a permanently dead node: \

@@ -72,6 +72,7 @@ pub use wire::response::{
     TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage,
     UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
+pub use wire::transactions::{Transaction, TransactionList, Withheld, WithheldPartition};
 pub use wire::trash::{TrashPage, TrashedTopic};
 pub use wire::{
     Effect, Payload, Reason, Request, Response, Retry, Str, access, clients, features, tier, tier_status,

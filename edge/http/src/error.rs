@@ -202,6 +202,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::MemberEvicted | R::MemberFenced | R::MemberNameTaken | R::ProcessingTimeout => {
             ("group", StatusCode::CONFLICT)
         }
+        R::NoSuchTransaction => ("transaction", StatusCode::NOT_FOUND),
         R::NoSuchGroup | R::NoSuchMember => ("group", StatusCode::NOT_FOUND),
         R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups => {
             ("group", StatusCode::CONFLICT)

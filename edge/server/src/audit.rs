@@ -64,6 +64,7 @@ pub enum Kind {
     RecordSkipped,
     GroupDeleted,
     MemberEvicted,
+    TransactionAborted,
     NodeDrained,
     NodeUndrained,
     NodeRemoved,
@@ -79,7 +80,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 51] = [
+    pub(crate) const ALL: [Self; 52] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -119,6 +120,7 @@ impl Kind {
         Self::RecordSkipped,
         Self::GroupDeleted,
         Self::MemberEvicted,
+        Self::TransactionAborted,
         Self::NodeDrained,
         Self::NodeUndrained,
         Self::NodeRemoved,
@@ -175,6 +177,7 @@ impl Kind {
             Self::RecordSkipped => "record_skipped",
             Self::GroupDeleted => "group_deleted",
             Self::MemberEvicted => "member_evicted",
+            Self::TransactionAborted => "transaction_aborted",
             Self::NodeDrained => "node_drained",
             Self::NodeUndrained => "node_undrained",
             Self::NodeRemoved => "node_removed",
@@ -362,6 +365,9 @@ impl Change {
             }
             Wire::DeleteGroup { topic, group, .. } => {
                 Self::named(Kind::GroupDeleted, topic).with("group", text(group))
+            }
+            Wire::AbortTransaction { id, number } => {
+                Self::named(Kind::TransactionAborted, id).with("number", *number)
             }
             Wire::EvictMember { topic, group, member } => Self::named(Kind::MemberEvicted, topic)
                 .with("group", text(group))

@@ -57,6 +57,7 @@ pub mod setting;
 mod source;
 pub mod tier;
 pub mod topic;
+pub mod transaction;
 pub mod trash;
 pub mod upgrade;
 pub mod user_transfer;

@@ -20,6 +20,11 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         super::census::Request::KIND => serve::<super::census::Request>(job, body).await,
         super::leader::ChangeRing::KIND => serve::<super::leader::ChangeRing>(job, body).await,
         super::group_progress::Measure::KIND => serve::<super::group_progress::Measure>(job, body).await,
+        super::transactions::List::KIND => serve::<super::transactions::List>(job, body).await,
+        super::transactions::Abort::KIND => serve::<super::transactions::Abort>(job, body).await,
+        super::transactions::FindWithheld::KIND => {
+            serve::<super::transactions::FindWithheld>(job, body).await
+        }
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,
         _ => None,

@@ -10,7 +10,6 @@ use crate::groups::GroupKey;
 use crate::groups::lag::coordinates;
 use crate::jobs::calls::Call;
 use crate::metadata::leader_calls::Retry;
-use crate::runtime::Completion;
 use crate::runtime::tags::groups::{LagRequester, Measured};
 
 #[derive(Debug, Codec)]
@@ -35,7 +34,7 @@ impl Call for Measure {
             } else {
                 return;
             };
-            env.deps.ctx.rt.complete(Completion::Measured(tag, refusal));
+            env.deps.ctx.rt.complete_job(tag, refusal);
         })
         .await
     }

@@ -6,6 +6,7 @@ use wire::Reason;
 
 use super::{Admin, Deps, Outcome, PENDING, finish};
 use crate::api::event::RequestId;
+use crate::api::session::Session;
 use crate::context::Context;
 use crate::jobs::{self, Host};
 use crate::runtime::tags::JobTag;
@@ -50,6 +51,20 @@ impl Admin {
             job.with(move |ctx| finish(ctx, id, outcome)).await;
         });
         PENDING
+    }
+
+    /// Like [`serve`](Self::serve), for a request that any user may make. No user can take all the room.
+    pub(super) fn serve_in_share<F: Future<Output = Outcome> + 'static>(
+        &mut self,
+        id: RequestId,
+        session: &Session,
+        work: impl FnOnce(Job) -> F + 'static,
+    ) -> Outcome {
+        let slot = self.group_queries.account(&session.user).try_take_slot().ok_or(Reason::Overloaded)?;
+        self.serve(id, move |job| async move {
+            let _slot = slot;
+            work(job).await
+        })
     }
 
     pub(super) fn has_room_for_job(&self) -> bool {

@@ -38,6 +38,7 @@ mod segments;
 mod settings;
 mod tier;
 mod topics;
+mod transactions;
 mod trash;
 mod upgrade;
 mod user_lists;
@@ -104,7 +105,7 @@ pub(crate) struct Admin {
     topic_ids: kafka::topic_ids::TopicIds,
     overview: overview::Overview,
     growths: growth::Growths,
-    /// Each user's share of the queries about Kafka's groups.
+    /// Each user's share of the queries about groups and transactions.
     group_queries: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: cluster_wide::SummariesAsked,
@@ -125,6 +126,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) control: &'a mut Control,
     pub(crate) maintenance: &'a Maintenance,
     pub(crate) kafka_groups: &'a KafkaGroups,
+    pub(crate) transactions: &'a mut crate::transactions::Transactions,
     pub(crate) tier: &'a mut crate::tier::Tier,
 }
 
@@ -435,6 +437,14 @@ impl Admin {
             | R::EvictMember { .. } => {
                 deps.delegate(|groups, deps| groups.on_request(deps, id, session, Request::Wire(request)))
             }
+
+            R::ListTransactions { topic, id: wanted } => {
+                self.list_transactions(ctx, id, session, &topic, wanted)
+            }
+            R::AbortTransaction { id: name, number } => {
+                self.abort_transaction(ctx, id, session, &name, number)
+            }
+            R::DescribeWithheld { topic } => self.describe_withheld(ctx, id, session, &topic),
 
             R::DeleteUser { username } => users::delete(ctx, id, username),
             R::SetRole { username, role } => users::set_role(ctx, id, username, role),

@@ -219,6 +219,14 @@ impl Row {
         self.decide(step, false, true);
     }
 
+    /// An operator's abort, which the producer sees as a timeout. Repeating it changes nothing.
+    pub(crate) fn abort(&mut self, step: &mut Step, number: u64) -> Result<(), Error> {
+        if self.state == State::Open && self.number == number {
+            self.time_out(step);
+        }
+        if number > 0 && self.last_abort == number { Ok(()) } else { Err(Error::NotFound) }
+    }
+
     /// Makes a row safe whose later changes may be lost. An open transaction ends, because it may have more parts
     /// than the row lists. The id gets a new producer id, because any later epoch may have been used.
     pub(crate) fn recover(&mut self, has_commit_marker: bool, now: WallTime) {

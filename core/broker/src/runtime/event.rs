@@ -173,7 +173,8 @@ pub(crate) enum Completion {
     Proposal(tags::Proposal, VnodeResult),
     ClusterProposal(tags::ClusterProposal, ClusterResult),
     Read(tags::read::ReadTag, tags::read::ReadOutcome),
-    Measured(tags::JobTag, tags::groups::Measured),
+    /// What a lower owner has done for a job.
+    Job(tags::JobTag, Box<dyn std::any::Any + Send + Sync>),
     /// A consumer group's position commit.
     Commit(RequestId, Result<(), ProposalError<vnode::Refusal>>),
     /// `confirmed` is false if the read barrier timed out.

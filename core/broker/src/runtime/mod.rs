@@ -155,6 +155,11 @@ impl Runtime {
         self.completions.push_back(completion);
     }
 
+    /// Queues a result for a job, which must be waiting for exactly this type.
+    pub(crate) fn complete_job(&mut self, tag: tags::JobTag, result: impl std::any::Any + Send + Sync) {
+        self.complete(Completion::Job(tag, Box::new(result)));
+    }
+
     /// Has the metadata layer run a step once the current handler has returned.
     pub(crate) fn wake_metadata(&mut self) {
         self.has_metadata_work = true;

@@ -2,6 +2,7 @@
 
 mod admin_order;
 mod admission;
+mod blocked_groups;
 mod census;
 mod commit_bounds;
 mod compaction;

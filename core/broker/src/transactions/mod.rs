@@ -39,6 +39,8 @@ use crate::runtime::{CallResult, InternalEvent, Runtime, VnodeResult};
 use crate::write::Writer;
 use requests::{Response, TransactionWork};
 
+pub(crate) use requests::may_see;
+
 /// The longest time between two checks of an unused id's age.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long the completion of a transaction waits to share a proposal with the next one's beginning. If it is

@@ -11,12 +11,12 @@ use peer::message::transaction::{Answer, IdDigest, Overdue, Part, Question};
 use types::collections::SortedSet;
 use types::keyspace::KeyHash;
 use types::settings::TRANSACTION_TIMEOUT_MS;
-use types::{GroupName, Instant, NodeId, TopicName};
+use types::{GroupName, Instant, NodeId, TopicName, VnodeId};
 
 use super::{AfterBarrier, NO_REQUEST, Transactions, wake};
 use crate::api::event::{CallId, RequestId};
 use crate::api::kafka::transactions::{Change, Error, Op, Producer, Reply, Request, coordinator_topic};
-use crate::api::session::{Operation, Resource, Session};
+use crate::api::session::{Operation, Resource, Role, Session};
 use crate::auth;
 use crate::budget::Table;
 use crate::context::Context;
@@ -26,6 +26,7 @@ use crate::kafka_groups::group_name;
 use crate::kafka_groups::leadership::{TopicOwner, WAITING_MAX};
 use crate::metadata::transaction_row::{Row, State};
 use crate::probe::probe;
+use crate::runtime::tags::JobTag;
 
 /// How long a request waits for the previous transaction's markers. A client's own retry would come later.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
@@ -41,18 +42,22 @@ pub(crate) struct TransactionWork {
 enum Work {
     Client(RequestId, Session, GroupName, Op),
     Peer(NodeId, CallId, Box<Question>),
+    /// With the number of the transaction.
+    Abort(JobTag, Session, GroupName, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Requester {
     Client(RequestId),
     Peer(NodeId, CallId),
+    Job(JobTag),
 }
 
 #[derive(Debug)]
 pub(super) enum Response {
     Client(RequestId, Reply),
     Peer(NodeId, CallId, Answer),
+    Job(JobTag, Result<(), Error>),
 }
 
 impl Transactions {
@@ -92,6 +97,49 @@ impl Transactions {
         self.start(ctx, Work::Peer(node, call, question));
     }
 
+    /// Completes `tag` with a `Result<(), Error>`, once the decision is stored.
+    pub(crate) fn start_abort(
+        &mut self,
+        ctx: &mut Context,
+        tag: JobTag,
+        session: Session,
+        id: GroupName,
+        number: u64,
+    ) {
+        self.start(ctx, Work::Abort(tag, session, id, number));
+    }
+
+    fn abort(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        id: &GroupName,
+        number: u64,
+    ) -> Result<(), Error> {
+        let row = &self.ids.get(id).ok_or(Error::NotFound)?.row;
+        if !may_use(ctx, session, id, row) && !auth::has_role(&ctx.meta, session, Role::Operator) {
+            return Err(Error::Denied);
+        }
+        self.update(ctx, id, |row, step| row.abort(step, number))
+    }
+
+    /// The ids that this node coordinates, in order.
+    pub(crate) fn rows_after(&self, after: Option<GroupName>) -> impl Iterator<Item = (GroupName, &Row)> {
+        let rest = self.ids.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        rest.map(|(id, entry)| (id.clone(), &entry.row))
+    }
+
+    /// The vnodes that this node leads, and of which it has loaded all ids.
+    pub(crate) fn loaded_vnodes(&mut self, ctx: &mut Context) -> SortedSet<VnodeId> {
+        self.follow_leadership(ctx);
+        let mut vnodes = SortedSet::from_iter(ctx.meta.all_vnodes());
+        vnodes.retain(|vnode| ctx.raft.is_ready_leader(*vnode));
+        for (name, _) in self.topics.iter().filter(|(_, topic)| topic.epoch.is_none()) {
+            vnodes.remove(&ctx.meta.vnode_for_name(name));
+        }
+        vnodes
+    }
+
     fn start(&mut self, ctx: &mut Context, work: Work) {
         // No grant decides a peer's question.
         let deadline = ctx.rt.now.plus(PATIENCE);
@@ -101,7 +149,7 @@ impl Transactions {
 
     pub(super) fn run(&mut self, ctx: &mut Context, job: TransactionWork) {
         let (topic, id) = match &job.work {
-            Work::Client(_, _, id, _) => (coordinator_topic(id), Some(id.clone())),
+            Work::Client(_, _, id, _) | Work::Abort(_, _, id, _) => (coordinator_topic(id), Some(id.clone())),
             Work::Peer(.., it) => {
                 (TopicName::transactions(it.producer), self.by_producer.get(&it.producer).cloned())
             }
@@ -119,6 +167,9 @@ impl Transactions {
             Work::Client(to, session, id, op) => {
                 self.execute(ctx, session, id, op).map(|it| Response::Client(*to, it))
             }
+            Work::Abort(tag, session, id, number) => {
+                self.abort(ctx, session, id, *number).map(|()| Response::Job(*tag, Ok(())))
+            }
             Work::Peer(node, call, question) => {
                 self.answer(ctx, id.as_ref(), question).map(|it| Response::Peer(*node, *call, it))
             }
@@ -135,7 +186,7 @@ impl Transactions {
             }
             (Err(Error::Full), Some(id)) => {
                 let user = match &job.work {
-                    Work::Client(_, session, ..) => &session.user,
+                    Work::Client(_, session, ..) | Work::Abort(_, session, ..) => &session.user,
                     Work::Peer(..) => &self.ids[id].row.owner,
                 };
                 ctx.rt.refuse_entry(Table::TransactionalIds, user);
@@ -284,10 +335,9 @@ impl Transactions {
         if self.topics.values().any(|topic| topic.epoch.is_none()) {
             return Err(Error::Unavailable);
         }
-        let rest = self.ids.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        let page =
-            rest.filter(|(id, it)| may_see(ctx, session, id, &it.row)).take(ctx.rt.config.scan_batch_max);
-        Ok(Reply::Listed(page.map(|(id, it)| (id.clone(), it.row.describe(ctx.rt.wall))).collect()))
+        let visible = self.rows_after(after).filter(|(id, row)| may_see(ctx, session, id, row));
+        let page = visible.take(ctx.rt.config.scan_batch_max);
+        Ok(Reply::Listed(page.map(|(id, row)| (id, row.describe(ctx.rt.wall))).collect()))
     }
 }
 
@@ -334,7 +384,7 @@ fn may_use(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool 
     row.owner == session.user || has_grant(ctx, session, id)
 }
 
-fn may_see(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool {
+pub(crate) fn may_see(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool {
     let resource = Resource::TransactionalId(id.as_bytes());
     row.owner == session.user && auth::authorize(ctx, session, Operation::Describe, resource)
         || auth::monitors(ctx, session, resource)
@@ -344,6 +394,7 @@ impl TransactionWork {
     pub(super) fn requester(&self) -> Requester {
         match self.work {
             Work::Client(id, ..) => Requester::Client(id),
+            Work::Abort(tag, ..) => Requester::Job(tag),
             Work::Peer(node, call, _) => Requester::Peer(node, call),
         }
     }
@@ -372,6 +423,7 @@ impl Requester {
         };
         match self {
             Self::Client(id) => Response::Client(id, Reply::Failed(error)),
+            Self::Job(tag) => Response::Job(tag, Err(error)),
             Self::Peer(node, call) => Response::Peer(node, call, answer),
         }
     }
@@ -381,6 +433,7 @@ impl Response {
     pub(super) fn requester(&self) -> Requester {
         match *self {
             Self::Client(id, _) => Requester::Client(id),
+            Self::Job(tag, _) => Requester::Job(tag),
             Self::Peer(node, call, _) => Requester::Peer(node, call),
         }
     }
@@ -388,6 +441,7 @@ impl Response {
     pub(super) fn send(self, ctx: &mut Context) {
         match self {
             Self::Client(id, reply) => ctx.reply(id, reply),
+            Self::Job(tag, result) => ctx.rt.complete_job(tag, result),
             Self::Peer(node, call, answer) => ctx.rt.respond(node, call, Message::TransactionReply(answer)),
         }
     }

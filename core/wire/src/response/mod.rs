@@ -162,6 +162,10 @@ pub enum Payload {
     Backup(crate::backup::Response),
     /// The result of an import step. The steps that have none return `Empty`.
     Import(crate::import::Response),
+    /// Unfinished Kafka transactions.
+    Transactions(Box<crate::transactions::TransactionList>),
+    /// The records that open transactions withhold.
+    Withheld(crate::transactions::Withheld),
     /// One page of deleted topics.
     Trash(crate::trash::TrashPage),
     /// One page of ACL rules.

@@ -41,6 +41,7 @@ mod server;
 mod subscribe;
 mod tier;
 mod topic;
+mod transaction;
 mod trash;
 mod upgrade;
 mod user;
@@ -120,6 +121,9 @@ pub(crate) enum Command {
     /// Kafka's committed offsets.
     #[command(subcommand)]
     Group(group::Command),
+    /// List the open transactions of Kafka producers, and abort one
+    #[command(subcommand)]
+    Transaction(transaction::Command),
     /// Save brokers, TLS and credentials under a name, for all other commands
     ///
     /// Flags override environment variables, which override the profile. With --profile on the command line,
@@ -221,6 +225,7 @@ impl Command {
             Self::Health(args) => run_with_threads(1, Box::pin(health::run(args))),
             Self::Policy(command) => client_command(policy::run(command)),
             Self::Group(command) => client_command(group::run(command)),
+            Self::Transaction(command) => client_command(transaction::run(command)),
             Self::User(command) => client_command(user::run(command)),
             Self::Acl(command) => client_command(acl::run(command)),
             Self::Client(command) => client_command(clients::run(command)),

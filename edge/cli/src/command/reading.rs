@@ -180,10 +180,15 @@ impl<'a> Reading<'a> {
                 Err(error) => outcome = Err(error).context("cannot commit"),
             }
         }
+        let is_at_end =
+            matches!(outcome, Ok(Outcome::Done)) && self.args.limit.is_none() && !consumer.has_many_topics();
         // Nothing depends on this any more: the broker also removes a member whose connection closes.
         let _ = consumer.close().await;
         if let Some(message) = self.pipe.as_ref().filter(|_| output::is_closed()).and_then(Pipe::warning) {
             warn("pipe_closed", &self.args.topic, &message);
+        }
+        if is_at_end {
+            super::transaction::note_withheld(&self.client, &self.args.topic).await;
         }
         self.finish(outcome)
     }

@@ -27,6 +27,7 @@ const TARGET_ARGS: &[&str] = &[
     "group",
     "to_group",
     "member",
+    "transactional_id",
     "range",
     "other_range",
     "segment",

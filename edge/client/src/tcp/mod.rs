@@ -25,6 +25,7 @@ mod stream_consumer;
 mod tier;
 #[cfg(feature = "tls")]
 mod tls;
+mod transactions;
 mod transport;
 
 pub use admin::{GroupReset, ResetTarget};

@@ -81,6 +81,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::CheckAccess
             | ApiKey::ListSegments
             | ApiKey::ListTopics
+            | ApiKey::ListTransactions
             | ApiKey::ListTrash
             | ApiKey::ListUsers
             | ApiKey::ListUsersPage

@@ -24,6 +24,7 @@ mod source;
 mod tier;
 mod topic_list;
 mod topics;
+mod transactions;
 mod trash;
 pub(super) mod undeclared;
 mod upgrade;
@@ -64,6 +65,7 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(tier::routes())
         .merge(topic_list::routes())
         .merge(topics::routes())
+        .merge(transactions::routes())
         .merge(trash::routes())
         .merge(upgrade::routes())
 }

@@ -38,11 +38,11 @@ use crate::payload;
 use crate::read::Stable;
 use crate::read::high_watermark::locate::Location;
 use crate::replica::Source;
+use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::groups::{
     Assessment, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester, Measured,
 };
 use crate::runtime::tags::read::{GroupsRead, ReadTag};
-use crate::runtime::{Completion, ReplicaResponse};
 
 /// Shorter than the RPC timeout of a peer that requested the measurement.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -414,7 +414,7 @@ impl LagTracker {
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         match requester {
             LagRequester::Client { id, .. } => ctx.reply(id, Err(Reason::Unavailable)),
-            LagRequester::Job(tag) => ctx.rt.complete(Completion::Measured(tag, Measured::Unavailable)),
+            LagRequester::Job(tag) => ctx.rt.complete_job(tag, Measured::Unavailable),
             LagRequester::Explain(node, call) => {
                 ctx.rt.respond(node, call, Message::ForwardReply(ForwardReply::NotServed { hint: None }));
             }
@@ -458,7 +458,7 @@ impl LagTracker {
                 query_kafka_group(ctx, key, KafkaQuery::Explain { requester, report });
             }
             LagRequester::Job(tag) => {
-                ctx.rt.complete(Completion::Measured(tag, Measured::Progress(Box::new(assessment.progress))));
+                ctx.rt.complete_job(tag, Measured::Progress(Box::new(assessment.progress)));
             }
             LagRequester::Survey => self.on_group_surveyed(ctx, key, &assessment.progress),
             LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag, assessment.progress),

@@ -218,3 +218,18 @@ fn size_limit_of_a_node_spans_all_vnodes() {
     cluster
         .wait_until("every node fits", |cluster| stored_bytes(cluster).iter().all(|bytes| *bytes <= limit));
 }
+
+#[test]
+fn job_ends_with_its_connection_and_ignores_late_answers() {
+    let (mut cluster, outsider) = cluster_with_outsider(2);
+    cluster.hold(|_, _, message| matches!(message, peer::Message::Job { .. }));
+    let request = cluster.nodes[outsider].send(list(None, 0));
+    cluster
+        .wait_until("the job waits", |cluster| cluster.nodes[outsider].node.admin.jobs.client_count() == 1);
+    cluster.nodes[outsider].step(Event::Disconnected(request.connection));
+    assert_eq!(cluster.nodes[outsider].node.admin.jobs.client_count(), 0);
+    cluster.release();
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.nodes[outsider].reply(request), None);
+    assert_eq!(names(cluster.call(outsider, list(None, 0))).0, TOPICS);
+}

@@ -157,6 +157,15 @@ fn of_wire(request: &R) -> Needs<'_> {
         }
         R::DeleteGroup { topic, group, .. } => to_change_group(Access::DeleteGroup(bytes(group)), topic),
 
+        // Transactions. Their coordinator also checks who owns the id.
+        R::ListTransactions { topic: None, .. } => only(Access::Session),
+        R::ListTransactions { topic, .. } | R::DescribeWithheld { topic } => {
+            on_topic(Describe, topic).reported(KnownTopic)
+        }
+        R::AbortTransaction { id, .. } => {
+            only(Access::OnOrRole(Write, Resource::TransactionalId(bytes(id)), Role::Operator))
+        }
+
         // An explanation describes an outage of its vnode, instead of failing.
         R::Explain(Subject::Range { topic, range }) => {
             on_topic(Describe, topic).range(*range).vnode(Vnode::Nothing)

@@ -18,6 +18,7 @@ const ALERT_TESTS: &str = "deploy/prometheus/alerts.test.yml";
 const TOKEN: &str = "the-scrape-token-of-this-test";
 /// Series that exist only after an error, or once a consumer loses records or is about to, or only with TLS.
 const ABSENT_WHILE_HEALTHY: [&str; 6] = [
+    "malachi_group_blocked_seconds",
     "malachi_group_lost_records",
     "malachi_kafka_errors_total",
     "malachi_tls_certificate_expiry_timestamp_seconds",

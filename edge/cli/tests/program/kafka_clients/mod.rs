@@ -85,6 +85,12 @@ fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
 
 #[test]
 #[ignore = "needs python"]
+fn transaction_that_blocks_a_group_is_found_and_aborted() {
+    python(Fixture::new().with("MALACHI_LAG_STALL_MS", "1000"), "blocked_group");
+}
+
+#[test]
+#[ignore = "needs python"]
 fn running_groups_change_their_protocol_in_both_directions() {
     python(Fixture::new(), "protocol_change");
 }

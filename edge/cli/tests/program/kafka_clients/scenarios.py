@@ -176,6 +176,33 @@ def transactions():
     assert "these topics have transactions: copy" in plan, plan
 
 
+def blocked_group():
+    def listed():
+        return [(row["state"], row["lag"]) for row in json.loads(malachi("group list --json"))]
+
+    malachi("topic create t --partitions 1")
+    malachi("produce t", "0\n")
+    group = Group("g", {"auto.commit.interval.ms": 100})
+    group.join()
+    producer = Producer(BROKER | {"transactional.id": "x", "transaction.timeout.ms": 600_000})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce("t", "1")
+    producer.flush()
+    malachi("produce t", "2\n3\n")
+    poll_until([group], lambda _: listed() == [("blocked", 3)])
+    equal(json.loads(malachi("explain group t g --json"))["verdict"], "blocked")
+    note = run([os.environ["MALACHI"], "consume", "t"], "").stderr
+    assert "withholds up to 3 record(s) of partition 0, from offset 1" in note, note
+    [found] = json.loads(malachi("transaction list --topic t --json"))["items"]
+    equal((found["transactional_id"], found["state"], found["topics"]), ("x", "Ongoing", ["t"]))
+
+    malachi("transaction abort x --yes")
+    poll_until([group], lambda it: len(it.read) >= 3 and listed() == [("caught_up", 0)])
+    equal([it.value() for it in group.read], [b"0", b"2", b"3"])
+    fails(KafkaError._FENCED, producer.commit_transaction)
+
+
 def kinds():
     def describe(topic):
         view = json.loads(malachi(f"topic describe {topic} --json"))

@@ -347,6 +347,9 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::RewindStream { .. }
         | Request::EvictMember { .. }
         | Request::GroupProgress { .. }
+        | Request::ListTransactions { .. }
+        | Request::AbortTransaction { .. }
+        | Request::DescribeWithheld { .. }
         | Request::DescribeLayout { .. }
         | Request::FetchRecord { .. }
         | Request::FetchOffset { .. }

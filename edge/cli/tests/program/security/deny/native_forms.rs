@@ -10,7 +10,7 @@ use wire::request::{ConfigScope, Produce, ProduceBatch, ProduceIdempotent, Routi
 use wire::scan::FetchSpan;
 use wire::{ApiKey, Reason, Request, Response};
 
-use super::Denied::{self, Cluster, Group, Topic};
+use super::Denied::{self, Cluster, Group, Topic, Transaction};
 use super::Outcome;
 use crate::process::raw::{RawClient, text};
 
@@ -36,6 +36,8 @@ const STOPPED: &[(Denied, &str)] = &[
     (Group(Read), "fetch subscribe open_stream commit leave_group"),
     (Group(Read), "create_group reset_group reset_partition skip_record evict_member"),
     (Group(Describe), "describe_group describe_kafka_group group_lag group_progress next_records explain"),
+    (Topic(Describe), "list_transactions describe_withheld"),
+    (Transaction(Write), "abort_transaction"),
     (Group(Delete), "delete_group"),
     (Cluster(Describe), "cluster_status describe_ring list_flags upgrade_status tier_status explain"),
     (Cluster(Describe), "list_users list_users_v2 list_users_page describe_users list_acls list_rules"),
@@ -118,6 +120,7 @@ fn request(key: ApiKey, denied: Denied) -> Request {
         }
         (ApiKey::DefinePolicy, _) => return Request::DefinePolicy { name: text("p"), json: "{}".into() },
         (ApiKey::Tier, _) => wire::tier::Request::BackUpNow.to_bytes(),
+        (_, Transaction(_)) => text("x").to_bytes(),
         (_, Topic(_)) => topic.to_bytes(),
         (_, Group(_)) => (topic, group).to_bytes(),
         _ => Bytes::new(),

@@ -248,6 +248,10 @@ fn role(key: ApiKey) -> Role {
         Key::GroupLag => {
             harmless(|_, to| Wire::GroupLag { topic: to.name(), group: text(GROUP), from_range: 0, max: 0 })
         }
+        Key::ListTransactions => harmless(|_, _| Wire::ListTransactions { topic: None, id: None }),
+        // No transaction has this number. The worlds with transactions have timeouts, which abort in the same way.
+        Key::AbortTransaction => harmless(|_, _| Wire::AbortTransaction { id: text(GROUP), number: 0 }),
+        Key::DescribeWithheld => harmless(|_, to| Wire::DescribeWithheld { topic: to.name() }),
         Key::GroupProgress => harmless(|_, to| Wire::GroupProgress { topic: to.name(), group: text(GROUP) }),
         Key::ClusterStatus => harmless(|_, _| Wire::ClusterStatus { after: None, max: 0 }),
         Key::NodeNames => harmless(|_, _| Wire::NodeNames),
