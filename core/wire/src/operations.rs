@@ -441,6 +441,13 @@ operations! {
     131 "skip_record" SkipRecord { topic: Str, group: Str, id: Str } -> Skipped;
     /// Returns a consumer group's measured state and rates.
     135 "group_progress" GroupProgress { topic: Str, group: Str } -> GroupProgress;
+    /// Lists consumer groups with their last measured states: all, or those with this topic or name.
+    213 "list_group_states" ListGroupStates {
+        topic: Str,
+        group: Str,
+        /// The previous page's `next`.
+        from: Option<Box<(Bytes, Bytes)>>,
+    } -> GroupRows;
     /// Lists the oldest unfinished Kafka transactions: all, or those with this topic or transactional id.
     210 "list_transactions" ListTransactions { topic: Str, id: Str } -> Transactions;
     /// Aborts the transaction with this `number`, as its timeout would.
@@ -543,7 +550,7 @@ mod tests {
                 .chain(180..=185)
                 .chain(192..=196)
                 .chain(200..=202)
-                .chain(210..=212)
+                .chain(210..=213)
                 .collect::<Vec<_>>()
         );
     }

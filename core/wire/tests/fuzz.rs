@@ -213,6 +213,9 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::ListTransactions => Request::ListTransactions { topic: a, id: b },
         ApiKey::AbortTransaction => Request::AbortTransaction { id: a, number: x },
         ApiKey::DescribeWithheld => Request::DescribeWithheld { topic: a },
+        ApiKey::ListGroupStates => {
+            Request::ListGroupStates { topic: a, group: b, from: c.zip(d).map(Box::new) }
+        }
         ApiKey::GroupProgress => Request::GroupProgress { topic: a, group: b },
         ApiKey::GroupLag => Request::GroupLag { topic: a, group: b, from_range: x, max: n },
         ApiKey::UnlockUser => Request::UnlockUser { username: a, address: b },

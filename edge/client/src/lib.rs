@@ -65,9 +65,9 @@ pub use wire::request::{
 };
 pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,
-    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, Hello, KafkaGroup, KafkaMember, MemberClient,
-    MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged, NodeHealth, NodeState, Page, Preview,
-    RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing,
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupState, Hello, KafkaGroup, KafkaMember,
+    MemberClient, MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged, NodeHealth, NodeState, Page,
+    Preview, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing,
     ReplicaHealth, ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo,
     TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage,
     UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,

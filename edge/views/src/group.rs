@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use utoipa::ToSchema;
 use wire::request::Subject;
-use wire::response::{self, GroupInfo, GroupLag, GroupProgress, MemberInfo};
+use wire::response::{self, GroupInfo, GroupLag, GroupProgress, GroupRow, MemberInfo};
 
 use crate::explain::facts;
 use crate::{Source, lossy, wire_name};
@@ -265,31 +265,85 @@ pub struct GroupSummary {
     pub progress: Progress,
 }
 
-impl GroupSummary {
-    pub fn new(
-        topic: &str,
-        group: &[u8],
-        info: Option<&GroupInfo>,
-        lag: Option<&GroupLag>,
-        progress: Option<&GroupProgress>,
-    ) -> Self {
+impl From<&GroupRow> for GroupSummary {
+    fn from(row: &GroupRow) -> Self {
+        let progress = row.progress.as_ref();
         Self {
-            topic: topic.to_owned(),
-            group: lossy(group),
-            id: id_of(group),
-            members: info.map(|info| info.members.len()),
-            lag: lag.map(|lag| lag.records),
-            lag_exact: lag.is_some_and(|lag| lag.exact),
-            oldest_age_ms: lag.and_then(|lag| lag.oldest_ms),
-            progress: Progress::new(progress, lag),
+            topic: row.topic.clone(),
+            group: lossy(&row.group),
+            id: id_of(&row.group),
+            members: row.members.map(|count| count as usize),
+            lag: progress.map(|progress| progress.lag),
+            lag_exact: progress.is_some_and(|progress| progress.lag_exact),
+            oldest_age_ms: row.oldest_ms,
+            progress: Progress::new(progress, None),
         }
     }
+}
 
-    /// A row with only what the coordinator has last measured.
-    pub fn measured(topic: &str, group: &[u8], progress: Option<&GroupProgress>) -> Self {
-        let lag = progress.map(|it| it.lag);
-        let lag_exact = progress.is_some_and(|it| it.lag_exact);
-        Self { lag, lag_exact, ..Self::new(topic, group, None, None, progress) }
+/// A consumer group with all the topics that it reads.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ConsumerGroup {
+    /// The name, with U+FFFD for bytes that are not UTF-8.
+    pub group: String,
+    /// Stands for the group in a URL, whatever bytes its name has.
+    pub id: String,
+    /// The worst of its topics' states.
+    pub state: GroupState,
+    /// The most members that read any one topic.
+    #[schema(required)]
+    pub members: Option<usize>,
+    /// The sum over the topics that have been measured.
+    #[schema(required)]
+    pub lag: Option<u64>,
+    pub lag_exact: bool,
+    #[schema(required)]
+    pub oldest_age_ms: Option<u64>,
+    #[schema(required)]
+    pub committed_records_per_s: Option<f64>,
+    #[schema(required)]
+    pub retention_headroom_ms: Option<u64>,
+    /// Sorted by name.
+    pub topics: Vec<GroupSummary>,
+}
+
+impl ConsumerGroup {
+    /// `rows` are those of one group.
+    pub fn new(rows: &[GroupRow]) -> Self {
+        let sum = GroupSummary::from(&total(rows));
+        Self {
+            group: sum.group,
+            id: sum.id,
+            state: sum.progress.state,
+            members: sum.members,
+            lag: sum.lag,
+            lag_exact: sum.lag_exact,
+            oldest_age_ms: sum.oldest_age_ms,
+            committed_records_per_s: sum.progress.committed_records_per_s,
+            retention_headroom_ms: sum.progress.retention_headroom_ms,
+            topics: rows.iter().map(GroupSummary::from).collect(),
+        }
+    }
+}
+
+/// Adds up the rows of one group. A topic that has not been measured keeps it from looking healthy.
+pub fn total(rows: &[GroupRow]) -> GroupRow {
+    let unknown = GroupProgress::default();
+    let all = Vec::from_iter(rows.iter().map(|row| row.progress.as_ref().unwrap_or(&unknown)));
+    let progress = GroupProgress {
+        state: all.iter().map(|topic| topic.state).max().unwrap_or_default(),
+        lag: all.iter().map(|topic| topic.lag).fold(0, u64::saturating_add),
+        lag_exact: all.iter().all(|topic| topic.lag_exact),
+        commit_rate: all.iter().filter_map(|topic| topic.commit_rate).reduce(u64::saturating_add),
+        retention_headroom_ms: all.iter().filter_map(|topic| topic.retention_headroom_ms).min(),
+        ..GroupProgress::default()
+    };
+    GroupRow {
+        group: rows.first().map(|row| row.group.clone()).unwrap_or_default(),
+        topic: String::new(),
+        members: rows.iter().filter_map(|row| row.members).max(),
+        progress: rows.iter().any(|row| row.progress.is_some()).then_some(progress),
+        oldest_ms: rows.iter().filter_map(|row| row.oldest_ms).max(),
     }
 }
 
@@ -323,7 +377,7 @@ pub struct MemberEvicted {
 /// and browsers resolve `%2E%2E` like `..`.
 pub fn id_of(name: &[u8]) -> String {
     let is_plain = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte));
-    if is_plain && !name.starts_with(b".") {
+    if is_plain && !name.is_empty() && !name.starts_with(b".") {
         lossy(name)
     } else {
         format!("{ENCODED}{}", URL_SAFE_NO_PAD.encode(name))
@@ -358,6 +412,20 @@ fn capped(estimate: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn group_is_as_bad_as_its_worst_topic_even_an_unmeasured_one() {
+        let row = |state, lag| GroupRow {
+            progress: Some(GroupProgress { state, lag, lag_exact: true, ..GroupProgress::default() }),
+            ..GroupRow::default()
+        };
+        let sum = |other| {
+            let group = ConsumerGroup::new(&[row(response::GroupState::Progressing, 2), other]);
+            (group.state, group.lag, group.lag_exact)
+        };
+        assert_eq!(sum(row(response::GroupState::Blocked, 5)), (GroupState::Blocked, Some(7), true));
+        assert_eq!(sum(GroupRow::default()), (GroupState::Unknown, Some(2), false));
+    }
 
     #[test]
     fn any_name_has_an_id_that_needs_no_escaping() {

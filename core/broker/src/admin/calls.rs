@@ -9,6 +9,7 @@ use types::NodeId;
 use super::Admin;
 use super::job::Job;
 use super::kafka::native_members::FindMembers;
+use super::overview::group_states::AskFigures;
 use crate::api::event::CallId;
 use crate::context::Context;
 use crate::jobs::calls::{Call, serve};
@@ -25,6 +26,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         super::transactions::FindWithheld::KIND => {
             serve::<super::transactions::FindWithheld>(job, body).await
         }
+        AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,
         _ => None,

@@ -397,6 +397,16 @@ impl Admin {
             }
 
             R::ListGroups { topic, after, max } => inspect::list_groups(ctx, session, &topic, &after, max),
+            R::ListGroupStates { topic, group, from } => {
+                let question = overview::group_states::ListKeys::new(
+                    &ctx.meta,
+                    session,
+                    &topic,
+                    &group,
+                    from.as_deref(),
+                )?;
+                self.serve_in_share(id, session, move |job| overview::group_states::list(job, question))
+            }
             R::DescribeGroup { topic, group } => {
                 let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
                 deps.delegate(|groups, deps| groups.describe_group(deps, id, key))

@@ -173,6 +173,14 @@ impl KafkaGroups {
         self.groups.get(name).filter(|group| group.exists())
     }
 
+    /// 0 unless this node coordinates the group.
+    pub(crate) fn subscriber_count(&self, group: &GroupName, topic: &TopicName) -> usize {
+        self.groups
+            .get(group)
+            .and_then(|group| group.machine.roster().subscribers().get(topic))
+            .map_or(0, |count| *count)
+    }
+
     /// The groups that this node coordinates, sorted by name, with their number of members on each topic.
     pub(crate) fn subscribers_after(
         &self,

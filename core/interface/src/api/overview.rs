@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use types::collections::SortedMap;
 use types::{Codec, GroupName, TopicId, TopicName, VnodeId, WallTime};
-use wire::response::{GroupProgress, TopicKind, TopicSummary};
+use wire::response::{GroupProgress, GroupRow, TopicKind, TopicSummary};
 
 /// Samples of its activity that a node keeps.
 pub const ACTIVITY_SAMPLES_MAX: usize = 900;
@@ -119,6 +119,28 @@ pub struct GroupFigures {
     pub progress: Option<GroupProgress>,
     /// See [`LagSample::oldest_ms`].
     pub oldest_ms: Option<u64>,
+}
+
+impl GroupFigures {
+    /// Adds another node's figures for the same group and topic.
+    pub fn include(&mut self, other: Self) {
+        let members = self.members.saturating_add(other.members);
+        if other.is_led && (!self.is_led || other.progress.is_some()) {
+            *self = other;
+        }
+        self.members = members;
+    }
+
+    #[must_use]
+    pub fn into_row(self, topic: &[u8], group: &[u8]) -> GroupRow {
+        GroupRow {
+            group: Bytes::copy_from_slice(group),
+            topic: String::from_utf8_lossy(topic).into_owned(),
+            members: self.is_led.then_some(self.members),
+            progress: self.progress,
+            oldest_ms: self.oldest_ms,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]

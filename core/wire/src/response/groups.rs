@@ -17,6 +17,28 @@ pub struct GroupNames {
     pub more: bool,
 }
 
+/// One page of consumer groups, with a row for each of their topics.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct GroupRows {
+    /// Sorted by group and then by topic.
+    pub rows: Vec<GroupRow>,
+    /// The group and the topic at which the next page starts, if there is one.
+    pub next: Option<(Bytes, Bytes)>,
+}
+
+/// What was last measured of a consumer group on one topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct GroupRow {
+    pub group: Bytes,
+    pub topic: String,
+    /// `None` if the coordinator did not answer.
+    pub members: Option<u32>,
+    /// `None` until it has been measured.
+    pub progress: Option<GroupProgress>,
+    /// See [`GroupLag::oldest_ms`].
+    pub oldest_ms: Option<u64>,
+}
+
 /// A consumer group's members and total lag.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct GroupInfo {

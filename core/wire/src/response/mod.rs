@@ -32,8 +32,8 @@ pub use cluster::{
     ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, Resharding, RingPage, RingStep, VnodeInfo,
 };
 pub use groups::{
-    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup, KafkaMember, MemberClient,
-    MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupRows, GroupState, KafkaGroup, KafkaMember,
+    MemberClient, MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
 };
 pub use hello::Hello;
 pub use inspect::{Explanation, RemoteInfo, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
@@ -162,6 +162,8 @@ pub enum Payload {
     Backup(crate::backup::Response),
     /// The result of an import step. The steps that have none return `Empty`.
     Import(crate::import::Response),
+    /// One page of consumer groups with their states.
+    GroupRows(Box<GroupRows>),
     /// Unfinished Kafka transactions.
     Transactions(Box<crate::transactions::TransactionList>),
     /// The records that open transactions withhold.

@@ -3,18 +3,23 @@
 use std::process::ExitCode;
 
 use bytes::Bytes;
-use client::{Client, Error, GroupInfo, GroupLag, GroupReset, Reason, ResetTarget, topic_setup};
+use client::{
+    Client, Error, GroupInfo, GroupLag, GroupProgress, GroupReset, GroupRow, Reason, ResetTarget, topic_setup,
+};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
-use views::group::{Group, GroupDeleted, GroupSummary, Member, MemberEvicted, name_of};
+use views::group::{ConsumerGroup, Group, GroupDeleted, GroupSummary, Member, MemberEvicted, name_of};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
-use crate::print::{self, Progress, Table};
+use crate::print::{self, Table};
 use crate::source::Remote;
 use crate::units;
 
-/// Topics or groups that `group list` queries at a time.
+/// `group list` measures up to this many rows itself. A longer list shows the coordinators' last measurements.
+const MEASURED_ROWS_MAX: usize = 100;
+const TOPICS_NAMED_MAX: usize = 4;
+/// Rows that `group list` measures at a time.
 const QUERIES_IN_FLIGHT: usize = 16;
 
 /// Subcommands of `group`.
@@ -56,6 +61,12 @@ pub(crate) enum Command {
 pub(crate) struct List {
     /// Topic name (default: all topics)
     topic: Option<String>,
+    /// List only this group, with a row for each of its topics
+    #[arg(long)]
+    group: Option<String>,
+    /// Print a row for each topic of each group
+    #[arg(long)]
+    by_topic: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -156,63 +167,62 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 /// Prints every group that can be listed, and then fails if anything is missing from the table.
 async fn list(args: List) -> anyhow::Result<()> {
     let client = &args.connect.open(connect::ADMIN).await?;
-    let mut progress = Progress::of("measuring lag");
-    let topics = match &args.topic {
-        Some(topic) => vec![topic.clone()],
-        None => client.topics("").await?.iter().map(|topic| print::lossy(&topic.name)).collect(),
-    };
-    let mut groups = Vec::new();
-    let mut rows = Vec::new();
-    let mut outcome = Ok(());
-    let mut listed = stream::iter(&topics)
-        .map(|topic| async move { (topic, client.groups(topic).await) })
-        .buffered(QUERIES_IN_FLIGHT);
-    while let Some((topic, names)) = listed.next().await {
-        match names {
-            Ok(names) => groups.extend(names.into_iter().map(|name| (topic, name))),
-            Err(error) if args.topic.is_some() => return Err(error.into()),
-            Err(error) if is_hidden(&error) => {}
-            Err(error) => {
-                outcome = Err(anyhow::Error::from(error).context(format!("topic {topic:?} is not listed")))
-            }
-        }
+    let group = args.group.as_deref().map(name_of);
+    let mut rows = client.group_states(args.topic.as_deref(), group.as_deref()).await?;
+    if rows.len() <= MEASURED_ROWS_MAX {
+        stream::iter(&mut rows).for_each_concurrent(QUERIES_IN_FLIGHT, |row| refresh(client, row)).await;
     }
-    let mut measured = stream::iter(&groups)
-        .map(|(topic, name)| async move {
-            (topic, name, measure(client, topic, name).await, client.group_progress(topic, name).await.ok())
-        })
-        .buffered(QUERIES_IN_FLIGHT);
-    while let Some((topic, name, result, state)) = measured.next().await {
-        match result {
-            Ok((info, lag)) => {
-                rows.push(GroupSummary::new(topic, name, Some(&info), Some(&lag), state.as_ref()))
-            }
-            Err(error) if is_hidden(&error) => {}
-            Err(error) => {
-                rows.push(GroupSummary::new(topic, name, None, None, None));
-                outcome = outcome.and(Err(anyhow::Error::from(error).context("some lag is unknown")));
-            }
-        }
-        progress.set(rows.len() as u64, groups.len() as u64);
+    if args.by_topic || args.topic.is_some() || args.group.is_some() {
+        let summaries = Vec::from_iter(rows.iter().map(GroupSummary::from));
+        if args.json { print::json(&summaries) } else { print_by_topic(summaries) }?;
+    } else {
+        let groups = Vec::from_iter(rows.chunk_by(|a, b| a.group == b.group).map(ConsumerGroup::new));
+        if args.json { print::json(&groups) } else { print_groups(groups) }?;
     }
-    progress.finish();
-    if args.json { print::json(&rows) } else { print_list(rows) }?;
-    outcome
+    if rows.iter().any(|row| row.members.is_none()) {
+        return Err(failure::error(
+            Reason::Unavailable,
+            "some lag is unknown, because a coordinator did not answer",
+        ));
+    }
+    Ok(())
 }
 
-/// Whether a listed topic or group has been deleted since, or is closed to this user.
-fn is_hidden(error: &Error) -> bool {
-    matches!(error.reason(), Some(Reason::NoSuchTopic | Reason::NoSuchGroup | Reason::PermissionDenied))
+/// Measures the group now. If that fails, the row keeps the last measurement.
+async fn refresh(client: &Client, row: &mut GroupRow) {
+    let Ok(lag) = client.group_lag(&row.topic, &row.group).await else { return };
+    let measured = client.group_progress(&row.topic, &row.group).await.ok();
+    let progress = measured.or(row.progress.take()).unwrap_or_default();
+    row.progress = Some(GroupProgress { lag: lag.records, lag_exact: lag.exact, ..progress });
+    row.oldest_ms = lag.oldest_ms;
 }
 
-fn print_list(rows: Vec<GroupSummary>) -> std::io::Result<()> {
-    let mut table = Table::new(&["TOPIC", "GROUP", "MEMBERS", "LAG", "OLDEST UNREAD", "STATE"]);
-    for row in rows {
-        // An old name that cannot be printed or typed is listed by its id, which the other subcommands accept.
-        let is_printable = name_of(&row.id) == print::printable(&row.group);
+fn print_groups(groups: Vec<ConsumerGroup>) -> std::io::Result<()> {
+    let mut table = Table::new(&["GROUP", "TOPICS", "MEMBERS", "LAG", "OLDEST UNREAD", "STATE"]);
+    for group in groups {
+        let mut topics =
+            Vec::from_iter(group.topics.iter().take(TOPICS_NAMED_MAX).map(|row| row.topic.clone()));
+        if group.topics.len() > TOPICS_NAMED_MAX {
+            topics.push(format!("+{} more", group.topics.len() - TOPICS_NAMED_MAX));
+        }
         table.row(vec![
+            name_cell(group.group, group.id),
+            topics.join(","),
+            or_dash(group.members.map(|count| count.to_string())),
+            or_dash(group.lag.map(|lag| lag_cell(lag, group.lag_exact))),
+            or_dash(group.oldest_age_ms.map(units::duration_cell)),
+            group.state.name().to_owned(),
+        ]);
+    }
+    table.print("(no groups)")
+}
+
+fn print_by_topic(rows: Vec<GroupSummary>) -> std::io::Result<()> {
+    let mut table = Table::new(&["GROUP", "TOPIC", "MEMBERS", "LAG", "OLDEST UNREAD", "STATE"]);
+    for row in rows {
+        table.row(vec![
+            name_cell(row.group, row.id),
             row.topic,
-            if is_printable { row.group } else { row.id },
             or_dash(row.members.map(|count| count.to_string())),
             or_dash(row.lag.map(|lag| lag_cell(lag, row.lag_exact))),
             or_dash(row.oldest_age_ms.map(units::duration_cell)),
@@ -220,6 +230,11 @@ fn print_list(rows: Vec<GroupSummary>) -> std::io::Result<()> {
         ]);
     }
     table.print("(no groups)")
+}
+
+/// A name that cannot be printed or typed is listed by its id, which the other subcommands accept.
+fn name_cell(name: String, id: String) -> String {
+    if name_of(&id) == print::printable(&name) { name } else { id }
 }
 
 pub(super) async fn measure(

@@ -117,7 +117,7 @@ pub(crate) enum Command {
     Policy(policy::Command),
     /// List, describe, create, reset and delete consumer groups
     ///
-    /// Unlike in Kafka, a consumer group belongs to one topic. Its committed position is the equivalent of
+    /// A consumer group has a committed position in each topic that it reads, which is the equivalent of
     /// Kafka's committed offsets.
     #[command(subcommand)]
     Group(group::Command),

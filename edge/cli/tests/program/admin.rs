@@ -78,7 +78,7 @@ fn groups_are_listed_and_described() {
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\nb\nc\n")));
     run_ok(&fake, &["consume", "t", "--group", "workers", "--limit", "2"]);
     run_ok(&fake, &["consume", "t", "--group", "audit"]);
-    assert!(run_ok(&fake, &["group", "list", "t"]).ends_with("\nt\tworkers\t1\t1\t1500\tunknown\n"));
+    assert!(run_ok(&fake, &["group", "list", "t"]).ends_with("\nworkers\tt\t1\t1\t1500\tunknown\n"));
     let described = run_ok(&fake, &["group", "describe", "t", "workers"]);
     assert_eq!(
         described,

@@ -177,7 +177,8 @@ fn groups_are_listed_together_and_get_a_range_for_each_member() {
             r#"no such group "biling" on topic "a". Did you mean "billing"?"#,
         );
     }
-    prints(fixture, "group list", "a\tbilling\t0\t0\t-\tcaught_up\nb\taudit\t0\t2\t");
+    prints(fixture, "group list", "audit\tb\t0\t2\t");
+    prints(fixture, "group list", "\nbilling\ta\t0\t0\t-\tcaught_up\n");
     fails(fixture, "group reset a billing", "required");
     fails(fixture, "group reset a billing --to-time 1700000000", "ambiguous");
     prints(fixture, "group reset a billing --to-time 1h", "lag 0 before, 3 after");

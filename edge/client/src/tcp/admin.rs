@@ -6,8 +6,8 @@ use bytes::Bytes;
 use types::TopicId;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
-    Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, KafkaGroup, NextRecord, NextRecords, RangeInfo,
-    TopicInfo, TopicSummaries, TopicSummary, UserDetails, UserDetailsPage, UserPage, UserV2,
+    Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, KafkaGroup, NextRecord, NextRecords,
+    RangeInfo, TopicInfo, TopicSummaries, TopicSummary, UserDetails, UserDetailsPage, UserPage, UserV2,
 };
 use wire::trash::TrashPage;
 use wire::{Payload, Reason, Request, Str};
@@ -278,6 +278,32 @@ impl Client {
         match self.call(Request::DescribeKafkaGroup { topic: text(topic), group: string(group) }).await? {
             Payload::KafkaGroup(group) => Ok(group.map(|group| *group)),
             _ => Err(unexpected_payload()),
+        }
+    }
+
+    /// Returns the last measured states of all consumer groups, or of those with this topic or name. A group has a
+    /// row for each of its topics. They are sorted by group and then by topic.
+    pub async fn group_states(
+        &self,
+        topic: Option<&str>,
+        group: Option<&[u8]>,
+    ) -> Result<Vec<GroupRow>, Error> {
+        let mut rows = Vec::new();
+        let mut from: Option<(Bytes, Bytes)> = None;
+        loop {
+            let request = Request::ListGroupStates {
+                topic: topic.and_then(text),
+                group: group.and_then(string),
+                from: from.clone().map(Box::new),
+            };
+            let Payload::GroupRows(page) = self.call(request).await? else {
+                return Err(unexpected_payload());
+            };
+            rows.extend(page.rows);
+            if !has_next_page(page.next.is_some(), from.as_ref(), page.next.as_ref())? {
+                return Ok(rows);
+            }
+            from = page.next;
         }
     }
 

@@ -74,6 +74,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::GroupProgress
             | ApiKey::ListAcls
             | ApiKey::ListFlags
+            | ApiKey::ListGroupStates
             | ApiKey::ListGroups
             | ApiKey::ListPartitions
             | ApiKey::ListPolicies

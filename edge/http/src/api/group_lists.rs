@@ -2,27 +2,33 @@
 //!
 //! The figures are those of the coordinators' last measurements, so a request measures nothing.
 
+use std::collections::BTreeMap;
+
 use broker::api::overview::{self, GroupFigures, LagSample, Poll, Subject, group_key, split_group_key};
+use bytes::Bytes;
 use serde::Deserialize;
 use types::{GroupName, TopicName};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::group::{GroupSummary, name_of};
+use views::group::{ConsumerGroup, GroupSummary, id_of, name_of, total};
 use views::history::{LagHistory, LagPoint};
-use views::{SortedPage, wire_name};
-use wire::response::GroupProgress;
+use views::{Missing, SortedPage, wire_name};
+use wire::response::{GroupProgress, GroupRow};
 use wire::{Reason, Request};
 
 use super::groups::GroupPath;
 use super::listing::{Lister, Order, Selection, SortKey, merge, missing};
 use super::params::{Paging, Prefix, TopicPath};
+use super::source::ask;
 use super::{ApiError, Caller, Json, Path, Query, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
         .routes(routes!(list_topic_groups))
         .routes(routes!(list_groups))
+        .routes(routes!(list_consumer_groups))
+        .routes(routes!(describe_consumer_group))
         .routes(routes!(get_lag_history))
 }
 
@@ -34,7 +40,7 @@ struct Sorting {
     #[serde(default)]
     #[param(inline)]
     sort: Sort,
-    /// List only the groups that have lost records, are stalled or fall behind.
+    /// List only the groups that have lost records, are stalled or blocked, or fall behind.
     #[serde(default)]
     in_trouble: bool,
 }
@@ -104,6 +110,66 @@ async fn list_groups(
     list(&mut caller, &lister, &sorting, |group| format!("{}/{}", group.topic, group.id)).await.map(Json)
 }
 
+/// List consumer groups with their topics
+///
+/// Has one item for each group, so `sort=name` is by the group's name. `search` also finds a group by its topics.
+#[utoipa::path(
+    get, path = "/api/v1/consumer-groups", tag = "groups",
+    params(Sorting, Selection, Paging),
+    responses((status = 200, description = "One page of groups", body = SortedPage<ConsumerGroup>)),
+)]
+async fn list_consumer_groups(
+    mut caller: Caller,
+    Query(sorting): Query<Sorting>,
+    Query(selection): Query<Selection>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<SortedPage<ConsumerGroup>>, ApiError> {
+    let lister =
+        Lister::new((Subject::Groups(None), "", false), &selection, sorting.sort.key(), &paging, name_of)?;
+    let (rows, missing) = gather(&mut caller, &lister).await?;
+    let mut groups: BTreeMap<Bytes, Vec<GroupRow>> = BTreeMap::new();
+    for (_, row) in rows {
+        groups.entry(row.group.clone()).or_default().push(row);
+    }
+    let groups = groups.into_iter().filter_map(|(name, rows)| {
+        let sum = total(&rows);
+        let is_found = rows.iter().any(|row| lister.listing.selects(&group_key(&row.topic, &name)));
+        (is_found && sorting.admits(&sum)).then(|| (name, sorting.sort.figure(&sum), rows))
+    });
+    lister.page(missing, groups, |name, rows| (id_of(name), ConsumerGroup::new(&rows))).map(Json)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct NamePath {
+    /// The group's name, or its `id` from a list of groups.
+    group: String,
+}
+
+/// Get a consumer group with its topics
+#[utoipa::path(
+    get, path = "/api/v1/consumer-groups/{group}", tag = "groups",
+    params(NamePath),
+    responses((status = 200, description = "The topics in which the group has committed", body = ConsumerGroup)),
+)]
+async fn describe_consumer_group(
+    mut caller: Caller,
+    Path(NamePath { group }): Path<NamePath>,
+) -> Result<Json<ConsumerGroup>, ApiError> {
+    let mut rows: Vec<GroupRow> = Vec::new();
+    let mut from = None;
+    loop {
+        let request = Request::ListGroupStates { topic: None, group: Some(name_of(&group)), from };
+        let page = ask!(caller, request, GroupRows)?;
+        rows.extend(page.rows);
+        from = page.next.map(Box::new);
+        if from.is_none() {
+            break;
+        }
+    }
+    if rows.is_empty() { Err(Reason::NoSuchGroup.into()) } else { Ok(Json(ConsumerGroup::new(&rows))) }
+}
+
 /// `name` gives what stands for a row in the page's `next`.
 async fn list(
     caller: &mut Caller,
@@ -111,32 +177,35 @@ async fn list(
     sorting: &Sorting,
     name: impl Fn(&GroupSummary) -> String,
 ) -> Result<SortedPage<GroupSummary>, ApiError> {
+    let (mut rows, missing) = gather(caller, lister).await?;
+    rows.retain(|(key, row)| lister.listing.selects(key) && sorting.admits(row));
+    let rows = rows.into_iter().map(|(key, row)| (key, sorting.sort.figure(&row), row));
+    lister.page(missing, rows, |_, row| {
+        let summary = GroupSummary::from(&row);
+        (name(&summary), summary)
+    })
+}
+
+/// A row for each group and topic, in the order of their [`group_key`].
+async fn gather(caller: &mut Caller, lister: &Lister) -> Result<(Vec<(Bytes, GroupRow)>, Missing), ApiError> {
     let [rows, answers] = lister.gather(caller).await?;
-    let add = |sum: &mut GroupFigures, figures: GroupFigures| {
-        let members = sum.members.saturating_add(figures.members);
-        if figures.is_led && (!sum.is_led || figures.progress.is_some()) {
-            *sum = figures;
-        }
-        sum.members = members;
-    };
-    let mut groups = merge(&answers, |figures: &GroupFigures| figures.key.clone(), add)?;
+    let mut groups = merge(&answers, |figures: &GroupFigures| figures.key.clone(), GroupFigures::include)?;
     groups.retain(|key, figures| figures.is_new || rows.rows.contains_key(key));
     for key in rows.rows.keys() {
         groups.entry(key.clone()).or_default();
     }
-    let is_in_trouble = |it: &GroupFigures| it.progress.as_ref().is_some_and(|it| it.state.is_trouble());
-    groups.retain(|key, figures| {
-        lister.listing.selects(key) && (!sorting.in_trouble || is_in_trouble(figures))
+    let joined = groups.into_iter().map(|(key, figures)| {
+        let (topic, group) = split_group_key(&key);
+        let row = figures.into_row(topic, group);
+        (key, row)
     });
-    let groups = groups.into_iter().map(|(key, figures)| (key, sorting.sort.figure(&figures), figures));
-    lister.page(missing(&[&rows, &answers]), groups, |key, figures| {
-        let (topic, group) = split_group_key(key);
-        let topic = String::from_utf8_lossy(topic);
-        let members = figures.is_led.then_some(figures.members as usize);
-        let summary = GroupSummary::measured(&topic, group, figures.progress.as_ref());
-        let summary = GroupSummary { members, oldest_age_ms: figures.oldest_ms, ..summary };
-        (name(&summary), summary)
-    })
+    Ok((joined.collect(), missing(&[&rows, &answers])))
+}
+
+impl Sorting {
+    fn admits(&self, row: &GroupRow) -> bool {
+        !self.in_trouble || row.progress.as_ref().is_some_and(|progress| progress.state.is_trouble())
+    }
 }
 
 impl Sort {
@@ -148,7 +217,7 @@ impl Sort {
         }
     }
 
-    fn figure(self, figures: &GroupFigures) -> Option<u128> {
+    fn figure(self, figures: &GroupRow) -> Option<u128> {
         let unknown = GroupProgress::default();
         let known = figures.progress.as_ref();
         let figure = match self {

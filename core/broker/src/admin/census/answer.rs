@@ -34,6 +34,7 @@ fn decode(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>> {
         group_offsets::TopicsOf::KIND => begin::<group_offsets::TopicsOf>(body),
         group_offsets::GroupsOf::KIND => begin::<group_offsets::GroupsOf>(body),
         overview::Query::KIND => begin::<overview::Query>(body),
+        overview::group_states::ListKeys::KIND => begin::<overview::group_states::ListKeys>(body),
         trash::Query::KIND => begin::<trash::Query>(body),
         _ => None,
     }

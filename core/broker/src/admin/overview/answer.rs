@@ -18,7 +18,7 @@ use crate::runtime::scan::{Scan, Visit};
 
 const ANSWER_BYTES_MAX: usize = limits::RAFT_COMMAND_BYTES_MAX / 2;
 /// A group's figures cost as much as this many items of a scan.
-const GROUP_COST: usize = 4;
+pub(super) const GROUP_COST: usize = 4;
 
 #[derive(Debug)]
 struct OverviewScan {
@@ -157,16 +157,19 @@ fn add_group(deps: &Deps<'_>, session: &Session, key: &GroupKey, is_new: bool, o
     if !shows_group(deps.ctx, session, &topic.name, &key.group) {
         return;
     }
-    let progress = deps.groups.group_progress(key).cloned().or_else(|| estimate(deps, key));
-    let figures = GroupFigures {
-        key: group_key(topic.name.as_str(), key.group.as_bytes()),
+    let name = group_key(topic.name.as_str(), key.group.as_bytes());
+    GroupFigures { key: name, is_new, ..coordinated_figures(deps, key) }.encode_to(out);
+}
+
+/// The figures of a group whose topic's vnode this node leads, without their key.
+pub(super) fn coordinated_figures(deps: &Deps<'_>, key: &GroupKey) -> GroupFigures {
+    GroupFigures {
         members: count(deps.groups.coordinator().member_count(key)),
         is_led: true,
-        is_new,
-        progress,
+        progress: deps.groups.group_progress(key).cloned().or_else(|| estimate(deps, key)),
         oldest_ms: deps.groups.lag_samples(key).and_then(|samples| samples.back()?.oldest_ms),
-    };
-    figures.encode_to(out);
+        ..GroupFigures::default()
+    }
 }
 
 /// The lag of a group that awaits its first measurement, if that is cheap and needs no other node.

@@ -5,6 +5,7 @@
 //! names the vnodes and nodes that did not answer.
 
 mod answer;
+pub(super) mod group_states;
 mod rows;
 
 use std::collections::VecDeque;

@@ -54,6 +54,12 @@ fn group_is_blocked_in_every_report_until_the_transaction_is_aborted() {
     for node in 0..3 {
         assert_eq!(progress(&mut cluster, node).state, GroupState::Blocked);
         assert_eq!(as_explanation(cluster.call(node, explain_group("g"))).cause, "blocked");
+        let reply = cluster.call(node, R::ListGroupStates { topic: None, group: None, from: None });
+        let Reply::Ok(Payload::GroupRows(page)) = reply else { panic!("{reply:?}") };
+        assert_eq!(
+            page.rows[0].progress.as_ref().map(|row| (row.state, row.lag)),
+            Some((GroupState::Blocked, 3))
+        );
         let reply = cluster.call(node, R::DescribeWithheld { topic: name("t") });
         let Reply::Ok(Payload::Withheld(withheld)) = reply else { panic!("{reply:?}") };
         let rows =

@@ -63,7 +63,7 @@ fn of_wire(request: &R) -> Needs<'_> {
         R::SeekTime { topic, .. } => to_seek(topic),
 
         // Descriptions of topics. A list leaves out what the session may not see.
-        R::ListTopics { .. } | R::ListTrash { topic: None, .. } => {
+        R::ListTopics { .. } | R::ListTrash { topic: None, .. } | R::ListGroupStates { topic: None, .. } => {
             only(Access::Session).vnode(Vnode::AllLoaded).reported(CompleteVnodes)
         }
         R::ListTrash { .. } => only(Access::Session),
@@ -132,7 +132,9 @@ fn of_wire(request: &R) -> Needs<'_> {
         R::Commit(Commit { topic, group, .. }) => as_consumer(topic, group).leader(),
         R::LeaveGroup { topic, group, .. } => as_consumer(topic, group).existing(Existing::Nothing),
         R::StreamAck(_) => only(Access::Unchecked),
-        R::ListGroups { topic, .. } => on_topic(Describe, topic).reported(KnownTopic),
+        R::ListGroups { topic, .. } | R::ListGroupStates { topic, .. } => {
+            on_topic(Describe, topic).reported(KnownTopic)
+        }
         R::DescribeKafkaGroup { topic, group } => to_see_group(topic, group),
         R::GroupProgress { topic, group } | R::GroupLag { topic, group, .. } => {
             to_see_group(topic, group).reported(KnownTopic)

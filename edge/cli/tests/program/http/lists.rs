@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::client::{Http, enable_console};
+use super::client::{Http, enable_console, with_console};
 use super::cluster::eventually;
 use super::topics::{all, column};
 use crate::process::node::{Node, wait_ready};
-use crate::process::wait_for;
+use crate::process::{Fixture, wait_for};
 
 /// In name order. Topic `n` gets `RECORDS[n]` records, of fewer bytes in all the more there are.
 const TOPICS: [&str; 8] = ["Eu.orders", "audit", "clicks", "eu.carts", "mail", "orders", "stock", "web"];
@@ -128,4 +128,31 @@ fn every_node_sorts_searches_and_charts_the_whole_cluster_and_names_what_is_miss
         });
         assert_eq!(survivor.get(&format!("/api/v1{list}")).status, 503, "{list}");
     }
+}
+
+#[test]
+fn group_of_three_topics_is_one_item_and_the_list_is_sorted_by_group() {
+    let fixture = Fixture::new().with("MALACHI_INITIAL_VNODES", "4").with("MALACHI_LAG_INTERVAL_MS", "500");
+    let (fixture, api) = with_console(fixture);
+    let _broker = fixture.start();
+    let api = api.login("admin", "admin123");
+    for (topic, other) in [("t1", "zoo"), ("t2", "mail"), ("t3", "audit")] {
+        change(&api, "/topics", &json!({ "topic": topic }));
+        api.post(&format!("/api/v1/topics/{topic}/records"), json!({ "records": [{ "value": "v" }] })).ok();
+        for group in ["billing", other] {
+            change(&api, &format!("/topics/{topic}/groups/{group}"), &json!({ "to": "start" }));
+        }
+    }
+    eventually(&api, "/consumer-groups?sort=lag", |page| page["total"] == 4 && page["items"][0]["lag"] == 3);
+    let names = |query: &str| column(&all(&api, &format!("/consumer-groups?{query}&"), 3), "group");
+    assert_eq!(names("sort=name"), json!(["audit", "billing", "mail", "zoo"]));
+    assert_eq!(names("order=desc"), json!(["zoo", "mail", "billing", "audit"]));
+    assert_eq!(names("search=T2"), json!(["billing", "mail"]));
+    let billing = api.get("/api/v1/consumer-groups/billing").ok();
+    assert_eq!(column(billing["topics"].as_array().unwrap(), "topic"), json!(["t1", "t2", "t3"]));
+    assert_eq!(api.get("/api/v1/consumer-groups/absent").status, 404);
+
+    let table = crate::backup::ok(&fixture, "group list");
+    assert!(table.starts_with("audit\tt3\t") && table.contains("\nbilling\tt1,t2,t3\t0\t3\t"), "{table}");
+    assert_eq!(crate::backup::ok(&fixture, "group list --group billing").lines().count(), 3);
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use wire::request::{Acl, list_max_effective};
 use wire::response::{
-    Grant, GroupInfo, GroupLag, GroupNames, MemberInfo, RangeInfo, RangeLag, RangeState, TopicInfo,
-    TopicKind, TopicSetup, TopicState, TopicSummaries, TopicSummary, UserPage, UserV2,
+    Grant, GroupInfo, GroupLag, GroupNames, GroupRow, GroupRows, MemberInfo, RangeInfo, RangeLag, RangeState,
+    TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries, TopicSummary, UserPage, UserV2,
 };
 use wire::{Payload, Reason, Request, Response, Str};
 
@@ -126,6 +126,17 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
             let mut names: Vec<Bytes> = groups.filter(|name| Some(name) > after.as_ref()).collect();
             let more = truncate_page(&mut names, max);
             Ok(Payload::Groups(GroupNames { names, more }))
+        }
+        Request::ListGroupStates { topic, .. } => {
+            let topic = existing_topic(topic, state)?;
+            let groups = BTreeSet::from_iter(state.positions.keys().filter(|(of, _)| *of == topic));
+            let rows = groups.into_iter().map(|(topic, group)| GroupRow {
+                group: group.clone(),
+                topic: String::from_utf8_lossy(topic).into_owned(),
+                members: Some(1),
+                ..GroupRow::default()
+            });
+            Ok(Payload::GroupRows(Box::new(GroupRows { rows: rows.collect(), next: None })))
         }
         Request::DescribeGroup { topic, group } => {
             let topic = existing_topic(topic, state)?;

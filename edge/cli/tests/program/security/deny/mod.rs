@@ -169,15 +169,17 @@ fn deny_rule_hides_names_from_a_role_in_every_list() {
     crate::backup::ok(&scene.fixture, "topic create t");
     crate::backup::ok(&scene.fixture, "group create t g --to-start");
     let counts = |scene: &Scene| {
-        ["topics", "topics?sort=size", "trash", "groups", "groups?sort=lag"]
+        ["topics", "topics?sort=size", "trash", "groups", "groups?sort=lag", "consumer-groups"]
             .map(|list| scene.http.get(&format!("/api/v1/{list}")).ok()["items"].as_array().unwrap().len())
     };
-    assert_eq!(counts(&scene), [1; 5]);
+    assert_eq!(counts(&scene), [1; 6]);
+    assert_eq!(scene.http.get("/api/v1/consumer-groups/g").status, 200);
     scene.deny(Group(Describe), "*");
-    assert_eq!(counts(&scene), [1, 1, 1, 0, 0]);
+    assert_eq!(counts(&scene), [1, 1, 1, 0, 0, 0]);
+    assert_eq!(scene.http.get("/api/v1/consumer-groups/g").status, 404);
     scene.remove_deny_rule();
     scene.deny(Topic(Describe), "*");
-    assert_eq!(counts(&scene), [0; 5]);
+    assert_eq!(counts(&scene), [0; 6]);
 
     let dashboard = Http::dashboard(&scene.fixture).login("app", "app123");
     assert_eq!(dashboard.get("/metrics").status, 200);

@@ -36,7 +36,7 @@ const STOPPED: &[(Denied, &str)] = &[
     (Group(Read), "fetch subscribe open_stream commit leave_group"),
     (Group(Read), "create_group reset_group reset_partition skip_record evict_member"),
     (Group(Describe), "describe_group describe_kafka_group group_lag group_progress next_records explain"),
-    (Topic(Describe), "list_transactions describe_withheld"),
+    (Topic(Describe), "list_group_states list_transactions describe_withheld"),
     (Transaction(Write), "abort_transaction"),
     (Group(Delete), "delete_group"),
     (Cluster(Describe), "cluster_status describe_ring list_flags upgrade_status tier_status explain"),

@@ -252,6 +252,9 @@ fn role(key: ApiKey) -> Role {
         // No transaction has this number. The worlds with transactions have timeouts, which abort in the same way.
         Key::AbortTransaction => harmless(|_, _| Wire::AbortTransaction { id: text(GROUP), number: 0 }),
         Key::DescribeWithheld => harmless(|_, to| Wire::DescribeWithheld { topic: to.name() }),
+        Key::ListGroupStates => {
+            harmless(|_, _| Wire::ListGroupStates { topic: None, group: None, from: None })
+        }
         Key::GroupProgress => harmless(|_, to| Wire::GroupProgress { topic: to.name(), group: text(GROUP) }),
         Key::ClusterStatus => harmless(|_, _| Wire::ClusterStatus { after: None, max: 0 }),
         Key::NodeNames => harmless(|_, _| Wire::NodeNames),
