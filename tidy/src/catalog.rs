@@ -38,7 +38,9 @@ fn violations(path: &str, text: &str) -> Vec<String> {
     }
     for (signature, body) in functions(&code) {
         let name = signature.split(['(', '<']).next().unwrap();
-        if signature.contains("ctx: &") && uses_only_the_catalog(body) {
+        // All questions of a census share one signature.
+        let is_question = name == "step" && signature.contains("&mut Self::Progress");
+        if signature.contains("ctx: &") && !is_question && uses_only_the_catalog(body) {
             found.push(format!("{path}: `{name}` uses only `ctx.meta`, so it must take `&Catalog`"));
         }
         let changes_catalog = path.starts_with("metadata/catalog/") && signature.contains("mut self");

@@ -25,6 +25,7 @@ use crate::budget::Charge;
 use crate::context::Context;
 use crate::kafka::fetch::start_of;
 use crate::kafka_groups::{Splits, group_name, splits_of};
+use crate::metadata::Catalog;
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::Proposal;
@@ -163,7 +164,7 @@ impl Admin {
                 let session = session.clone();
                 let related = SortedSet::new();
                 self.ask_for_offsets(
-                    ctx,
+                    &ctx.meta,
                     id,
                     Box::new(Fetch { session, group, so_far, selected, related, _slot: slot }),
                 )
@@ -172,10 +173,10 @@ impl Admin {
         finish(ctx, id, outcome);
     }
 
-    fn ask_for_offsets(&mut self, ctx: &Context, id: RequestId, fetch: Box<Fetch>) -> Outcome {
+    fn ask_for_offsets(&mut self, meta: &Catalog, id: RequestId, fetch: Box<Fetch>) -> Outcome {
         let topics = fetch.topics();
         let vnodes = topics.as_ref().map(|topics| {
-            Vec::from_iter(SortedSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name))))
+            Vec::from_iter(SortedSet::from_iter(topics.keys().map(|name| meta.vnode_for_name(name))))
         });
         let question = OffsetsOf { group: fetch.group.clone(), topics };
         self.after_census(id, question, Barriers::All, vnodes, move |admin, deps, answers| {
@@ -210,7 +211,7 @@ impl Admin {
                 return Err(Reason::Unavailable);
             }
             fetch.related.extend(unasked);
-            return self.ask_for_offsets(ctx, id, fetch);
+            return self.ask_for_offsets(&ctx.meta, id, fetch);
         }
         let Fetch { session, group, mut so_far, selected, related, .. } = *fetch;
         hide_offsets(ctx, &group, &rows)?;

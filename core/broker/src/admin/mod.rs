@@ -449,10 +449,10 @@ impl Admin {
             }
 
             R::ListTransactions { topic, id: wanted } => {
-                self.list_transactions(ctx, id, session, &topic, wanted)
+                self.list_transactions(&ctx.meta, id, session, &topic, wanted)
             }
             R::AbortTransaction { id: name, number } => {
-                self.abort_transaction(ctx, id, session, &name, number)
+                self.abort_transaction(&ctx.meta, id, session, &name, number)
             }
             R::DescribeWithheld { topic } => self.describe_withheld(ctx, id, session, &topic),
 

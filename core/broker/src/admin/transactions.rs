@@ -16,9 +16,9 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::jobs::calls::{Call, NodeAnswers};
-use crate::metadata::CLUSTER;
 use crate::metadata::leader_calls::Retry;
 use crate::metadata::transaction_row::Row;
+use crate::metadata::{CLUSTER, Catalog};
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::Barrier;
 use crate::transactions::may_see;
@@ -31,7 +31,7 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 impl Admin {
     pub(super) fn list_transactions(
         &mut self,
-        ctx: &Context,
+        meta: &Catalog,
         id: RequestId,
         session: &Session,
         topic: &Str,
@@ -39,11 +39,11 @@ impl Admin {
     ) -> Outcome {
         let request = List {
             session: session.clone(),
-            cluster_index: ctx.meta.cluster().applied(),
-            topic: if topic.is_some() { Some(resolve_topic(&ctx.meta, topic)?) } else { None },
+            cluster_index: meta.cluster().applied(),
+            topic: if topic.is_some() { Some(resolve_topic(meta, topic)?) } else { None },
             id: wanted.map(|name| transactional_id(&name)).transpose()?,
         };
-        let mut list = TransactionList { missing: ctx.meta.all_vnodes(), ..TransactionList::default() };
+        let mut list = TransactionList { missing: meta.all_vnodes(), ..TransactionList::default() };
         self.serve_in_share(id, session, move |job| async move {
             for (_, listed) in job.ask_nodes(request, NODE_TIMEOUT).await.answers {
                 list.missing.retain(|vnode| !listed.vnodes.contains(vnode));
@@ -60,14 +60,14 @@ impl Admin {
 
     pub(super) fn abort_transaction(
         &mut self,
-        ctx: &Context,
+        meta: &Catalog,
         id: RequestId,
         session: &Session,
         name: &Str,
         number: u64,
     ) -> Outcome {
         let name = transactional_id(name.as_deref().unwrap_or_default())?;
-        let vnode = ctx.meta.vnode_for_name(&coordinator_topic(&name));
+        let vnode = meta.vnode_for_name(&coordinator_topic(&name));
         let request = Abort { session: session.clone(), id: name, number };
         self.serve_in_share(id, session, move |job| async move {
             match job.call_leader(vnode, request, ABORT_TIMEOUT).await.map(|(_, reply)| reply) {

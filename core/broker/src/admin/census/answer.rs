@@ -12,7 +12,7 @@ use crate::admin::kafka::{directory, reassignments, topic_ids};
 use crate::admin::{Admin, group_offsets, overview, trash};
 use crate::context::Context;
 use crate::jobs::calls::Call;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, Catalog};
 use crate::runtime::tags::Barrier;
 
 fn decode(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>> {
@@ -68,7 +68,7 @@ pub(super) struct Coverage {
 /// A question with its answer so far. Hiding their types lets the rest be compiled once.
 trait Answerer {
     fn reads_cluster_state(&self) -> bool;
-    fn lacks_topic(&self, ctx: &Context, vnode: VnodeId) -> bool;
+    fn lacks_topic(&self, meta: &Catalog, vnode: VnodeId) -> bool;
     /// Returns whether the vnode is done.
     fn step(&mut self, ctx: &Context, vnode: VnodeId, budget: &mut usize) -> bool;
     fn encode(&self) -> Bytes;
@@ -90,8 +90,8 @@ impl<Q: Question> Answerer for Answering<Q> {
         Q::READS_CLUSTER_STATE
     }
 
-    fn lacks_topic(&self, ctx: &Context, vnode: VnodeId) -> bool {
-        self.question.topic().is_some_and(|topic| ctx.meta.vnode_state(vnode).resolve(topic).is_err())
+    fn lacks_topic(&self, meta: &Catalog, vnode: VnodeId) -> bool {
+        self.question.topic().is_some_and(|topic| meta.vnode_state(vnode).resolve(topic).is_err())
     }
 
     fn step(&mut self, ctx: &Context, vnode: VnodeId, budget: &mut usize) -> bool {
@@ -166,7 +166,7 @@ impl CensusScan {
     fn step(&mut self, ctx: &Context) -> bool {
         let mut budget = ctx.rt.config.scan_batch_max;
         while let Some(&vnode) = self.remaining.first() {
-            if !can_answer(ctx, vnode) || self.answerer.lacks_topic(ctx, vnode) {
+            if !can_answer(ctx, vnode) || self.answerer.lacks_topic(&ctx.meta, vnode) {
                 self.covered.clear();
                 break;
             }

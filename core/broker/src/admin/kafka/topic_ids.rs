@@ -86,13 +86,13 @@ impl TopicIds {
     }
 
     /// Removes the user's entry if no request is left.
-    fn next_question(&mut self, ctx: &Context, user: &str) -> Option<Names> {
+    fn next_question(&mut self, meta: &Catalog, user: &str) -> Option<Names> {
         let lookup = self.users.get_mut(user)?;
         if lookup.queued.is_empty() {
             self.users.remove(user);
             return None;
         }
-        Some(lookup.start(ctx))
+        Some(lookup.start(meta))
     }
 
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
@@ -106,7 +106,8 @@ impl TopicIds {
 async fn look_up(job: Job, user: Arc<str>) {
     loop {
         let asking = user.clone();
-        let next = job.with_env(move |env| env.admin.topic_ids.next_question(env.deps.ctx, &asking)).await;
+        let next =
+            job.with_env(move |env| env.admin.topic_ids.next_question(&env.deps.ctx.meta, &asking)).await;
         let Some(question) = next else { return };
         let answers = job.ask_vnodes(question, Barriers::All, None).await;
         let user = user.clone();
@@ -116,12 +117,12 @@ async fn look_up(job: Job, user: Arc<str>) {
 }
 
 impl Lookup {
-    fn start(&mut self, ctx: &Context) -> Names {
+    fn start(&mut self, meta: &Catalog) -> Names {
         let mut topics = SortedSet::new();
         while topics.len() < IDS_MAX
             && let Some(request) = self.queued.pop_front()
         {
-            let unknown = request.2.iter().copied().filter(|topic| local_name(&ctx.meta, *topic).is_none());
+            let unknown = request.2.iter().copied().filter(|topic| local_name(meta, *topic).is_none());
             topics.extend(unknown.take(IDS_MAX - topics.len()));
             self.waiting.push(request);
         }
