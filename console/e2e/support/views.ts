@@ -31,6 +31,7 @@ export const VIEWS: Record<string, View> = {
   group: { path: "/groups/detail?topic=orders&group=fulfilment" },
   "group-reset": { path: "/groups/detail?topic=orders&group=billing", click: "Reset position" },
   "group-skip": { path: "/groups/detail?topic=orders&group=billing", click: "Skip record" },
+  transactions: { path: "/groups/transactions" },
   "cluster-nodes": { path: "/cluster" },
   "cluster-node": { path: "/cluster?node=n2@127.0.0.1" },
   "cluster-drain": { path: "/cluster", click: "Drain" },

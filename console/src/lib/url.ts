@@ -100,3 +100,7 @@ export function groupPath(topic: string, group: string): string {
 export function nodePath(node: string): string {
   return `/cluster?${new URLSearchParams({ node })}`;
 }
+
+export function transactionsPath(topic?: string): string {
+  return `/groups/transactions${topic ? `?${new URLSearchParams({ topic })}` : ""}`;
+}

@@ -6,11 +6,13 @@ import { KeyRound, Layers, Search, Plug, Server, Users, type LucideIcon } from "
 import { useState } from "react";
 import { useNavigate } from "react-router";
 import { api, unwrap } from "@/api/client";
-import { groupPath, nodePath, topicPath } from "@/lib/url";
+import { listNames } from "@/components";
+import { nodePath, topicPath } from "@/lib/url";
 import { ACCESS_TABS } from "@/pages/access/routes";
 import { useCluster } from "@/pages/cluster/queries";
 import { CLIENT_TABS } from "@/pages/clients/routes";
 import { CLUSTER_TABS } from "@/pages/cluster/routes";
+import { pathOf } from "@/pages/groups/tables";
 import { SECTIONS } from "./navigation";
 
 /** The command palette: jumps to a page, a topic, a consumer group or a node. */
@@ -28,7 +30,7 @@ export function Palette() {
   });
   const groups = useQuery({
     queryKey: ["palette", "groups", search],
-    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/groups", { params, signal })),
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/consumer-groups", { params, signal })),
     ...options,
   });
 
@@ -56,9 +58,9 @@ export function Palette() {
     {
       group: "Consumer groups",
       actions:
-        groups.data?.items.map(({ topic, group, id }) => ({
-          ...link(group, groupPath(topic, id), Users),
-          description: topic,
+        groups.data?.items.map((group) => ({
+          ...link(group.group, pathOf(group), Users),
+          description: listNames(group.topics.map(({ topic }) => topic)),
         })) ?? [],
     },
     { group: "Nodes", actions: nodes.map(({ id, name }) => link(name, nodePath(id), Server)) },

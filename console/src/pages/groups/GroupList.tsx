@@ -1,72 +1,13 @@
 import { Code } from "@mantine/core";
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import type { ColumnDef } from "@tanstack/react-table";
 import { Users } from "lucide-react";
 import { useState } from "react";
 import { useParams } from "react-router";
 import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
-import {
-  ActionButton,
-  DataTable,
-  Empty,
-  Incomplete,
-  Link,
-  numberColumn,
-  Pager,
-  Panel,
-  SearchInput,
-  sortedBy,
-  Status,
-  type Tone,
-} from "@/components";
-import { formatRate, humanize } from "@/lib/format";
-import { groupPath, topicPath, usePaging, useSorting, useUrlState, type Sorting } from "@/lib/url";
+import { ActionButton, Empty, Incomplete, Pager, Panel, SearchInput } from "@/components";
+import { usePaging, useSorting, useUrlState } from "@/lib/url";
 import { CreateGroup } from "./dialogs";
-import { lagColumns } from "./lag";
-
-type Row = Schema<"GroupSummary">;
-
-const TONES: Record<Row["state"], Tone> = {
-  caught_up: "good",
-  progressing: "good",
-  falling_behind: "warn",
-  stalled: "bad",
-  lost_records: "bad",
-  unknown: "neutral",
-};
-
-const columns: ColumnDef<Row>[] = [
-  {
-    header: "Group",
-    cell: ({ row: { original } }) => (
-      <Link to={groupPath(original.topic, original.id)}>{original.group}</Link>
-    ),
-    meta: { sort: "name" },
-  },
-  {
-    header: "Topic",
-    cell: ({ row }) => (
-      <Link to={topicPath(row.original.topic)} c="dimmed">
-        {row.original.topic}
-      </Link>
-    ),
-  },
-  {
-    header: "State",
-    cell: ({ row: { original } }) => <Status tone={TONES[original.state]}>{humanize(original.state)}</Status>,
-    meta: { sort: "state" },
-  },
-  numberColumn("Members", (group) => group.members),
-  sortedBy(
-    "rate",
-    numberColumn("Commit rate", (group) => group.committed_records_per_s, formatRate),
-  ),
-  ...lagColumns<Row>(),
-];
-
-export function GroupTable(props: { label: string; rows: Row[]; sorting?: Sorting }) {
-  return <DataTable {...props} columns={columns} rowId={(row) => `${row.topic}/${row.id}`} />;
-}
+import { GroupTable } from "./tables";
 
 function CreateButton({ topic }: { topic: string }) {
   const [open, setOpen] = useState(false);
@@ -90,10 +31,12 @@ export function GroupList() {
   const query = { search, sort, order, partial: true, after: paging.after, limit: paging.limit };
   const groups = useQuery({
     queryKey: ["groups", topic, query],
-    queryFn: ({ signal }) =>
-      topic
-        ? unwrap(api.GET("/api/v1/topics/{topic}/groups", { params: { path: { topic }, query }, signal }))
-        : unwrap(api.GET("/api/v1/groups", { params: { query }, signal })),
+    async queryFn({ signal }): Promise<Schema<"SortedPage_ConsumerGroup">> {
+      if (!topic) return unwrap(api.GET("/api/v1/consumer-groups", { params: { query }, signal }));
+      const params = { path: { topic }, query };
+      const page = await unwrap(api.GET("/api/v1/topics/{topic}/groups", { params, signal }));
+      return { ...page, items: page.items.map((row) => ({ ...row, topics: [row] })) };
+    },
     placeholderData: keepPreviousData,
     refetchInterval: POLL_MS,
   });

@@ -1,4 +1,4 @@
-import { Text } from "@mantine/core";
+import { Group as Row, Text, Title } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Users } from "lucide-react";
@@ -19,11 +19,12 @@ import {
   Verdict,
 } from "@/components";
 import { formatDuration, formatRate, plural } from "@/lib/format";
-import { topicPath, useUrlState } from "@/lib/url";
+import { topicPath, transactionsPath, useUrlState } from "@/lib/url";
 import { DeleteGroup, EvictMember, ResetGroup, type GroupPath } from "./dialogs";
 import { LagCharts } from "./LagCharts";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
 import { NextRecords } from "./NextRecords";
+import { TopicTable } from "./tables";
 
 type Group = Schema<"Group">;
 
@@ -130,6 +131,13 @@ export function GroupPage() {
       unwrap(api.GET("/api/v1/topics/{topic}/groups/{group}/explain", { params: { path }, signal })),
     refetchInterval: POLL_MS,
   });
+  const whole = useQuery({
+    queryKey: ["consumer-group", id],
+    queryFn: ({ signal }) =>
+      unwrap(api.GET("/api/v1/consumer-groups/{group}", { params: { path: { group: id } }, signal })),
+    refetchInterval: POLL_MS,
+  }).data;
+  const several = whole?.topics.some((other) => other.topic !== topic);
   const group = query.data;
   const button = {
     needs: "operator",
@@ -139,26 +147,40 @@ export function GroupPage() {
       : "The group has not loaded.",
   } as const;
   const Dialog = dialog && { reset: ResetGroup, delete: DeleteGroup }[dialog];
+  const actions = (
+    <>
+      <ActionButton {...button} onClick={() => setDialog("reset")}>
+        Reset position
+      </ActionButton>
+      <ActionButton {...button} onClick={() => setDialog("delete")}>
+        {several ? "Delete position" : "Delete group"}
+      </ActionButton>
+    </>
+  );
   return (
     <Page
-      title={group?.group ?? id}
+      title={group?.group ?? whole?.group ?? id}
       crumbs={[
         { label: "Consumer groups", to: "/groups" },
-        { label: topic, to: topicPath(topic, "groups") },
+        ...(several ? [] : [{ label: topic, to: topicPath(topic, "groups") }]),
       ]}
       badge={group?.kafka && <KafkaState {...group.kafka} />}
       description={group?.kafka && describeKafka(group.kafka)}
-      actions={
-        <>
-          <ActionButton {...button} onClick={() => setDialog("reset")}>
-            Reset position
-          </ActionButton>
-          <ActionButton {...button} onClick={() => setDialog("delete")}>
-            Delete group
-          </ActionButton>
-        </>
-      }
+      actions={!several && actions}
     >
+      {whole && several && (
+        <>
+          <Panel title={`${plural(whole.topics.length, "topic")} · total lag ${formatLag(whole)}`} flush>
+            <TopicTable group={whole} selected={topic} />
+          </Panel>
+          <Row justify="space-between" mt="sm">
+            <Title order={2} size="h4">
+              On topic {topic}
+            </Title>
+            <Row gap="xs">{actions}</Row>
+          </Row>
+        </>
+      )}
       {group && (
         <Stats>
           <Stat label="Lag in records" value={formatLag(group)} hint="stored, but not committed" />
@@ -176,10 +198,20 @@ export function GroupPage() {
           there are {group.members.length}.
         </Notice>
       )}
+      {group?.state === "blocked" && (
+        <Notice
+          tone="warn"
+          title={`An open transaction withholds up to ${plural(group.withheld_records, "record")}`}
+        >
+          <Link to={transactionsPath(topic)} underline="always">
+            Show the transactions
+          </Link>
+        </Notice>
+      )}
       <Panel title="Diagnosis" query={explanation}>
         {(data) => <Verdict explanation={data} />}
       </Panel>
-      <NextRecords path={path} disabledReason={button.disabledReason} />
+      <NextRecords key={topic} path={path} disabledReason={button.disabledReason} />
       {group && <LagCharts path={path} />}
       <Panel
         title="Members"

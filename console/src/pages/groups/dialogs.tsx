@@ -193,7 +193,7 @@ export function DeleteGroup({ path, group, onClose }: Props) {
   });
   return (
     <Confirm
-      title={`Delete ${group.group}`}
+      title={`Delete ${group.group} on ${group.topic}`}
       confirmLabel="Delete"
       destructive
       disabled={blocked}

@@ -12,6 +12,7 @@ import { LinkedRecord } from "./RecordDrawer";
 import { Scan } from "./Scan";
 import { Toolbar } from "./Toolbar";
 import { useView } from "./view";
+import { Withheld } from "./Withheld";
 
 export function RecordsPage() {
   const { topic = "" } = useParams();
@@ -43,6 +44,7 @@ export function RecordsPage() {
           Produce
         </ActionButton>
       </Toolbar>
+      <Withheld topic={topic} />
       {access?.consume === false ? (
         <Panel>
           <Empty title="You may not read these records" icon={Lock}>

@@ -1,0 +1,77 @@
+import { catchUp, produce } from "./support/seed";
+import { button, confirm, expect, expectAccessible, test } from "./support/test";
+
+test("a group of three topics is one row and one page, in a list sorted by group", async ({
+  page,
+  cluster,
+}) => {
+  const topics = ["trio.a", "trio.b", "trio.c"];
+  for (const topic of topics) {
+    await cluster.api("POST", "/topics", { topic });
+    await catchUp(cluster, topic, "mixer");
+  }
+  await catchUp(cluster, "trio.a", "zipper");
+  await catchUp(cluster, "trio.c", "archiver");
+  await produce(cluster, "trio.b", 7);
+
+  await page.goto("/groups?search=trio.");
+  const names = page.getByRole("table", { name: "Consumer groups" }).locator("tbody td:first-child");
+  await expect(page.getByRole("columnheader", { name: "Group" })).toHaveAttribute("aria-sort", "ascending");
+  await expect(names).toHaveText(["archiver", "mixer", "zipper"]);
+  await button(page, "Group").click();
+  await expect(names).toHaveText(["zipper", "mixer", "archiver"]);
+  await expect(page.getByRole("row", { name: "mixer" })).toContainText("trio.b, trio.a, trio.cStalled");
+
+  await page.getByRole("link", { name: "mixer" }).click();
+  await expect(page.getByText("3 topics · total lag 7")).toBeVisible();
+  await expect(page.getByRole("heading", { name: "On topic trio.b" })).toBeVisible();
+  await expectAccessible(page);
+  await page
+    .getByRole("table", { name: "Topics of the group" })
+    .getByRole("link", { name: "trio.c" })
+    .click();
+  await expect(page.getByRole("region", { name: "Diagnosis" })).toContainText("Caught up");
+  await Promise.all(topics.map((topic) => cluster.api("DELETE", `/topics/${topic}`)));
+});
+
+test("the overview leads from a blocked group to the transaction, which is aborted", async ({
+  page,
+  cluster,
+}) => {
+  const topic = "held.up";
+  await cluster.api("POST", "/topics", { topic, partitions: 1 });
+  await catchUp(cluster, topic, "dispatch");
+  const producer = cluster.kcat(
+    "-P",
+    "-t",
+    topic,
+    "-Xtransactional.id=till-9",
+    "-Xtransaction.timeout.ms=600000",
+  );
+  // kcat commits at the end of its input, and reads that in blocks. The second line never ends.
+  producer.stdin!.write(`uncommitted\n${"x".repeat(8192)}`);
+  await expect
+    .poll(async () => (await cluster.api("GET", `/topics/${topic}/withheld`)).items)
+    .toHaveLength(1);
+  producer.kill("SIGKILL");
+  await produce(cluster, topic, 4);
+
+  await page.goto(`/topics/${topic}/records`);
+  await expect(page.getByText("Open transactions withhold up to 5 records")).toBeVisible();
+  await expect(page.getByText("partition 0 from offset 0")).toBeVisible();
+
+  await page.goto("/");
+  await expect(page.getByRole("row", { name: "dispatch" })).toContainText(/Blocked.*≈ 5/);
+  await page.getByRole("link", { name: "dispatch" }).click();
+  await expect(page.getByRole("region", { name: "Diagnosis" })).toContainText("Blocked for");
+  await page.getByRole("link", { name: "Show the transactions" }).click();
+  await page.getByRole("row", { name: "till-9" }).getByRole("button", { name: "Abort" }).click();
+  await expectAccessible(page);
+  await confirm(page, "Abort transaction");
+  await expect(page.getByText("No open transactions")).toBeVisible();
+
+  await page.goto(`/topics/${topic}/records`);
+  await expect(page.getByRole("row", { name: "customer-" })).toHaveCount(4);
+  await expect(page.getByText("uncommitted")).toHaveCount(0);
+  await cluster.api("DELETE", `/topics/${topic}`);
+});
