@@ -19,6 +19,7 @@ mod key_set;
 pub mod keyspace;
 pub mod limits;
 pub mod lineage;
+pub mod mirror;
 pub mod name;
 pub mod offset;
 pub mod producer;

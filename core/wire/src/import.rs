@@ -25,7 +25,7 @@ pub struct Target {
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum Step {
-    /// Creates a fixed topic that refuses producers, and that is neither expired nor compacted.
+    /// Creates a fixed topic that refuses producers, and whose records do not expire.
     Create {
         #[codec(len = ..=limits::ACTIVE_RANGES_PER_TOPIC_MAX)]
         starts: Vec<Offset>,
@@ -49,6 +49,10 @@ pub enum Step {
     } = 4,
     /// Makes the topic an ordinary one.
     Finish = 5,
+    /// Adds empty partitions, unless the topic has `total` already.
+    Grow { total: u32 } = 6,
+    /// Records how far the copy is, and changes the topic's settings.
+    Report { report: Box<types::mirror::Report>, settings: SettingChanges } = 7,
 }
 
 /// What a consumer group has committed for one partition of the source.

@@ -50,9 +50,9 @@ pub use event::{Consumed, Event, ProducerEvent, Records};
 pub use producer::Progress;
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    BufferOptions, BufferedProducer, Client, Credentials, GroupReset, ImportState, ImportedOffset, Options,
-    Producer, Receipt, ResetTarget, RetryFilter, Scanner, Selection, Start, StreamConsumer,
-    StreamConsumerBuilder, TokenSource, TopicImport, Transport,
+    BufferOptions, BufferedProducer, Client, Credentials, GroupReset, ImportedOffset, Options, Producer,
+    Receipt, ResetTarget, RetryFilter, Scanner, Selection, Start, StreamConsumer, StreamConsumerBuilder,
+    TokenSource, TopicImport, Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
@@ -65,12 +65,12 @@ pub use wire::request::{
 };
 pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,
-    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupState, Hello, KafkaGroup, KafkaMember,
-    MemberClient, MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged, NodeHealth, NodeState, Page,
-    Preview, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing,
-    ReplicaHealth, ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo,
-    TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage,
-    UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupState, Hello, ImportInfo, KafkaGroup,
+    KafkaMember, MemberClient, MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged, NodeHealth,
+    NodeState, Page, Preview, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag,
+    RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo,
+    SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus,
+    UserDetails, UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::transactions::{Transaction, TransactionList, Withheld, WithheldPartition};
 pub use wire::trash::{TrashPage, TrashedTopic};

@@ -1,12 +1,15 @@
-//! Reads the source's ACLs.
+//! Reads the source's ACLs, and makes those of selected users equal to them.
+
+use std::collections::BTreeSet;
 
 use kafka::messages::DescribeAclsRequest;
 use kafka::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
-use types::acl::{Effect, Operation, PatternType, ResourceType, Rule};
+use types::acl::{Effect, Filter, Operation, PatternType, ResourceType, Rule};
 use types::collections::SharedSort;
 
+use crate::attach::describe;
 use crate::source::check;
-use crate::{Error, Result, Source};
+use crate::{AclReport, Error, Importer, Mode, Result, Source, cannot};
 
 /// In a filter, selects every value.
 const ANY: i8 = 1;
@@ -43,6 +46,58 @@ impl Source {
         }
         rules.shared_sort();
         Ok(rules)
+    }
+}
+
+impl Importer<'_> {
+    pub(crate) async fn copy_acls(&self) -> Result<()> {
+        let Some(users) = &self.options.acls else { return Ok(()) };
+        let client = &self.checkpoint_client;
+        let is_selected = |rule: &Rule| rule.user().is_some_and(|user| user == "*" || users.matches(user));
+        let theirs: BTreeSet<Rule> = self.source.acls().await?.into_iter().filter(is_selected).collect();
+        let ours = client.rules(&Filter::default()).await.map_err(cannot("list", "the ACLs"))?;
+        let mut missing = theirs.clone();
+        let mut extra = Vec::new();
+        for rule in ours.into_iter().filter(is_selected) {
+            // Kafka's protocol does not show the grant that a rule belongs to.
+            let plain = Rule { grant: None, ..rule.clone() };
+            missing.remove(&plain);
+            if !theirs.contains(&plain) {
+                extra.push(rule);
+            }
+        }
+        let are_equal = missing.is_empty() && extra.is_empty();
+        if !are_equal && self.options.mode != Mode::DryRun {
+            if !self.is_standby().await? {
+                self.remind(
+                    "ACLs are copied only while a selected topic is a mirror, and none is promoted"
+                        .to_owned(),
+                );
+                return Ok(());
+            }
+            // In this order, nothing is ever allowed that neither the old rules nor the new ones allow.
+            client.add_rules(&Vec::from_iter(missing)).await.map_err(cannot("add", "ACLs"))?;
+            client.remove_rules(&extra).await.map_err(cannot("remove", "ACLs"))?;
+        }
+        self.acls.set(Some(AclReport {
+            copied: theirs.iter().map(Rule::to_string).collect(),
+            removed: extra.iter().map(Rule::to_string).collect(),
+        }));
+        Ok(())
+    }
+
+    /// After a promotion, the operator takes access away in the source. That must not arrive here.
+    async fn is_standby(&self) -> Result<bool> {
+        let mut has_mirror = false;
+        for entry in self.entries_where(|_| true) {
+            let stored = describe(&self.checkpoint_client, &entry.original.name).await?;
+            match stored.and_then(|stored| stored.import) {
+                Some(import) if import.is_finished => return Ok(false),
+                Some(import) => has_mirror |= self.source.has_issued(&import.source),
+                None => {}
+            }
+        }
+        Ok(has_mirror)
     }
 }
 

@@ -9,74 +9,167 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use types::mirror::Report;
+use types::settings::Changes;
 
+use crate::attach::{Stored, describe};
+use crate::entries::{Entry, Status};
 use crate::groups::GroupOffsets;
-use crate::topic::Partition;
-use crate::{Importer, Result};
+use crate::moment::Moment;
+use crate::source::Original;
+use crate::topic::{Topic, reaches};
+use crate::{Error, Importer, Mode, Result, cannot, concurrently};
 
 /// How often a checkpoint starts. Each change that it stores is an audit event.
-const INTERVAL: Duration = Duration::from_secs(15);
-
-/// One offset for each partition of each topic.
-type Offsets = BTreeMap<Rc<str>, Vec<u64>>;
+pub(crate) const INTERVAL: Duration = Duration::from_secs(15);
 
 pub(crate) struct Checkpoint {
-    starts: Offsets,
+    /// Before the groups were read.
+    pub(crate) began_at: Moment,
+    /// After that. Every followed topic has to catch up with a later listing.
+    read_at: Moment,
+    topics: BTreeMap<Rc<str>, Part>,
+}
+
+/// What a checkpoint stores for one topic.
+struct Part {
+    /// Has the partitions' starts.
+    original: Rc<Original>,
     groups: Vec<GroupOffsets>,
-    high_watermarks: Offsets,
 }
 
 impl Importer<'_> {
-    /// Replaces the pending checkpoint.
-    pub(crate) async fn begin_checkpoint(&mut self) -> Result<()> {
-        let starts = self.source_offsets(|partition| partition.log.start);
-        let groups = self.read_groups().await?;
-        self.refresh(false).await?;
-        let high_watermarks = self.source_offsets(|partition| partition.log.high_watermark);
-        self.checkpoint = Some(Checkpoint { starts, groups, high_watermarks });
-        self.checkpoint_due = Instant::now() + INTERVAL;
-        Ok(())
+    pub(crate) async fn begin_checkpoint(&self) -> Result<Checkpoint> {
+        let began_at = Moment::now();
+        let mut topics = BTreeMap::<Rc<str>, Part>::new();
+        for Entry { original, .. } in self.entries_where(Entry::is_followed) {
+            topics.insert(original.name.clone(), Part { original, groups: Vec::new() });
+        }
+        for offsets in Box::pin(self.read_groups()).await? {
+            if let Some(part) = topics.get_mut(&offsets.topic) {
+                part.groups.push(offsets);
+            }
+        }
+        Ok(Checkpoint { began_at, read_at: Moment::now(), topics })
     }
 
-    fn source_offsets(&self, offset: fn(&Partition) -> u64) -> Offsets {
-        self.topics
-            .iter()
-            .map(|(name, topic)| (name.clone(), topic.partitions.iter().map(offset).collect()))
-            .collect()
-    }
-
-    /// The partitions for which the pending checkpoint waits.
-    fn lagging_partitions(&self) -> impl Iterator<Item = &Partition> {
-        self.partitions().filter_map(|(topic, partition)| {
-            let high_watermarks = self.checkpoint.as_ref()?.high_watermarks.get(&topic.name)?;
-            (partition.copied.get() < *high_watermarks.get(partition.index() as usize)?).then_some(partition)
+    /// The topics for which the checkpoint waits.
+    fn lagging(&self, checkpoint: &Checkpoint) -> Vec<Entry> {
+        self.entries_where(|entry| {
+            let caught_up_at = entry.copy.as_ref().and_then(|topic| topic.caught_up_at.get());
+            entry.is_followed() && caught_up_at < Some(checkpoint.read_at)
         })
     }
 
-    /// A partition whose open transaction has held up the pending checkpoint for a whole interval.
-    pub(crate) fn blocking_partition(&self) -> Option<&Partition> {
-        if Instant::now() < self.checkpoint_due {
-            return None;
-        }
-        self.lagging_partitions().find(|partition| partition.copied.get() >= partition.log.last_stable)
+    pub(crate) fn has_reached(&self, checkpoint: &Checkpoint) -> bool {
+        self.lagging(checkpoint).is_empty()
     }
 
-    /// Stores the pending checkpoint if the copy has reached it. Returns whether it has.
-    pub(crate) async fn store_checkpoint(&mut self) -> Result<bool> {
-        let Some(checkpoint) = &self.checkpoint else { return Ok(false) };
-        if self.lagging_partitions().next().is_some() {
-            return Ok(false);
+    /// Says what has held up the checkpoint for a whole interval. Returns whether it is an open transaction.
+    pub(crate) fn warn_of_delay(&self, checkpoint: &Checkpoint) -> bool {
+        if checkpoint.read_at.age() < INTERVAL {
+            return false;
         }
-        for offsets in &checkpoint.groups {
-            self.store_group(offsets).await?;
+        let lagging = self.lagging(checkpoint);
+        if let Some(log) = lagging.iter().find_map(|entry| entry.copy.as_ref()?.open_transaction()) {
+            self.warn(format!(
+                "the groups' offsets are not copied while {log} has an open transaction in Kafka"
+            ));
+            return true;
         }
-        for (name, starts) in &checkpoint.starts {
-            if let Some(topic) = self.topics.get_mut(name) {
-                topic.trim(&self.clients[0], starts).await?;
+        if let Some(entry) = lagging.first().filter(|_| self.options.mode == Mode::Follow) {
+            self.remind(format!("the groups' offsets wait for topic {:?} to catch up", entry.original.name));
+        }
+        false
+    }
+
+    /// Stores a checkpoint that the copy has reached. With or without one, it updates the topics' ages and settings,
+    /// and the ACLs.
+    pub(crate) async fn store_checkpoint(&self, checkpoint: Option<&Checkpoint>) -> Result<()> {
+        let entries = self.entries_where(Entry::is_followed);
+        let jobs = entries.iter().map(|entry| async move {
+            Box::pin(self.store_topic(entry, checkpoint)).await.or_else(|error| self.tolerate(error))
+        });
+        concurrently(jobs).await?;
+        Box::pin(self.copy_acls()).await.or_else(|error| self.tolerate(error))
+    }
+
+    async fn store_topic(&self, entry: &Entry, checkpoint: Option<&Checkpoint>) -> Result<()> {
+        let Some(topic) = &entry.copy else { return Ok(()) };
+        let mut checkpoint_at = None;
+        if let Some(checkpoint) = checkpoint
+            && let Some(part) = checkpoint.topics.get(&topic.name)
+            && part.original.identity == topic.identity
+        {
+            match self.store_part(topic, part, &entry.starts).await {
+                Ok(()) => checkpoint_at = Some(checkpoint.began_at),
+                Err(error) => self.tolerate(error)?,
             }
         }
-        self.checkpoint = None;
-        Ok(true)
+        // A detached topic's name may now belong to another, with other settings.
+        if entry.status != Status::Attached || matches!(self.options.mode, Mode::DryRun | Mode::Finish) {
+            return Ok(());
+        }
+        let result = self.report_progress(topic, checkpoint_at).await;
+        if result.is_err() {
+            self.change_entry(&topic.name, Entry::detach);
+        }
+        result
+    }
+
+    async fn store_part(&self, topic: &Topic, part: &Part, known_starts: &[u64]) -> Result<()> {
+        for offsets in &part.groups {
+            self.store_group(topic, offsets).await?;
+        }
+        let starts = Vec::from_iter(part.original.logs.iter().map(|log| log.start));
+        if self.options.mode != Mode::DryRun
+            && starts != known_starts
+            && starts.iter().any(|start| *start > 0)
+        {
+            let target = topic.at(&self.checkpoint_client);
+            target.trim(&starts).await.map_err(cannot("delete old records of", topic))?;
+            self.change_entry(&topic.name, |entry| entry.starts = starts);
+        }
+        Ok(())
+    }
+
+    /// Takes one Raft entry.
+    async fn report_progress(&self, topic: &Topic, checkpoint_at: Option<Moment>) -> Result<()> {
+        let client = &self.checkpoint_client;
+        let caught_up_at = topic.caught_up_at.get();
+        let copied = topic.copied();
+        let replaced = || Error::Unavailable(format!("{topic} was deleted or restored here"));
+        // While the source is idle, no append would find that out.
+        if !reaches(&topic.ends(client).await?, &copied) {
+            return Err(replaced());
+        }
+        let Some(Stored { settings, import: Some(import), .. }) = describe(client, &topic.name).await? else {
+            return Err(replaced());
+        };
+        let report = Report {
+            caught_up_at: caught_up_at.map(|moment| moment.on_clock(import.now)),
+            checkpoint_at: checkpoint_at.map(|moment| moment.on_clock(import.now)),
+            stop: None,
+        };
+        let mut changes = Changes::new();
+        match self.read_settings(&topic.name).await {
+            Ok(theirs) => {
+                changes = theirs.changes_of(&settings);
+                if theirs.tombstone_retention(&settings) != topic.tombstone_retention {
+                    self.change_entry(&topic.name, Entry::detach);
+                }
+            }
+            Err(error) => self.tolerate(error)?,
+        }
+        let target = topic.at(client);
+        if !changes.is_empty() {
+            match target.report(report.clone(), changes).await.map_err(cannot("copy the settings of", topic))
+            {
+                // A policy may forbid them.
+                Err(error) if !error.is_temporary() => self.warn(error.to_string()),
+                result => return result,
+            }
+        }
+        target.report(report, Changes::new()).await.map_err(cannot("update", topic))
     }
 }

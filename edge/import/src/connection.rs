@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::Tls;
 use kafka::client::Request;
-use kafka::messages::ApiVersionsRequest;
 use kafka::messages::api_versions_response::ApiVersion;
+use kafka::messages::{ApiVersionsRequest, FetchRequest};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use crate::{Error, Result};
+use crate::{Error, Result, StopCause};
 
 /// How long a broker may be silent.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,7 +81,16 @@ impl Connection {
         let Some((version, frame)) = self.version(R::KEY, version_max).and_then(encode) else {
             return Err(self.unusable("supports no usable version of", R::KEY));
         };
-        let frame = self.exchange(&frame).await.map_err(|error| unavailable(&self.address, &error))?;
+        let frame = match self.exchange(&frame).await {
+            Ok(frame) => frame,
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge && R::KEY == FetchRequest::KEY => {
+                return Err(Error::Stopped(
+                    StopCause::InvalidBatch,
+                    format!("it exceeds {RESPONSE_BYTES_MAX} bytes"),
+                ));
+            }
+            Err(error) => return Err(unavailable(&self.address, &error)),
+        };
         match kafka::source::response::<R>(version, frame) {
             Some((answered, response)) if answered == id => Ok(response),
             _ => Err(self.unusable("sent a malformed response to", R::KEY)),
@@ -107,7 +116,8 @@ impl Connection {
         };
         let length = timeout(TIMEOUT, send).await??;
         if length > RESPONSE_BYTES_MAX {
-            return Err(io::Error::other(
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
                 "the response is too large, or is not in Kafka's plaintext protocol",
             ));
         }

@@ -1,16 +1,17 @@
 //! Reads the committed batches of several partitions in turn.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 use std::time::Duration;
 
-use kafka::messages::FetchRequest;
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka::messages::fetch_response::PartitionData;
+use kafka::messages::{FetchRequest, FetchResponse};
 use kafka::source::{Committed, committed};
 
-use crate::source::{CONSUMER, READ_COMMITTED, check};
+use crate::source::{CONSUMER, Log, READ_COMMITTED, check};
 use crate::topic::{Partition, Topic};
-use crate::{Error, Result, Source};
+use crate::{Error, Result, Source, StopCause};
 
 pub(crate) const FETCH_BYTES_MIN: i32 = 64 * 1024;
 pub(crate) const FETCH_BYTES_MAX: i32 = 4 * 1024 * 1024;
@@ -34,7 +35,7 @@ pub(crate) struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// `None` if there is nothing to read.
     pub(crate) fn new(topic: &'a Topic, partition: &'a Partition, offset: u64) -> Option<Self> {
-        (offset < partition.log.last_stable).then_some(Self {
+        (partition.log.error.is_none() && offset < partition.log.last_stable).then_some(Self {
             topic,
             partition,
             has_advanced: false,
@@ -51,9 +52,14 @@ impl<'a> Reader<'a> {
         check(data.error_code, log)?;
         let aborted =
             data.aborted_transactions.iter().flatten().map(|it| (it.first_offset, it.producer_id.0));
-        let stable = data.last_stable_offset.try_into().unwrap_or(0);
-        let mut read = committed(&batches, from..stable, aborted.collect())
-            .map_err(|error| Error::Source(format!("cannot import {log} from offset {from}: {error}")))?;
+        let stable: u64 = data.last_stable_offset.try_into().unwrap_or(0);
+        // A later record may need a schema that this round does not copy.
+        let end = stable.min(log.last_stable);
+        let mut read = committed(&batches, from..end, aborted.collect())
+            .map_err(|error| invalid_batch(log, from, &batches, &error))?;
+        if base_offset(&batches).is_some_and(|base| (end..stable).contains(&base)) {
+            read.offsets.end = end;
+        }
         self.empty_responses += u32::from(is_owed && read.offsets.is_empty());
         if self.empty_responses == EMPTY_RESPONSES_MAX {
             // The cleaner of older Kafka releases can remove a partition's last batch.
@@ -66,42 +72,97 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Sends one request to the leader of the first reader. Readers that advance move to the back, or leave at their end.
+/// The base offset of the first batch.
+pub(crate) fn base_offset(batches: &[u8]) -> Option<u64> {
+    batches.first_chunk::<8>().copied().map(u64::from_be_bytes)
+}
+
+/// Stops a topic at the first of `batches` that cannot be stored, or else at `from`.
+pub(crate) fn invalid_batch(log: &Log, from: u64, mut batches: &[u8], problem: &dyn Display) -> Error {
+    let mut offset = from;
+    while let Some(base) = base_offset(batches) {
+        if kafka::batch::import(&mut batches, from).is_err() {
+            offset = base.max(from);
+            break;
+        }
+    }
+    Error::Stopped(
+        StopCause::InvalidBatch,
+        format!("cannot import the batch at offset {offset} of {log}: {problem}"),
+    )
+}
+
+/// A reader, and what it has read or why it has failed.
+pub(crate) type Fetched<'a> = (Reader<'a>, Result<Committed>);
+
+/// Reads about `bytes` from the leader of the first reader. Readers that advance move to the back. They leave at their
+/// end, or with an error.
 pub(crate) async fn fetch<'a>(
     source: &Source,
     queue: &mut VecDeque<Reader<'a>>,
-) -> Result<Vec<(Reader<'a>, Committed)>> {
-    let Some(leader) = queue.front().map(|it| it.partition.log.leader.clone()) else { return Ok(Vec::new()) };
-    let asked: Vec<_> =
-        queue.iter().filter(|it| it.partition.log.leader == leader).take(PARTITIONS_MAX).collect();
-    let response = source.call(&leader, |_| request(&asked, source.fetch_bytes)).await?;
+    bytes: i32,
+) -> Vec<Fetched<'a>> {
+    let Some(first) = queue.front().copied() else { return Vec::new() };
+    let leader = &first.partition.log.leader;
+    let has_same_leader = |reader: &Reader<'a>| reader.partition.log.leader == *leader;
+    let asked: Vec<_> = queue.iter().copied().filter(has_same_leader).take(PARTITIONS_MAX).collect();
+    let mut result = Box::pin(call(source, &asked, bytes)).await;
+    // An oversized response does not say whose batch it holds.
+    if asked.len() > 1 && matches!(result, Err(Error::Stopped(..))) {
+        result = Box::pin(call(source, &asked[..1], bytes)).await;
+    }
+    match result {
+        Ok(response) => deliver(&response, queue).await,
+        Err(Error::Stopped(_, problem)) => {
+            queue.pop_front();
+            vec![(first, Err(invalid_batch(&first.partition.log, first.offset, &[], &problem)))]
+        }
+        Err(error) => {
+            let (failed, others): (Vec<_>, Vec<_>) = queue.drain(..).partition(has_same_leader);
+            queue.extend(others);
+            failed.into_iter().map(|reader| (reader, Err(error.clone()))).collect()
+        }
+    }
+}
+
+async fn call(source: &Source, readers: &[Reader<'_>], bytes: i32) -> Result<FetchResponse> {
+    let leader = &readers[0].partition.log.leader;
+    source.check_uninterrupted(leader)?;
+    let response = source.call(leader, |_| request(readers, bytes)).await?;
+    // Another call may have found out meanwhile that the leader has restarted.
+    source.check_uninterrupted(leader)?;
     check(response.error_code, &"a fetch")?;
+    Ok(response)
+}
+
+async fn deliver<'a>(response: &FetchResponse, queue: &mut VecDeque<Reader<'a>>) -> Vec<Fetched<'a>> {
     let throttle_ms = response.throttle_time_ms.clamp(0, THROTTLE_MS_MAX).cast_unsigned();
     let mut found = BTreeMap::new();
     let absent = PartitionData::default();
-    let mut all = Vec::new();
+    let mut all: Vec<Fetched<'a>> = Vec::new();
     for topic in &response.responses {
         found.extend(topic.partitions.iter().map(|it| ((topic.topic.as_str(), it.partition_index), it)));
     }
     for (position, mut reader) in std::mem::take(queue).into_iter().enumerate() {
         let log = &reader.partition.log;
         let data = found.get(&(&*log.topic, log.index)).copied().unwrap_or(&absent);
-        match reader.accept(data, position == 0 && throttle_ms == 0)? {
-            read if read.offsets.is_empty() => queue.push_back(reader),
+        match reader.accept(data, position == 0 && throttle_ms == 0) {
+            Ok(read) if read.offsets.is_empty() => queue.push_back(reader),
             read => all.push((reader, read)),
         }
     }
-    let unfinished =
-        all.iter().filter_map(|(it, read)| Reader::new(it.topic, it.partition, read.offsets.end));
+    let unfinished = all
+        .iter()
+        .filter_map(|(it, read)| Reader::new(it.topic, it.partition, read.as_ref().ok()?.offsets.end));
     queue.extend(unfinished.map(|it| Reader { has_advanced: true, ..it }));
     if throttle_ms > 0 {
         tokio::time::sleep(Duration::from_millis(throttle_ms.into())).await;
     }
-    Ok(all)
+    all
 }
 
-fn request(readers: &[&Reader<'_>], bytes: i32) -> FetchRequest {
-    let partition = |it: &&Reader<'_>| {
+fn request(readers: &[Reader<'_>], bytes: i32) -> FetchRequest {
+    let partition = |it: &Reader<'_>| {
         FetchPartition::default()
             .with_partition(it.partition.log.index)
             .with_fetch_offset(it.offset.cast_signed())
@@ -142,6 +203,14 @@ mod tests {
         let crc = crc32c::crc32c(&wire[21..]);
         wire[17..21].copy_from_slice(&crc.to_be_bytes());
         wire
+    }
+
+    #[test]
+    fn stop_names_the_offset_of_the_invalid_batch() {
+        let mut batches = [batch(4, 1, None), batch(5, 1, None)].concat();
+        *batches.last_mut().unwrap() ^= 1;
+        let error = invalid_batch(&Log::default(), 4, &batches, &"corrupt").to_string();
+        assert!(error.contains("at offset 5 "), "{error}");
     }
 
     #[test]

@@ -13,9 +13,10 @@ use kafka::messages::{
 };
 use types::collections::SharedSort;
 
+use crate::entries::Status;
 use crate::source::check;
-use crate::topic::{State, Topic};
-use crate::{Error, Importer, Mode, Result, cannot};
+use crate::topic::Topic;
+use crate::{Error, Importer, Mode, Result, cannot, concurrently};
 
 /// The first version of `OffsetFetch` that reports open transactions.
 const STABLE_OFFSETS_VERSION: i16 = 7;
@@ -25,25 +26,25 @@ const PROBE_GROUP: &str = "~malachi-import-probe";
 /// What one group has committed on one topic of the source.
 pub(crate) struct GroupOffsets {
     group: String,
-    topic: Rc<str>,
+    pub(crate) topic: Rc<str>,
     offsets: Vec<ImportedOffset>,
 }
 
 impl Importer<'_> {
     pub(crate) async fn read_groups(&self) -> Result<Vec<GroupOffsets>> {
-        if self.source.lacks_coordinator {
+        if self.source.lacks_coordinator.get() {
             return Err(Error::Unavailable(
                 "a partition of __consumer_offsets has no leader in Kafka".to_owned(),
             ));
         }
         self.check_groups_are_visible().await?;
         let mut all = Vec::new();
-        for broker in &self.source.brokers {
+        for broker in &self.source.brokers() {
             let list = self.source.call(broker, |_| ListGroupsRequest::default()).await?;
             check(list.error_code, &"the list of groups")?;
-            for group in list.groups.iter().filter(|it| self.options.groups.contains(&it.group_id)) {
-                all.extend(self.read_group(broker, group).await?);
-            }
+            let selected = list.groups.iter().filter(|it| self.options.groups.contains(&it.group_id));
+            let read = concurrently(selected.map(|group| self.read_group(broker, group))).await?;
+            all.extend(read.into_iter().flatten());
         }
         Ok(all)
     }
@@ -70,7 +71,7 @@ impl Importer<'_> {
     async fn is_probe_denied(&self) -> Result<bool> {
         let request =
             OffsetFetchRequest::default().with_group_id(kafka::string(PROBE_GROUP).into()).with_topics(None);
-        let response = self.source.call(&self.source.brokers[0], |_| request).await?;
+        let response = self.source.call(&self.source.any_broker()?, |_| request).await?;
         Ok(response.error_code == ErrorCode::GroupAuthorizationFailed.code())
     }
 
@@ -94,16 +95,15 @@ impl Importer<'_> {
             let Some(topic) = self.unfinished_topic(&committed.name) else { continue };
             let offsets = valid_offsets(&subject, committed.partitions)?;
             if has_members {
-                return Err(active(&subject, topic));
+                return Err(active(&subject, &topic));
             }
-            all.push(GroupOffsets { group: name.to_owned(), topic: topic.name.clone(), offsets });
+            all.push(GroupOffsets { group: name.to_owned(), topic, offsets });
         }
         Ok(all)
     }
 
     /// Sends the offsets to the target, unless they are unchanged or this is a dry run.
-    pub(crate) async fn store_group(&self, read: &GroupOffsets) -> Result<()> {
-        let Some(topic) = self.unfinished_topic(&read.topic) else { return Ok(()) };
+    pub(crate) async fn store_group(&self, topic: &Topic, read: &GroupOffsets) -> Result<()> {
         let is_final = self.options.mode == Mode::Finish;
         let subject = format!("group {:?}", read.group);
         let offsets = self.within_copy(&subject, topic, &read.offsets);
@@ -115,10 +115,10 @@ impl Importer<'_> {
         let is_same = self.groups.borrow().get(&key).map(|hash| *hash == hasher.finish());
         // A consumer that assigns its own partitions is no member, and shows only by its commits.
         if is_final && is_same == Some(false) {
-            return Err(active(&subject, topic));
+            return Err(active(&subject, &topic.name));
         }
         if is_same != Some(true) && self.options.mode != Mode::DryRun {
-            match topic.at(&self.clients[0]).set_offsets(&read.group, offsets).await {
+            match topic.at(&self.checkpoint_client).set_offsets(&read.group, offsets).await {
                 Err(error) if error.reason() == Some(Reason::GroupActive) => {
                     let problem =
                         format!("{subject} already consumes {topic} here, so its offsets are not copied");
@@ -126,6 +126,8 @@ impl Importer<'_> {
                         return Err(Error::Refused(problem));
                     }
                     self.warn(problem);
+                    self.groups.borrow_mut().remove(&key);
+                    return Ok(());
                 }
                 result => result.map_err(cannot("set the offsets of", &subject))?,
             }
@@ -167,7 +169,7 @@ impl Importer<'_> {
         }
         let assigned = found.members.iter().filter_map(|it| assigned_partitions(&it.member_assignment));
         if let Some(topic) = assigned.flatten().find_map(|it| self.unfinished_topic(it.0)) {
-            return Err(active(subject, topic));
+            return Err(active(subject, &topic));
         }
         // Before Kafka 2.6, the list has no states.
         Ok(!group.group_state.is_empty() || !found.members.is_empty())
@@ -189,11 +191,20 @@ impl Importer<'_> {
         let topic = assignments
             .flat_map(|it| &it.topic_partitions)
             .find_map(|it| self.unfinished_topic(&it.topic_name));
-        topic.map_or(Ok(()), |topic| Err(active(subject, topic)))
+        topic.map_or(Ok(()), |topic| Err(active(subject, &topic)))
     }
 
-    fn unfinished_topic(&self, name: &str) -> Option<&Topic> {
-        self.topics.get(name).filter(|it| it.state != State::Finished)
+    fn unfinished_topic(&self, name: &str) -> Option<Rc<str>> {
+        let entries = self.entries.borrow();
+        entries
+            .get(name)
+            .filter(|entry| entry.status != Status::Finished)
+            .map(|entry| entry.original.name.clone())
+    }
+
+    /// Has all offsets on the topic sent again.
+    pub(crate) fn forget_groups(&self, name: &str) {
+        self.groups.borrow_mut().retain(|(_, topic), _| &**topic != name);
     }
 }
 
@@ -209,6 +220,6 @@ fn valid_offsets(group: &str, committed: Vec<OffsetFetchResponsePartition>) -> R
     Ok(all)
 }
 
-fn active(group: &str, topic: &Topic) -> Error {
-    Error::Active(format!("{group} still consumes {topic} in Kafka"))
+fn active(group: &str, topic: &str) -> Error {
+    Error::Active(format!("{group} still consumes topic {topic:?} in Kafka"))
 }

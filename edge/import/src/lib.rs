@@ -1,23 +1,36 @@
 //! Copies a live Kafka cluster's topics and committed offsets, as a client of both clusters.
 //!
-//! An import runs in rounds. Each lists the source's topics and offsets, and copies what the target lacks. After a
-//! temporary error, the next round starts from the target's ends, just as a new process does.
+//! An import has three kinds of work. With `--follow` they run concurrently, and otherwise in turn.
+//!
+//! 1. *Attaching* a topic reads its settings and its ends in the target. Every error detaches the topic, which then
+//!    starts again just as in a new process.
+//! 2. A *round* lists the source's topics and offsets, and copies what the attached topics lack.
+//! 3. A *checkpoint* copies the groups' offsets and the settings, and tells the target how far behind it is.
 //!
 //! - The importer can send the source only the requests in [`kafka::source::versions`]. None changes anything.
 //! - Memory for records depends on the number of workers, not on that of partitions.
 //! - No topic is opened before all are compared and have their groups' offsets.
 //! - A group's offsets are never ahead of the copy of what its application wrote before it committed them.
+//! - No record is copied before all that the topics of `--first` had when it was written.
+//! - Everything runs in one task. No `RefCell` is borrowed across an `await`.
 
 mod acls;
+mod attach;
 mod checkpoint;
 mod compare;
 mod connection;
+mod copy;
+mod entries;
 mod expiry;
 mod fetch;
+mod finish;
+mod follow;
 mod groups;
 mod importer;
+mod moment;
 mod sasl;
 mod security;
+mod settings;
 mod source;
 mod topic;
 
@@ -25,11 +38,17 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use client::{Reason, Retry};
-pub use importer::{ForceOptions, Importer, force_finish};
+pub use finish::{ForceOptions, Promoted, force_finish};
+use futures_util::{StreamExt, TryStreamExt, stream};
+pub use importer::Importer;
 pub use kafka::Pattern;
 pub use security::Properties;
 use serde::Serialize;
 pub use source::Source;
+pub use types::mirror::StopCause;
+
+/// How many topics, partitions or groups one step handles at once.
+const JOBS_MAX: usize = 8;
 
 /// When an import ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +61,14 @@ pub enum Mode {
     Follow,
     /// When the copy equals the idle source, and accepts producers.
     Finish,
+}
+
+/// Which records [`Mode::Finish`] compares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    Full,
+    /// At least the last 1 MiB of each partition.
+    Tail,
 }
 
 /// Chooses topics or groups by name.
@@ -64,6 +91,13 @@ pub struct Options {
     pub mode: Mode,
     pub topics: Selection,
     pub groups: Selection,
+    /// Those of `topics` that are never behind the others, such as a registry's schemas.
+    pub first: Pattern,
+    /// The users whose ACLs are made equal to the source's, together with those of `User:*`.
+    pub acls: Option<Pattern>,
+    pub comparison: Comparison,
+    /// Whether to continue when a tombstone may have expired before it was copied.
+    pub allow_stale: bool,
     /// Whether to continue when the source deletes records that are not copied yet.
     pub allow_gaps: bool,
     /// Turns [`Error::WouldExpire`] into warnings.
@@ -72,7 +106,7 @@ pub struct Options {
     pub allow_rekey: bool,
     /// Overrides [`Error::ConsumersMaySkip`].
     pub force: bool,
-    /// How long temporary errors may prevent all progress.
+    /// How long temporary errors may prevent all progress. [`Mode::Follow`] has no limit.
     pub retry_timeout: Duration,
     /// Receives each warning, and the cause of each retry.
     pub on_warning: fn(&str),
@@ -93,6 +127,8 @@ pub struct Progress {
 pub struct Report {
     pub topics: Vec<TopicReport>,
     pub groups: Vec<String>,
+    /// `None` unless ACLs are selected.
+    pub acls: Option<AclReport>,
     pub copied_records: u64,
     pub copied_bytes: u64,
     pub compared_records: u64,
@@ -102,18 +138,27 @@ pub struct Report {
     pub warnings: Vec<String>,
 }
 
+/// The ACLs of a [`Report`], at the last checkpoint.
+#[derive(Debug, Serialize)]
+pub struct AclReport {
+    /// The source's selected rules.
+    pub copied: Vec<String>,
+    /// The target's selected rules that the source lacks.
+    pub removed: Vec<String>,
+}
+
 /// One topic of a [`Report`].
 #[derive(Debug, Serialize)]
 pub struct TopicReport {
     pub name: String,
     pub partitions: usize,
-    /// `new`, `importing` or `finished`.
+    /// `new`, `importing`, `waiting`, `stopped` or `finished`.
     pub state: &'static str,
     pub remaining_offsets: u64,
 }
 
 /// Why an import stopped.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// What the importer asked of the target, and the error.
     #[error("{0}: {1}")]
@@ -127,6 +172,9 @@ pub enum Error {
     /// The source no longer continues the copy.
     #[error("{0}")]
     Changed(String),
+    /// One topic cannot go on. The target records the cause.
+    #[error("{1}")]
+    Stopped(StopCause, String),
     /// The source still has clients.
     #[error("{0}")]
     Active(String),
@@ -147,6 +195,11 @@ pub enum Error {
 type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
+    /// The target's error code.
+    fn reason(&self) -> Option<Reason> {
+        if let Self::Target(_, error) = self { error.reason() } else { None }
+    }
+
     fn is_temporary(&self) -> bool {
         let Self::Target(_, error) = self else { return matches!(self, Self::Unavailable(_)) };
         error.is_connection_lost()
@@ -161,4 +214,9 @@ impl Error {
 /// Describes an error of the target.
 fn cannot(verb: &'static str, object: impl Display) -> impl FnOnce(client::Error) -> Error {
     move |error| Error::Target(format!("cannot {verb} {object}"), error)
+}
+
+/// Returns the results in any order. The first error cancels the other jobs.
+async fn concurrently<T, F: Future<Output = Result<T>>>(jobs: impl Iterator<Item = F>) -> Result<Vec<T>> {
+    stream::iter(jobs).buffer_unordered(JOBS_MAX).try_collect().await
 }

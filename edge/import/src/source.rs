@@ -1,18 +1,20 @@
 //! The source cluster: its connections, topics and offsets.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
+use std::time::Duration;
 
 use client::Tls;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use kafka::ErrorCode;
 use kafka::client::Request;
 use kafka::messages::describe_configs_request::DescribeConfigsResource;
 use kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
 use kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka::messages::metadata_response::MetadataResponseTopic;
 use kafka::messages::{
     BrokerId, DescribeConfigsRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
 };
@@ -20,9 +22,9 @@ use tokio::time::Instant;
 use types::collections::SharedSort;
 
 use crate::connection::Connection;
-use crate::fetch::FETCH_BYTES_MAX;
+use crate::moment::Moment;
 use crate::sasl::Sasl;
-use crate::{Error, Properties, Result, Selection};
+use crate::{Error, Properties, Result};
 
 /// The replica id of a client.
 pub(crate) const CONSUMER: BrokerId = BrokerId(-1);
@@ -35,29 +37,47 @@ const TOPIC_RESOURCE: i8 = 2;
 const CLUSTER_OPERATIONS_VERSIONS: RangeInclusive<i16> = 8..=10;
 const DESCRIBE_OPERATION: i32 = 1 << 8;
 const OPERATIONS_OMITTED: i32 = i32::MIN;
+/// After a pause of this length, a new connection may reach a broker that has restarted unnoticed.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A Kafka cluster.
 pub struct Source {
     bootstrap: Vec<Rc<str>>,
     /// The addresses in the latest metadata. Empty until the cluster has answered once.
-    pub(crate) brokers: Vec<Rc<str>>,
-    pub(crate) cluster_id: String,
+    brokers: RefCell<Vec<Rc<str>>>,
+    cluster_id: RefCell<String>,
     /// While a partition of the offsets topic has no leader, no broker lists its groups.
-    pub(crate) lacks_coordinator: bool,
-    /// Shrinks while the target is overloaded. The target limits appends by their uncompressed size.
-    pub(crate) fetch_bytes: i32,
+    pub(crate) lacks_coordinator: Cell<bool>,
+    /// Whether [`Self::reconnect`] runs in the background, so that no listing has to wait for a broker that is down.
+    pub(crate) is_followed: bool,
+    /// The addresses whose last call failed.
+    down: RefCell<BTreeSet<String>>,
+    /// The addresses that may have restarted, and lost records, since [`Self::take_interrupted`].
+    interrupted: RefCell<BTreeSet<String>>,
+    answered_at: Cell<Moment>,
     tls: Option<Tls>,
     sasl: Option<Sasl>,
     idle: RefCell<Vec<Connection>>,
 }
 
 /// A topic, as the source has it now.
+#[derive(Default)]
 pub(crate) struct Original {
     pub(crate) name: Rc<str>,
     /// The cluster id and the topic id, which is zero before Kafka 2.8.
     pub(crate) identity: String,
     pub(crate) logs: Vec<Log>,
     pub(crate) replication_factor: usize,
+    /// Why the topic has no `logs`.
+    pub(crate) error: Option<Error>,
+}
+
+impl Original {
+    /// Fails unless the offsets of all partitions are known.
+    pub(crate) fn check_available(&self) -> Result<()> {
+        let error = self.error.as_ref().or_else(|| self.logs.iter().find_map(|log| log.error.as_ref()));
+        error.cloned().map_or(Ok(()), Err)
+    }
 }
 
 /// A partition, as the source has it now.
@@ -66,6 +86,9 @@ pub(crate) struct Log {
     pub(crate) topic: Rc<str>,
     pub(crate) index: i32,
     pub(crate) leader: Rc<str>,
+    pub(crate) leader_epoch: i32,
+    /// Why the offsets are not known.
+    pub(crate) error: Option<Error>,
     pub(crate) start: u64,
     pub(crate) last_stable: u64,
     pub(crate) high_watermark: u64,
@@ -85,10 +108,13 @@ impl Source {
         let idle = RefCell::default();
         Ok(Self {
             bootstrap,
-            brokers: Vec::new(),
-            cluster_id: String::new(),
-            lacks_coordinator: false,
-            fetch_bytes: FETCH_BYTES_MAX,
+            brokers: RefCell::default(),
+            cluster_id: RefCell::default(),
+            lacks_coordinator: Cell::new(false),
+            is_followed: false,
+            down: RefCell::default(),
+            interrupted: RefCell::default(),
+            answered_at: Cell::new(Moment::now()),
             tls,
             sasl,
             idle,
@@ -101,13 +127,79 @@ impl Source {
         address: &str,
         request: impl FnOnce(i16) -> R,
     ) -> Result<R::Response> {
-        let mut connection = Box::pin(self.connect(address)).await?;
-        let response = connection.call(request).await;
-        match response {
-            Ok(_) => self.idle.borrow_mut().push(connection),
-            Err(_) => self.idle.borrow_mut().retain(|it| it.address != address),
+        self.call_up_to(address, i16::MAX, request).await
+    }
+
+    async fn call_up_to<R: Request>(
+        &self,
+        address: &str,
+        version_max: i16,
+        request: impl FnOnce(i16) -> R,
+    ) -> Result<R::Response> {
+        let on_error = |error: &Error| self.on_error(address, error);
+        let mut connection = Box::pin(self.connect(address)).await.inspect_err(on_error)?;
+        let response = connection.call_up_to(version_max, request).await.inspect_err(on_error)?;
+        self.on_answer(connection);
+        Ok(response)
+    }
+
+    fn on_answer(&self, connection: Connection) {
+        self.answered_at.set(Moment::now());
+        self.down.borrow_mut().remove(&connection.address);
+        self.idle.borrow_mut().push(connection);
+    }
+
+    fn on_error(&self, address: &str, error: &Error) {
+        if error.is_temporary() {
+            self.idle.borrow_mut().retain(|idle| idle.address != address);
+            self.down.borrow_mut().insert(address.to_owned());
+            self.interrupted.borrow_mut().insert(address.to_owned());
         }
-        response
+    }
+
+    fn is_down(&self, address: &str) -> bool {
+        self.is_followed && self.down.borrow().contains(address)
+    }
+
+    /// Tries each broker that is down once. Returns the errors.
+    pub(crate) async fn reconnect(&self) -> Vec<Error> {
+        let brokers = self.brokers();
+        self.down.borrow_mut().retain(|address| brokers.iter().any(|broker| **broker == **address));
+        let down = Vec::from_iter(brokers.iter().filter(|broker| self.is_down(broker)));
+        let mut errors = Vec::new();
+        for result in join_all(down.into_iter().map(|broker| self.connect(broker))).await {
+            match result {
+                Ok(connection) => self.on_answer(connection),
+                Err(error) => errors.push(error),
+            }
+        }
+        errors
+    }
+
+    /// The caller must compare the last records of these leaders' partitions again.
+    pub(crate) fn take_interrupted(&self) -> BTreeSet<String> {
+        self.interrupted.take()
+    }
+
+    pub(crate) fn check_uninterrupted(&self, address: &str) -> Result<()> {
+        if self.interrupted.borrow().contains(address) {
+            return Err(Error::Unavailable(format!("a connection to Kafka at {address} was interrupted")));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn brokers(&self) -> Vec<Rc<str>> {
+        self.brokers.borrow().clone()
+    }
+
+    pub(crate) fn any_broker(&self) -> Result<Rc<str>> {
+        let broker = self.brokers().into_iter().find(|broker| !self.is_down(broker));
+        broker.ok_or_else(|| Error::Unavailable("no broker of Kafka answers".to_owned()))
+    }
+
+    /// Whether this is the [`Original::identity`] of one of the cluster's topics, now or earlier.
+    pub(crate) fn has_issued(&self, identity: &str) -> bool {
+        identity.starts_with(&format!("{}/", self.cluster_id.borrow()))
     }
 
     async fn connect(&self, address: &str) -> Result<Connection> {
@@ -115,6 +207,9 @@ impl Source {
         self.idle.borrow_mut().retain(|it| it.expires_at > now);
         if let Some(idle) = self.idle.borrow_mut().extract_if(.., |it| it.address == address).next() {
             return Ok(idle);
+        }
+        if self.is_followed && self.answered_at.get().age() > PAUSE_MAX {
+            self.interrupted.borrow_mut().extend(self.brokers().iter().map(ToString::to_string));
         }
         let mut connection = Connection::open(address, self.tls.as_ref()).await?;
         if let Some(sasl) = &self.sasl {
@@ -127,7 +222,10 @@ impl Source {
     pub(crate) async fn metadata(&self) -> Result<MetadataResponse> {
         let request = |_| MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
         let mut last = Error::Unavailable("Kafka lists no brokers".to_owned());
-        for address in self.brokers.iter().chain(&self.bootstrap) {
+        let mut addresses = self.brokers();
+        addresses.extend_from_slice(&self.bootstrap);
+        addresses.shared_sort_by_key(|address| self.is_down(address));
+        for address in &addresses {
             match self.call(address, request).await {
                 Ok(response) if response.brokers.is_empty() => {}
                 Err(error) if error.is_temporary() => last = error,
@@ -144,56 +242,84 @@ impl Source {
                 .with_topics(Some(Vec::new()))
                 .with_include_cluster_authorized_operations(CLUSTER_OPERATIONS_VERSIONS.contains(&version))
         };
-        let mut connection = Box::pin(self.connect(&self.brokers[0])).await?;
-        let response = connection.call_up_to(*CLUSTER_OPERATIONS_VERSIONS.end(), request).await?;
-        self.idle.borrow_mut().push(connection);
+        let broker = self.any_broker()?;
+        let response = self.call_up_to(&broker, *CLUSTER_OPERATIONS_VERSIONS.end(), request).await?;
         let operations = response.cluster_authorized_operations;
         Ok((operations != OPERATIONS_OMITTED).then_some(operations & DESCRIBE_OPERATION != 0))
     }
 
     /// Lists the selected topics with their leaders and offsets.
-    pub(crate) async fn topics(&mut self, selection: &Selection) -> Result<Vec<Original>> {
+    pub(crate) async fn topics(&self, is_selected: &dyn Fn(&str) -> bool) -> Result<Vec<Original>> {
         let MetadataResponse { brokers, cluster_id, topics, .. } = self.metadata().await?;
         let brokers: BTreeMap<i32, Rc<str>> =
             brokers.iter().map(|it| (it.node_id.0, format!("{}:{}", it.host, it.port).into())).collect();
-        self.brokers = brokers.values().cloned().collect();
-        self.cluster_id = cluster_id.unwrap_or_default().to_string();
-        self.lacks_coordinator = false;
+        *self.brokers.borrow_mut() = brokers.values().cloned().collect();
+        *self.cluster_id.borrow_mut() = cluster_id.unwrap_or_default().to_string();
+        self.lacks_coordinator.set(false);
         let mut all = Vec::new();
         for mut topic in topics {
-            let name: Rc<str> = topic.name.unwrap_or_default().as_str().into();
-            self.lacks_coordinator |= &*name == "__consumer_offsets"
-                && topic.partitions.iter().any(|it| !brokers.contains_key(&it.leader_id.0));
-            if topic.is_internal || !selection.contains(&name) {
-                continue;
+            let name: Rc<str> = topic.name.take().unwrap_or_default().as_str().into();
+            if &*name == "__consumer_offsets" {
+                self.lacks_coordinator
+                    .set(topic.partitions.iter().any(|it| !brokers.contains_key(&it.leader_id.0)));
             }
-            check(topic.error_code, &format_args!("topic {name:?}"))?;
-            topic.partitions.shared_sort_by_key(|it| it.partition_index);
-            let logs = (0..).zip(&topic.partitions).map(|(index, it)| {
-                let log = Log { topic: name.clone(), index, ..Log::default() };
-                match brokers.get(&it.leader_id.0).filter(|_| it.partition_index == index) {
-                    Some(leader) => Ok(Log { leader: leader.clone(), ..log }),
-                    None => Err(Error::Unavailable(format!("{log} has no leader in Kafka"))),
-                }
-            });
-            let identity = format!("{}/{}", self.cluster_id, topic.topic_id);
-            // A partition that is being reassigned lists more.
-            let replication_factor =
-                topic.partitions.iter().map(|partition| partition.replica_nodes.len()).min().unwrap_or(0);
-            all.push(Original { replication_factor, logs: logs.collect::<Result<_>>()?, name, identity });
+            if !topic.is_internal && is_selected(&name) {
+                all.push(self.original(name, topic, &brokers));
+            }
         }
-        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
-        for log in all.iter_mut().flat_map(|it| &mut it.logs) {
+        let mut by_leader = BTreeMap::<Rc<str>, Vec<&mut Log>>::new();
+        for log in all.iter_mut().flat_map(|it| &mut it.logs).filter(|log| log.error.is_none()) {
             by_leader.entry(log.leader.clone()).or_default().push(log);
         }
-        try_join_all(by_leader.values_mut().map(async |logs| {
-            // In this order, the offsets ascend even while the source is written to.
-            self.list_offsets(logs, (EARLIEST, READ_UNCOMMITTED), |it| &mut it.start).await?;
-            self.list_offsets(logs, (LATEST, READ_COMMITTED), |it| &mut it.last_stable).await?;
-            self.list_offsets(logs, (LATEST, READ_UNCOMMITTED), |it| &mut it.high_watermark).await
+        join_all(by_leader.into_values().map(|mut logs| async move {
+            if let Err(error) = self.list_bounds(&mut logs).await {
+                for log in &mut logs {
+                    log.error = Some(error.clone());
+                }
+            }
         }))
-        .await?;
+        .await;
         Ok(all)
+    }
+
+    /// The topic without its offsets.
+    fn original(
+        &self,
+        name: Rc<str>,
+        mut topic: MetadataResponseTopic,
+        brokers: &BTreeMap<i32, Rc<str>>,
+    ) -> Original {
+        let subject = format!("topic {name:?}");
+        if let Err(error) = check(topic.error_code, &subject) {
+            return Original { name, error: Some(error), ..Original::default() };
+        }
+        topic.partitions.shared_sort_by_key(|partition| partition.partition_index);
+        let mut logs = Vec::new();
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            let mut log =
+                Log { topic: name.clone(), index, leader_epoch: partition.leader_epoch, ..Log::default() };
+            match brokers.get(&partition.leader_id.0).filter(|_| partition.partition_index == index) {
+                Some(leader) => log.leader = leader.clone(),
+                None => log.error = Some(Error::Unavailable(format!("{log} has no leader in Kafka"))),
+            }
+            logs.push(log);
+        }
+        let identity = format!("{}/{}", self.cluster_id.borrow(), topic.topic_id);
+        // A partition that is being reassigned lists more.
+        let replication_factor =
+            topic.partitions.iter().map(|partition| partition.replica_nodes.len()).min().unwrap_or(0);
+        Original { name, identity, logs, replication_factor, error: None }
+    }
+
+    /// Fills in the offsets of partitions that have the same leader.
+    async fn list_bounds(&self, logs: &mut [&mut Log]) -> Result<()> {
+        if self.is_down(&logs[0].leader) {
+            return Err(Error::Unavailable(format!("Kafka at {} does not answer", logs[0].leader)));
+        }
+        // In this order, the offsets ascend even while the source is written to.
+        self.list_offsets(logs, (EARLIEST, READ_UNCOMMITTED), |it| &mut it.start).await?;
+        self.list_offsets(logs, (LATEST, READ_COMMITTED), |it| &mut it.last_stable).await?;
+        self.list_offsets(logs, (LATEST, READ_UNCOMMITTED), |it| &mut it.high_watermark).await
     }
 
     /// Fills in one field of partitions that have the same leader.
@@ -219,10 +345,13 @@ impl Source {
         for log in logs {
             let (code, offset) =
                 found.get(&(&*log.topic, log.index)).map_or((0, -1), |it| (it.error_code, it.offset));
-            check(code, log)?;
-            *field(log) = offset
-                .try_into()
-                .map_err(|_| Error::Unavailable(format!("Kafka lists no offset for {log}")))?;
+            match (check(code, log), u64::try_from(offset)) {
+                (Ok(()), Ok(offset)) => *field(log) = offset,
+                (Ok(()), Err(_)) => {
+                    log.error = Some(Error::Unavailable(format!("Kafka lists no offset for {log}")))
+                }
+                (Err(error), _) => log.error = Some(error),
+            }
         }
         Ok(())
     }
@@ -233,7 +362,7 @@ impl Source {
             .with_resource_name(kafka::string(topic))
             .with_configuration_keys(None);
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-        let result = self.call(&self.brokers[0], |_| request).await?.results.pop();
+        let result = self.call(&self.any_broker()?, |_| request).await?.results.pop();
         let (code, configs) = result.map_or((-1, Vec::new()), |it| (it.error_code, it.configs));
         check(code, &format_args!("the configs of topic {topic:?}")).map(|()| configs)
     }

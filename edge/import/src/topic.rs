@@ -1,55 +1,60 @@
-//! One imported topic: its settings, its creation, and whether the source still continues the copy.
+//! One imported topic: where its copy ends, and when it last had everything.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::rc::Rc;
+use std::time::Duration;
 
-use client::{Client, ImportState, TopicImport};
-use types::settings::{self, CLEANUP_POLICY};
+use client::{Client, Reason, TopicImport};
+use types::mirror::Report;
+use types::settings::Changes;
 
+use crate::moment::Moment;
+use crate::settings::SourceSettings;
 use crate::source::{Log, Original};
-use crate::{Error, Options, Result, Source, TopicReport, cannot};
+use crate::{Error, Result, StopCause, cannot};
 
-/// These decide which records a topic accepts and keeps, so the source's broker defaults are copied too.
-const INHERITED: [&str; 8] = [
-    CLEANUP_POLICY,
-    settings::RETENTION_MS,
-    settings::RETENTION_BYTES,
-    settings::DELETE_RETENTION_MS,
-    settings::COMPACTION_LAG_MS_MIN,
-    settings::COMPACTION_LAG_MS_MAX,
-    settings::MESSAGE_BYTES,
-    settings::TIMESTAMP_TYPE,
-];
-/// The config source of a topic's own settings.
-const TOPIC_CONFIG: i8 = 1;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
-    New,
-    Importing,
-    Finished,
-}
-
+/// Only rounds change an attached topic. Other work may hold an older clone, which understates its progress.
+#[derive(Clone)]
 pub(crate) struct Topic {
     pub(crate) name: Rc<str>,
-    pub(crate) state: State,
-    pub(crate) is_compacted: bool,
+    pub(crate) identity: String,
     pub(crate) partitions: Vec<Partition>,
-    /// Whether the source is a Malachi topic whose key routing a fixed topic cannot have.
-    is_elastic: bool,
-    identity: String,
-    settings: Vec<(String, String)>,
-    /// The starts that this process last sent to the target.
-    starts: Vec<u64>,
+    /// What it is created with.
+    pub(crate) settings: Vec<(String, String)>,
+    /// Whether the source compacts it.
+    pub(crate) is_compacted: bool,
+    /// `None` unless either cluster compacts it.
+    pub(crate) tombstone_retention: Option<Duration>,
+    pub(crate) is_created: Cell<bool>,
+    /// Keeps the rest of a round away from it.
+    pub(crate) has_failed: Cell<bool>,
+    /// Follows the reading of its ends.
+    pub(crate) attached_at: Moment,
+    /// How long it had not caught up then, according to the target.
+    pub(crate) behind_when_attached: Duration,
+    /// The copy has all the records that the source had then.
+    pub(crate) caught_up_at: Cell<Option<Moment>>,
+    mark: RefCell<Option<Mark>>,
 }
 
+/// A listing that the copy has yet to reach. With overlapping transactions, it never reaches the latest one.
+#[derive(Clone)]
+struct Mark {
+    listed_at: Moment,
+    high_watermarks: Vec<u64>,
+}
+
+#[derive(Clone)]
 pub(crate) struct Partition {
     pub(crate) log: Log,
     /// The last stable offset when this process first saw the partition.
     pub(crate) goal: u64,
     /// The target's end.
     pub(crate) copied: Cell<u64>,
+    /// Whether the last copied record was compared since the last error or change of leader.
+    pub(crate) is_verified: Cell<bool>,
     /// The number of equal records, once the comparison has passed.
     pub(crate) compared: Cell<Option<u64>>,
 }
@@ -61,214 +66,163 @@ impl Display for Topic {
 }
 
 impl Topic {
-    /// Reads the topic's settings and its state in the target. Changes nothing. Also returns warnings.
-    pub(crate) async fn inspect(
-        source: &Source,
-        client: &Client,
-        options: &Options,
-        original: Original,
-    ) -> Result<(Self, Vec<String>)> {
-        let Original { name, identity, logs, replication_factor } = original;
-        let partition = |log: Log| Partition {
+    /// A topic that the target does not have yet.
+    pub(crate) fn new(original: &Original, settings: &SourceSettings) -> Self {
+        let partition = |log: &Log| Partition {
+            log: log.clone(),
             goal: log.last_stable,
-            copied: log.start.into(),
-            compared: None.into(),
-            log,
+            copied: Cell::new(log.start),
+            is_verified: Cell::new(false),
+            compared: Cell::new(None),
         };
-        let mut topic = Self {
-            name,
-            state: State::New,
-            is_compacted: false,
-            is_elastic: false,
-            starts: vec![0; logs.len()],
-            partitions: logs.into_iter().map(partition).collect(),
-            identity,
-            settings: Vec::new(),
-        };
-        let mut warnings = topic.read_settings(source).await?;
-        match topic.at(client).state().await.map_err(cannot("describe", &topic))? {
-            ImportState::Absent => {
-                warnings.extend(topic.check_routing(options)?);
-                topic.create(client, true).await?;
-                topic.check_name(client, options).await?;
-                warnings.extend(topic.adopt_factor(source, client, replication_factor).await?);
-            }
-            ImportState::Importing { partitions } => {
-                topic.check_count(partitions as usize, topic.partitions.len())?;
-                topic.state = State::Importing;
-                topic.read_ends(client).await?;
-                // Either side may have been changed on purpose, so neither overwrites the other.
-                let setup = client.describe_setup(&topic.name).await.map_err(cannot("describe", &topic))?;
-                let own = setup.settings;
-                for (name, value) in topic.settings.iter().filter(|it| !own.contains(it)) {
-                    warnings.push(format!("{topic} has {name}={value} in Kafka, but another value here"));
-                }
-            }
-            ImportState::Finished { .. } => {
-                topic.state = State::Finished;
-                warnings = vec![format!(
-                    "the import of {topic} is already finished; later changes in Kafka are not copied"
-                )];
-            }
-            ImportState::Other { source: Some(other) } => return Err(topic.replaced(&other, &topic.identity)),
-            ImportState::Other { source: None } => {
-                return Err(Error::Refused(format!("{topic} already exists here, and was not imported")));
-            }
+        Self {
+            name: original.name.clone(),
+            identity: original.identity.clone(),
+            partitions: original.logs.iter().map(partition).collect(),
+            settings: settings
+                .values
+                .iter()
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            is_compacted: settings.values.is_compacted(),
+            tombstone_retention: settings.tombstone_retention(&settings.values),
+            is_created: Cell::new(false),
+            has_failed: Cell::new(false),
+            attached_at: Moment::now(),
+            behind_when_attached: Duration::ZERO,
+            caught_up_at: Cell::new(None),
+            mark: RefCell::new(None),
         }
-        Ok((topic, warnings))
-    }
-
-    /// Returns a warning if the topic gets another factor, or keeps a single replica.
-    async fn adopt_factor(
-        &mut self,
-        source: &Source,
-        client: &Client,
-        factor: usize,
-    ) -> Result<Option<String>> {
-        let alter = format!("malachi topic alter {} --replicas", self.name);
-        // A single broker allows no other factor, so nobody has chosen this one.
-        if factor <= 1 && source.brokers.len() == 1 {
-            let nodes = client.cluster().await.map_err(cannot("describe", "the cluster"))?.nodes.len();
-            return Ok((nodes > 1).then(|| {
-                format!(
-                    "{self} gets the default replication factor, because its factor 1 comes from a single broker \
-                     (`{alter} 1` keeps it)"
-                )
-            }));
-        }
-        self.settings
-            .push((settings::REPLICAS.to_owned(), factor.clamp(1, settings::REPLICAS_MAX).to_string()));
-        match self.create(client, true).await {
-            Err(Error::Target(_, client::Error::Refused(client::Reason::InvalidReplicationFactor))) => {
-                self.settings.pop();
-                Ok(Some(format!(
-                    "{self} gets the default replication factor, because {factor} is not possible here"
-                )))
-            }
-            Ok(()) if factor <= 1 => Ok(Some(format!(
-                "{self} keeps its replication factor 1, so one disk can lose it (`{alter} 3` changes that)"
-            ))),
-            result => result.map(|()| None),
-        }
-    }
-
-    /// Returns a warning if the operator has accepted that keys change their partitions.
-    fn check_routing(&self, options: &Options) -> Result<Option<String>> {
-        if !self.is_elastic || self.partitions.len() == 1 {
-            return Ok(None);
-        }
-        let problem = format!(
-            "{self} is elastic, and its copy would route keys to other partitions, so readers could get a key's new \
-             values before its old ones"
-        );
-        if options.allow_rekey {
-            return Ok(Some(problem));
-        }
-        Err(Error::Refused(format!(
-            "{problem} (restore it from a backup, or accept that with --allow-rekey)"
-        )))
-    }
-
-    async fn check_name(&self, client: &Client, options: &Options) -> Result<()> {
-        if options.force {
-            return Ok(());
-        }
-        match self.at(client).earlier_reader().await.map_err(cannot("find the consumers of", self))? {
-            Some(reader) => Err(Error::ConsumersMaySkip(reader.objection(&self.name))),
-            None => Ok(()),
-        }
-    }
-
-    pub(crate) async fn is_compacted_in(&self, target: &Client) -> Result<bool> {
-        let setup = target.describe_setup(&self.name).await.map_err(cannot("describe", self))?;
-        Ok(setup.settings.iter().any(|(name, value)| enables_compaction(name, value)))
-    }
-
-    async fn read_settings(&mut self, source: &Source) -> Result<Vec<String>> {
-        let mut warnings = Vec::new();
-        for config in source.configs(&self.name).await? {
-            let (name, Some(value)) = (config.name.as_str(), config.value.as_deref()) else { continue };
-            self.is_compacted |= enables_compaction(name, value);
-            self.is_elastic |= name == settings::KEY_ROUTING && value != settings::FIXED_ROUTING;
-            // Throttles name the source's brokers.
-            if config.config_source == TOPIC_CONFIG && !name.ends_with(".throttled.replicas")
-                || INHERITED.contains(&name)
-            {
-                match settings::check(settings::Scope::Topic, name, Some(value)) {
-                    Ok(()) => self.settings.push((name.to_owned(), value.to_owned())),
-                    Err(error) => warnings.push(format!("a setting of {self} is not copied: {error}")),
-                }
-            }
-        }
-        Ok(warnings)
     }
 
     pub(crate) fn at(&self, client: &Client) -> TopicImport {
         client.import(&self.name, &self.identity)
     }
 
-    pub(crate) async fn create(&mut self, client: &Client, dry_run: bool) -> Result<()> {
-        self.starts = self.partitions.iter().map(|it| it.log.start).collect();
-        self.at(client)
-            .create(&self.starts, &self.settings, dry_run)
-            .await
-            .map_err(cannot("create", &self))?;
-        self.state = if dry_run { State::New } else { State::Importing };
+    pub(crate) async fn create(&self, client: &Client, dry_run: bool) -> Result<()> {
+        let starts = self.copied();
+        self.at(client).create(&starts, &self.settings, dry_run).await.map_err(cannot("create", self))?;
+        if dry_run {
+            return Ok(());
+        }
+        self.is_created.set(true);
+        self.report_beginning(client).await
+    }
+
+    /// Lets a later process know for how long it can have missed tombstones, if this one never catches up.
+    pub(crate) async fn report_beginning(&self, client: &Client) -> Result<()> {
+        if self.is_compacted {
+            self.at(client)
+                .report(Report::default(), Changes::new())
+                .await
+                .map_err(cannot("update", self))?;
+        }
         Ok(())
+    }
+
+    pub(crate) fn copied(&self) -> Vec<u64> {
+        self.partitions.iter().map(|partition| partition.copied.get()).collect()
+    }
+
+    pub(crate) async fn ends(&self, client: &Client) -> Result<Vec<u64>> {
+        let result = self.at(client).ends().await;
+        match result {
+            Err(error) if error.reason() == Some(Reason::DataLoss) => {
+                Err(Error::Stopped(StopCause::DataLoss, format!("this cluster has lost records of {self}")))
+            }
+            result => result.map_err(cannot("find the ends of", self)),
+        }
     }
 
     pub(crate) async fn read_ends(&self, client: &Client) -> Result<()> {
-        let ends = self.at(client).ends().await.map_err(cannot("find the ends of", self))?;
-        self.partitions.iter().zip(ends).for_each(|(partition, end)| partition.copied.set(end));
-        Ok(())
-    }
-
-    /// Takes the source's current leaders and offsets.
-    pub(crate) fn update(&mut self, Original { identity, logs, .. }: Original) -> Result<()> {
-        if self.state == State::Finished {
-            return Ok(());
-        } else if identity != self.identity {
-            return Err(self.replaced(&self.identity, &identity));
-        }
-        self.check_count(self.partitions.len(), logs.len())?;
-        self.partitions.iter_mut().zip(logs).for_each(|(partition, log)| partition.log = log);
-        Ok(())
-    }
-
-    fn replaced(&self, old: &str, new: &str) -> Error {
-        Error::Changed(format!("{self} was recreated, or is in another cluster: it was {old}, and is {new}"))
-    }
-
-    fn check_count(&self, ours: usize, theirs: usize) -> Result<()> {
-        if ours == theirs {
-            return Ok(());
-        }
-        Err(Error::Changed(format!("{self} has {theirs} partitions in Kafka, and {ours} here")))
-    }
-
-    /// Deletes the records that the source has deleted.
-    pub(crate) async fn trim(&mut self, client: &Client, starts: &[u64]) -> Result<()> {
-        if self.state == State::Importing && starts != self.starts {
-            self.at(client).trim(starts).await.map_err(cannot("delete old records of", &self))?;
-            self.starts = starts.to_vec();
+        let mut ends = self.ends(client).await?.into_iter();
+        for partition in &self.partitions {
+            // A dry run adds no partitions.
+            partition.copied.set(ends.next().unwrap_or(0));
         }
         Ok(())
     }
 
-    pub(crate) fn report(&self) -> TopicReport {
-        let remaining =
-            sum(self.partitions.iter().map(|it| it.log.high_watermark.saturating_sub(it.copied.get())));
-        let (state, remaining_offsets) = match self.state {
-            State::New => ("new", remaining),
-            State::Importing => ("importing", remaining),
-            State::Finished => ("finished", 0),
-        };
-        TopicReport {
-            name: self.name.to_string(),
-            partitions: self.partitions.len(),
-            state,
-            remaining_offsets,
+    /// Keeps what was known before the topic was detached. Returns false if the target has lost that copy.
+    pub(crate) fn continue_from(&mut self, earlier: &Self) -> bool {
+        let is_same_topic = self.is_created.get() && self.identity == earlier.identity;
+        if !is_same_topic || !reaches(&self.copied(), &earlier.copied()) {
+            return false;
         }
+        for (partition, before) in self.partitions.iter_mut().zip(&earlier.partitions) {
+            partition.goal = before.goal;
+            partition.compared.set(before.compared.get());
+        }
+        self.caught_up_at.set(earlier.caught_up_at.get());
+        self.mark = earlier.mark.clone();
+        true
+    }
+
+    /// Takes the source's current leaders and offsets. Returns false if the topic has to be attached again.
+    pub(crate) fn update(&mut self, original: &Original, interrupted: &BTreeSet<String>) -> bool {
+        if original.identity != self.identity || original.logs.len() != self.partitions.len() {
+            return false;
+        }
+        for (partition, log) in self.partitions.iter_mut().zip(&original.logs) {
+            let has_new_leader =
+                log.leader != partition.log.leader || log.leader_epoch != partition.log.leader_epoch;
+            if has_new_leader || log.error.is_some() || interrupted.contains(&*log.leader) {
+                partition.is_verified.set(false);
+            }
+            if !self.is_created.get() {
+                partition.copied.set(log.start);
+            }
+            partition.log = log.clone();
+        }
+        true
+    }
+
+    fn is_available(&self) -> bool {
+        !self.has_failed.get() && self.partitions.iter().all(|partition| partition.log.error.is_none())
+    }
+
+    /// Whether the copy has all that this round can read.
+    pub(crate) fn is_copied(&self) -> bool {
+        self.is_available()
+            && self.partitions.iter().all(|partition| partition.copied.get() >= partition.log.last_stable)
+    }
+
+    /// Advances `caught_up_at`, in the round whose listing began at `listed_at`.
+    pub(crate) fn settle(&self, listed_at: Moment) {
+        if !self.is_available() {
+            return;
+        }
+        let copied = self.copied();
+        let high_watermarks = self.partitions.iter().map(|partition| partition.log.high_watermark).collect();
+        let mut pending = None;
+        for mark in self.mark.take().into_iter().chain([Mark { listed_at, high_watermarks }]) {
+            if reaches(&copied, &mark.high_watermarks) {
+                self.caught_up_at.set(Some(mark.listed_at));
+                pending = None;
+            } else if pending.is_none() {
+                pending = Some(mark);
+            }
+        }
+        *self.mark.borrow_mut() = pending;
+    }
+
+    /// A partition in which only an open transaction keeps the copy from its mark.
+    pub(crate) fn open_transaction(&self) -> Option<&Log> {
+        let mark = self.mark.borrow().clone()?;
+        for (partition, end) in self.partitions.iter().zip(mark.high_watermarks) {
+            let log = &partition.log;
+            if log.error.is_none() && (log.last_stable..end).contains(&partition.copied.get()) {
+                return Some(log);
+            }
+        }
+        None
+    }
+
+    /// Whether a tombstone can have been written and removed since the copy last caught up.
+    pub(crate) fn may_miss_tombstones(&self) -> bool {
+        let stored = self.behind_when_attached.saturating_add(self.attached_at.age());
+        let behind = self.caught_up_at.get().map_or(stored, |moment| moment.age().min(stored));
+        self.tombstone_retention.is_some_and(|retention| behind >= retention)
     }
 }
 
@@ -292,11 +246,39 @@ impl Partition {
     }
 }
 
-fn enables_compaction(name: &str, value: &str) -> bool {
-    name == CLEANUP_POLICY && settings::items(value).any(|item| item == "compact")
+pub(crate) fn partitions(topics: &[Rc<Topic>]) -> impl Iterator<Item = (&Topic, &Partition)> {
+    topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (&**topic, partition)))
+}
+
+/// Whether each partition that has a goal ends there or later.
+pub(crate) fn reaches(ends: &[u64], goals: &[u64]) -> bool {
+    ends.len() >= goals.len() && ends.iter().zip(goals).all(|(end, goal)| end >= goal)
 }
 
 /// Adds up counts that come from the source.
 pub(crate) fn sum(counts: impl Iterator<Item = u64>) -> u64 {
     counts.fold(0, u64::saturating_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_that_is_always_behind_catches_up_with_earlier_listings() {
+        let listing = |high_watermark| Original {
+            logs: vec![Log { high_watermark, ..Log::default() }],
+            ..Original::default()
+        };
+        let mut topic = Topic::new(&listing(0), &SourceSettings::default());
+        let first = Moment::now();
+        for (listed_at, end, copied, expected) in
+            [(first, 10, 5, None), (Moment::now(), 20, 9, None), (Moment::now(), 30, 10, Some(first))]
+        {
+            assert!(topic.update(&listing(end), &BTreeSet::new()));
+            topic.partitions[0].copied.set(copied);
+            topic.settle(listed_at);
+            assert!(topic.caught_up_at.get() == expected, "at {copied}");
+        }
+    }
 }

@@ -280,6 +280,13 @@ impl Change {
                 change(Kind::GroupReset).with("group", to_bounded_string(group))
             }
             Step::Finish => change(Kind::TopicAltered).with("importing", false),
+            Step::Grow { total } => change(Kind::TopicAltered).with("partitions", *total),
+            Step::Report { settings, .. } if !settings.0.is_empty() => {
+                change(Kind::TopicAltered).with("settings", describe_changes(settings))
+            }
+            Step::Report { report, .. } => {
+                change(Kind::TopicAltered).with("stopped", report.stop.as_ref()?.cause.name())
+            }
             Step::Create { .. } | Step::Ends | Step::Read { .. } => return None,
         })
     }
@@ -301,13 +308,6 @@ impl Change {
     fn from_wire(request: &wire::Request) -> Option<Self> {
         use wire::Request as Wire;
         use wire::backup::Request as Step;
-        let changes = |settings: &wire::request::SettingChanges| {
-            let pairs = settings
-                .0
-                .iter()
-                .map(|(name, value)| [&name[..], value.as_deref().unwrap_or(b"default")].join(&b'='));
-            to_bounded_string(&pairs.collect::<Vec<_>>().join(&b' '))
-        };
         let or_none = |name: &Str| to_bounded_string(name.as_deref().unwrap_or(b"none"));
         Some(match request {
             Wire::CreateTopic { topic, keyspace_bits } => {
@@ -317,15 +317,15 @@ impl Change {
                 Self::named(Kind::TopicCreated, topic)
                     .with("keyspace_bits", *keyspace_bits)
                     .with("ranges", *ranges)
-                    .with("settings", changes(settings))
+                    .with("settings", describe_changes(settings))
             }
             Wire::AlterTopic { topic, settings } if !settings.0.is_empty() => {
-                Self::named(Kind::TopicAltered, topic).with("settings", changes(settings))
+                Self::named(Kind::TopicAltered, topic).with("settings", describe_changes(settings))
             }
             Wire::CreateFixedTopic { topic, partitions, settings, dry_run: false, .. } => {
                 Self::named(Kind::TopicCreated, topic)
                     .with("partitions", *partitions)
-                    .with("settings", changes(settings))
+                    .with("settings", describe_changes(settings))
             }
             Wire::AddPartitions { topic, total, dry_run: false, .. } => {
                 Self::named(Kind::TopicAltered, topic).with("partitions", *total)
@@ -398,10 +398,11 @@ impl Change {
                     ConfigScope::Policy(name) => Self::named(Kind::PolicyAltered, name),
                     ConfigScope::Topic(topic) => Self::named(Kind::TopicAltered, topic),
                 };
-                action.with("settings", changes(settings))
+                action.with("settings", describe_changes(settings))
             }
             Wire::SetQuota { entity, rates, dry_run: false } => {
-                Self::new(Kind::QuotaChanged, entity.to_string().as_bytes()).with("settings", changes(rates))
+                Self::new(Kind::QuotaChanged, entity.to_string().as_bytes())
+                    .with("settings", describe_changes(rates))
             }
             Wire::AcceptLoss { topic, loss } => {
                 let action = Self::named(Kind::LossAccepted, topic);
@@ -568,6 +569,14 @@ fn failure_reason(reply: &Reply) -> Option<Reason> {
         }
         _ => None,
     }
+}
+
+fn describe_changes(settings: &wire::request::SettingChanges) -> String {
+    let pairs = settings
+        .0
+        .iter()
+        .map(|(name, value)| [&name[..], value.as_deref().unwrap_or(b"default")].join(&b'='));
+    to_bounded_string(&pairs.collect::<Vec<_>>().join(&b' '))
 }
 
 #[cfg(test)]

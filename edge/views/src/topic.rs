@@ -167,11 +167,47 @@ pub struct TopicSetup {
     /// The Kafka topic from which this one is being imported. Absent once the topic accepts producers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub importing_from: Option<String>,
+    /// Absent unless the topic is being imported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Mirror>,
     /// The topic's own settings, by Kafka's names.
     pub settings: BTreeMap<String, String>,
     /// Those of `settings` that tune Kafka's internals, and are only stored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub settings_without_effect: Vec<String>,
+}
+
+/// How far an imported topic is behind its source.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Mirror {
+    /// It has all records and committed offsets that are older. Null before the first checkpoint.
+    #[schema(required)]
+    pub age_ms: Option<u64>,
+    /// It has all records that are older. Null until it has caught up once.
+    #[schema(required)]
+    pub records_age_ms: Option<u64>,
+    /// Whether `age_ms` is above five minutes.
+    pub behind: bool,
+    /// Why it no longer follows, such as `diverged`, `stale` or `deleted`. Null while it does.
+    #[schema(required)]
+    pub stopped: Option<String>,
+    /// What the importer found. Null unless it has stopped.
+    #[schema(required)]
+    pub stop_detail: Option<String>,
+}
+
+impl From<&wire::response::ImportInfo> for Mirror {
+    fn from(import: &wire::response::ImportInfo) -> Self {
+        let age_ms = import.progress.age_ms(import.now);
+        let stop = import.progress.stop.as_ref();
+        Self {
+            age_ms,
+            records_age_ms: import.progress.records_age_ms(import.now),
+            behind: age_ms > Some(types::mirror::BEHIND_AFTER_MS),
+            stopped: stop.map(|stop| stop.cause.name().to_owned()),
+            stop_detail: stop.map(|stop| stop.detail.clone()),
+        }
+    }
 }
 
 /// Who made a change, and when.
@@ -193,12 +229,14 @@ impl From<wire::response::TopicSetup> for TopicSetup {
         let settings: BTreeMap<String, String> = setup.settings.into_iter().collect();
         let lacks_effect =
             |name: &&String| types::settings::definition(name).is_some_and(|row| !row.has_effect);
+        let import = setup.import.filter(|import| !import.is_finished);
         Self {
             kind: setup.kind.into(),
             partitions: setup.partitions,
             pin: setup.pin.map(Into::into),
             fixed_by: setup.fixed_by.map(Into::into),
-            importing_from: setup.import.filter(|it| !it.is_finished).map(|it| it.source),
+            mirror: import.as_ref().map(Mirror::from),
+            importing_from: import.map(|import| import.source),
             settings_without_effect: settings.keys().filter(lacks_effect).cloned().collect(),
             settings,
         }

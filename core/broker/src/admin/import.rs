@@ -1,4 +1,4 @@
-//! The steps of an import that change metadata: they create the topic, set groups' offsets, and clear the mark.
+//! The steps of an import that change metadata: all but those that read, append or delete records.
 //!
 //! Offsets bypass the group's Kafka coordinator, which would make the importer the group's user. The coordinator is
 //! only asked for members. If one joins right afterwards, its first commit still fences the importer.
@@ -6,9 +6,12 @@
 use metadata::vnode::{Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
+use types::mirror::{DETAIL_BYTES_MAX, Report};
+use types::name::is_printable;
 use types::settings::{OFF, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES};
-use types::{Codec, Offset};
+use types::{Codec, Offset, TopicId};
 use wire::import::{ImportedOffset, Step};
+use wire::request::SettingChanges;
 use wire::response::KafkaGroup;
 use wire::{Payload, Reason};
 
@@ -75,9 +78,35 @@ impl Admin {
             Op::Step(Step::Finish) => {
                 topics::propose(ctx, id, &Command::FinishImport { topic: found?.0 }, TopicChange::Configure)
             }
+            Op::Step(Step::Grow { total }) => {
+                let command =
+                    Command::GrowImport { topic: found?.0, total, by: topics::attribution(ctx, session) };
+                self.capacity.propose(ctx, id, session, command, TopicChange::Grow(name))
+            }
+            Op::Step(Step::Report { report, settings }) => {
+                let command = report_command(ctx, found?.0, report, &settings)?;
+                topics::propose(ctx, id, &command, TopicChange::Configure)
+            }
             _ => Err(Reason::MalformedRequest),
         }
     }
+}
+
+fn report_command(
+    ctx: &Context,
+    topic: TopicId,
+    report: Box<Report>,
+    settings: &SettingChanges,
+) -> Result<Command, Reason> {
+    if report.stop.as_ref().is_some_and(|stop| !is_printable(stop.detail.as_bytes(), DETAIL_BYTES_MAX)) {
+        return Err(Reason::MalformedRequest);
+    }
+    let changes = super::settings::parse(types::settings::Scope::Topic, settings)?;
+    if !changes.is_empty() {
+        let mut row = ctx.meta.resolve(topic).map_err(|_| Reason::NoSuchTopic)?.row().clone();
+        super::settings::change_row(&ctx.meta, &mut row, &changes)?;
+    }
+    Ok(Command::ReportImport { topic, report, changes, now: ctx.rt.wall })
 }
 
 fn offset_changes(

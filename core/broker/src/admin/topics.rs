@@ -162,7 +162,7 @@ pub(super) fn make_elastic(ctx: &mut Context, id: RequestId, topic: &Str) -> Out
     propose(ctx, id, &Command::MakeElastic { topic }, TopicChange::Configure)
 }
 
-fn attribution(ctx: &Context, session: &Session) -> Attribution {
+pub(super) fn attribution(ctx: &Context, session: &Session) -> Attribution {
     Attribution { user: session.user.to_string(), at: ctx.rt.wall }
 }
 
@@ -302,6 +302,7 @@ fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
         ProposalError::Refused(Refusal::Pinned) => Reason::TopicPinned,
         ProposalError::Refused(Refusal::Transactional) => Reason::TopicHasTransactions,
         ProposalError::Refused(Refusal::Importing) => Reason::TopicImporting,
+        ProposalError::Refused(Refusal::NotImporting) => Reason::NotImporting,
         ProposalError::Refused(Refusal::Fixed) => Reason::TopicFixed,
         ProposalError::Refused(Refusal::NotFixed) => Reason::TopicNotFixed,
         ProposalError::Refused(Refusal::DeletionChanged | Refusal::LimitsChanged) => Reason::Unavailable,

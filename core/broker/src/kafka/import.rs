@@ -1,5 +1,5 @@
 //! Appends an importer's records, and reads them back. The broker keeps no state for an import but the topic's
-//! mark: a partition's end is its checkpoint.
+//! row: a partition's end says where to resume.
 
 use std::time::Duration;
 

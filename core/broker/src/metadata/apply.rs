@@ -421,6 +421,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
             InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
         }
         Command::Configure { topic, .. } => InternalEvent::TopicConfigured(topic),
+        Command::ReportImport { topic, changes, .. } if !changes.is_empty() => {
+            InternalEvent::TopicConfigured(topic)
+        }
         Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
         Command::BeginDeletion { topic, .. } => InternalEvent::TopicDeleting(topic),
         Command::Trash { topic, step: TrashStep::Purge { .. } } => {
@@ -430,7 +433,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
             InternalEvent::TopicTrashed(topic, name().unwrap_or_default())
         }
         Command::Trash { step: TrashStep::Undelete { .. }, .. } => InternalEvent::TopicCreated(name()?),
-        Command::AddPartitions { topic, .. } => InternalEvent::PartitionsAdded(topic),
+        Command::AddPartitions { topic, .. } | Command::GrowImport { topic, .. } => {
+            InternalEvent::PartitionsAdded(topic)
+        }
         Command::SplitRange { range } | Command::SplitByLoad { range } | Command::ForceSplit { range } => {
             InternalEvent::RangesReplaced(vec![range])
         }

@@ -53,7 +53,13 @@ pub(super) fn topic_stats(node: &Node, first: TopicId, max: usize) -> (Vec<Topic
         let is_partial = state.is_partial();
         let domain_violations = node.admin.violations().of_topic(&node.ctx.meta, *id);
         let backup_age_ms = crate::tier::status::backup_age_ms(&node.ctx, state, *id);
-        Some(TopicStats { overview, is_partial, domain_violations, backup_age_ms })
+        let now = node.ctx.rt.wall;
+        let mirror = state.stored(*id)?.mirror().map(|origin| crate::api::stats::MirrorStats {
+            age_ms: origin.progress.age_ms(now).unwrap_or(now.0),
+            records_age_ms: origin.progress.records_age_ms(now).unwrap_or(now.0),
+            is_stopped: origin.progress.stop.is_some(),
+        });
+        Some(TopicStats { overview, is_partial, domain_violations, backup_age_ms, mirror })
     });
     (stats.collect(), ids.get(max).copied())
 }

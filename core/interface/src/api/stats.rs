@@ -126,6 +126,16 @@ pub struct TopicStats {
     pub domain_violations: usize,
     /// `None` if the topic has no backups.
     pub backup_age_ms: Option<u64>,
+    /// `None` unless the topic is being imported.
+    pub mirror: Option<MirrorStats>,
+}
+
+/// How far a mirror is behind. An unknown age counts from 1970, so that it is never below the true one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MirrorStats {
+    pub age_ms: u64,
+    pub records_age_ms: u64,
+    pub is_stopped: bool,
 }
 
 /// Counts of placements that break their rules.

@@ -31,6 +31,15 @@ pub enum Command {
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
     /// Opens an imported topic to producers. Idempotent.
     FinishImport { topic: TopicId } = 151,
+    /// Like `AddPartitions`, for a topic that is importing. Idempotent.
+    GrowImport { topic: TopicId, total: u32, by: super::Attribution } = 152,
+    /// Records an importer's progress and changes the topic's own settings, unless the import is finished.
+    ReportImport {
+        topic: TopicId,
+        report: Box<types::mirror::Report>,
+        changes: types::settings::Changes,
+        now: types::WallTime,
+    } = 153,
     /// Changes some of a topic's own settings. With a `basis`, only while that is the topic's `limits_digest`.
     Configure { topic: TopicId, changes: types::settings::Changes, basis: Option<u64> } = 27,
     /// Makes the topic leave the location, whatever its policy says.

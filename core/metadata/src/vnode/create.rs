@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use types::codec::Codec;
 use types::keyspace::KeyHash;
+use types::mirror::Progress;
 use types::{Keyspace, NodeId, Offset, RangeId, RangeSeq, TopicId, TopicName, WallTime, limits};
 
 use super::assignment::for_new_partitions;
@@ -102,7 +103,7 @@ impl Tables {
         let mut starts = Vec::new();
         if let Some(import) = create.import {
             topic.life = Life::Following;
-            topic.origin = Some(Box::new(Origin { source: import.source }));
+            topic.origin = Some(Box::new(Origin { source: import.source, progress: Progress::default() }));
             starts = import.starts;
         }
         assert!(self.topics.insert(id, topic), "both the id and the name were looked up above");

@@ -4,27 +4,74 @@
 //! therefore refuse a producer wrongly, but never admit one.
 
 use types::codec::Codec;
+use types::mirror::{Progress, Report};
+use types::settings::Changes;
+use types::{TopicId, WallTime};
 
-use super::{Life, Topic};
+use super::tables::Tables;
+use super::{Attribution, Life, Refusal, Reply, Topic};
 
 /// Where a topic comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Origin {
     /// The importer's name for the original.
     pub source: String,
+    pub progress: Progress,
+}
+
+impl Origin {
+    /// A restore may end before the records for which the times stand.
+    pub(super) fn restored(&self) -> Self {
+        let progress = Progress { caught_up_at: None, checkpoint_at: None, ..self.progress.clone() };
+        Self { source: self.source.clone(), progress }
+    }
 }
 
 impl Topic {
-    /// Whether only the importer may append. Retention and compaction wait too, so that it can compare the records.
+    /// Whether only the importer may append. Retention waits too, because the topic follows its source's starts.
     /// An undelete resumes the import, so this also holds for a deleted topic.
     #[must_use]
     pub fn is_importing(&self) -> bool {
         self.life.undeleted() == Life::Following
     }
 
+    /// `None` unless the topic is importing, and not deleted.
+    #[must_use]
+    pub fn mirror(&self) -> Option<&Origin> {
+        self.origin.as_deref().filter(|_| self.life == Life::Following)
+    }
+
     /// Whether the topic is or was imported from `source`.
     #[must_use]
     pub fn comes_from(&self, source: &str) -> bool {
         self.origin.as_ref().is_some_and(|origin| origin.source == source)
+    }
+}
+
+impl Tables {
+    pub(super) fn grow_import(&mut self, id: TopicId, total: u32, by: Attribution) -> Result<Reply, Refusal> {
+        let topic = self.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
+        if topic.mirror().is_none() {
+            return Err(Refusal::NotImporting);
+        }
+        if topic.partition_count() >= total as usize {
+            return Ok(Reply::TopicAltered);
+        }
+        self.grow(id, total.into(), by, Vec::new())
+    }
+
+    pub(super) fn report_import(
+        &mut self,
+        id: TopicId,
+        report: Report,
+        changes: Changes,
+        now: WallTime,
+    ) -> Result<Reply, Refusal> {
+        let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
+        let mut origin = topic.mirror().ok_or(Refusal::NotImporting)?.clone();
+        topic.configure(changes)?;
+        origin.progress.record(report, now);
+        topic.origin = Some(Box::new(origin));
+        Ok(Reply::TopicAltered)
     }
 }

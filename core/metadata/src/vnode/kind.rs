@@ -85,12 +85,14 @@ impl Topic {
 
     /// Whether [`Command::AddPartitions`](super::Command::AddPartitions) would succeed.
     pub fn check_growth(&self, total: u64) -> Result<(), Refusal> {
+        if self.mirror().is_some() { Err(Refusal::Importing) } else { self.check_total(total) }
+    }
+
+    fn check_total(&self, total: u64) -> Result<(), Refusal> {
         if !self.can_be_fixed() {
             Err(Refusal::NotFixed)
         } else if !self.life.accepts_appends() {
             Err(Refusal::Sealed)
-        } else if self.is_importing() {
-            Err(Refusal::Importing)
         } else if total <= self.partition_count() as u64 || total > Keyspace::FIXED.size() {
             Err(Refusal::InvalidPartitions)
         } else {
@@ -185,8 +187,20 @@ impl Tables {
         by: Attribution,
         assignments: Vec<Vec<NodeId>>,
     ) -> Result<Reply, Refusal> {
+        self.topics.get(id).ok_or(Refusal::NoSuchTopic)?.check_growth(total)?;
+        self.grow(id, total, by, assignments)
+    }
+
+    /// Also adds partitions to a topic that is importing.
+    pub(super) fn grow(
+        &mut self,
+        id: TopicId,
+        total: u64,
+        by: Attribution,
+        assignments: Vec<Vec<NodeId>>,
+    ) -> Result<Reply, Refusal> {
         let topic = self.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
-        topic.check_growth(total)?;
+        topic.check_total(total)?;
         let assignments = for_new_partitions(assignments, total as usize - topic.partition_count())?;
         let key_hash = KeyHash::murmur2(total).ok_or(Refusal::InvalidPartitions)?;
         let reply = self.make_fixed(id, by)?;
@@ -259,12 +273,7 @@ impl Tables {
     /// Redoes the lost `AddPartitions` that has created a range of a fixed topic.
     pub(super) fn recover_partition(&mut self, id: RangeId, now: WallTime) {
         if self.topics.get(id.topic).is_some_and(Topic::is_fixed) {
-            _ = self.add_partitions(
-                id.topic,
-                id.seq.0.saturating_add(1),
-                Attribution::recovery(now),
-                Vec::new(),
-            );
+            _ = self.grow(id.topic, id.seq.0.saturating_add(1), Attribution::recovery(now), Vec::new());
         }
     }
 

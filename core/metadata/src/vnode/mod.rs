@@ -289,6 +289,12 @@ impl Vnode {
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
             }
             Command::FinishImport { topic } => self.writable_tables(topic)?.finish_import(topic),
+            Command::GrowImport { topic, total, by } => {
+                self.writable_tables(topic)?.grow_import(topic, total, by)
+            }
+            Command::ReportImport { topic, report, changes, now } => {
+                self.writable_tables(topic)?.report_import(topic, *report, changes, now)
+            }
             Command::SealTopic { topic } => {
                 self.writable_tables(topic)?.without_ledgers(topic)?.seal_topic(topic)
             }

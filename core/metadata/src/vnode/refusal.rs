@@ -161,6 +161,9 @@ pub enum Refusal {
     /// Imported offsets would replace those that the group has committed in this cluster.
     #[error("group_has_commits")]
     GroupHasCommits = 151,
+    /// An importer's command has arrived after the import's end.
+    #[error("not_importing")]
+    NotImporting = 152,
     /// The name belongs to a topic that is being deleted.
     #[error("deleting")]
     Deleting = 45,

@@ -158,7 +158,10 @@ impl Export {
             Life::Sealed if !backed_up.ledgers.is_empty() => Life::Open,
             undeleted => undeleted,
         };
-        tables.topics.insert(topic, Topic { life, policy, last_migration: None, ..backed_up.clone() });
+        let origin = backed_up.origin.as_ref().map(|origin| Box::new(origin.restored()));
+        tables
+            .topics
+            .insert(topic, Topic { life, policy, origin, last_migration: None, ..backed_up.clone() });
         for (original, row) in self.ranges() {
             let range = RangeId { topic, ..original };
             let mut sealed_end =

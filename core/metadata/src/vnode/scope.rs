@@ -56,6 +56,8 @@ impl Command {
             | Self::BeginDeletion { topic, .. }
             | Self::BindTopicPolicy { topic, .. }
             | Self::FinishImport { topic }
+            | Self::GrowImport { topic, .. }
+            | Self::ReportImport { topic, .. }
             | Self::Configure { topic, .. }
             | Self::Recall { topic }
             | Self::AcceptLoss { topic, .. }

@@ -66,6 +66,9 @@ pub struct TopicSetup {
 pub struct ImportInfo {
     pub source: String,
     pub is_finished: bool,
+    pub progress: types::mirror::Progress,
+    /// The answering node's clock.
+    pub now: types::WallTime,
 }
 
 /// How a topic's ranges may change.

@@ -6,8 +6,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use import::{Error, ForceOptions, Importer, Mode, Options, Pattern, Properties, Report, Selection, Source};
+use import::{
+    Comparison, Error, ForceOptions, Importer, Mode, Options, Pattern, Properties, Report, Selection, Source,
+    StopCause,
+};
 use serde_json::json;
+use views::topic::Mirror;
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
@@ -89,12 +93,24 @@ pub(crate) struct Acls {
 pub(crate) struct Kafka {
     #[command(flatten)]
     kafka: SourceArgs,
-    /// Keep copying until Ctrl-C or SIGTERM
-    #[arg(long, conflicts_with_all = ["dry_run", "finish"])]
+    /// Keep copying until Ctrl-C or SIGTERM, through outages of any length
+    #[arg(long, conflicts_with_all = ["dry_run", "finish", "retry_timeout"])]
     follow: bool,
-    /// Check that Kafka's clients have stopped, copy the rest, compare all records, and open the topics
+    /// Check that Kafka's clients have stopped, copy the rest, compare the records, and open the topics
     #[arg(long, conflicts_with = "dry_run")]
     finish: bool,
+    /// What --finish compares: full (the default), or tail for the last 1 MiB of each partition
+    #[arg(long, value_name = "EXTENT", requires = "finish", conflicts_with_all = ["dry_run", "follow"], value_parser = parse_comparison)]
+    compare: Option<Comparison>,
+    /// The selected topics that must never be behind the others, such as a schema registry's
+    #[arg(long, value_name = "REGEX", default_value = "_schemas")]
+    first: String,
+    /// Add and remove ACLs, so that the matching users and `User:*` have the same as in Kafka
+    #[arg(long, value_name = "REGEX", conflicts_with = "finish")]
+    acls: Option<String>,
+    /// Continue when a tombstone may have expired before it was copied
+    #[arg(long)]
+    allow_stale: bool,
     /// Continue when Kafka deletes records that are not copied yet
     #[arg(long)]
     allow_gaps: bool,
@@ -129,7 +145,7 @@ pub(crate) struct ForceFinish {
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Kafka(args) => from_kafka(&args).await,
+        Command::Kafka(args) => Box::pin(from_kafka(&args)).await,
         Command::Acls(args) => copy_acls(&args).await,
         Command::ForceFinish(args) => force_finish(&args.common).await,
     }?;
@@ -143,6 +159,10 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
         mode: modes.iter().find(|it| it.0).map_or(Mode::Copy, |it| it.1),
         topics: select([&common.topics, &common.exclude_topics])?,
         groups: select([&args.groups, &args.exclude_groups])?,
+        first: compile(&args.first)?,
+        acls: args.acls.as_deref().map(compile).transpose()?,
+        comparison: args.compare.unwrap_or(Comparison::Full),
+        allow_stale: args.allow_stale,
         allow_gaps: args.allow_gaps,
         allow_expiry: common.allow_expiry,
         allow_rekey: args.allow_rekey,
@@ -154,7 +174,7 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
     let mut target = common.connect.options(connect::ADMIN)?;
     let meter = Cell::default();
     let client = common.connect.open_with(&mut target).await?;
-    let mut importer = Importer::new(source, (client, target), options, &meter).await;
+    let importer = Importer::new(source, (client, target), options, &meter).await;
     let mut interrupt = Interrupt::listen()?;
     let work = progress::watch(importer.run(), |bar| {
         let import::Progress { phase, done, total, bytes, .. } = meter.get();
@@ -211,11 +231,20 @@ fn source(args: &SourceArgs) -> anyhow::Result<Source> {
     Ok(source)
 }
 
+fn parse_comparison(text: &str) -> Result<Comparison, &'static str> {
+    match text {
+        "full" => Ok(Comparison::Full),
+        "tail" => Ok(Comparison::Tail),
+        _ => Err("expected full or tail"),
+    }
+}
+
+fn compile(text: &str) -> anyhow::Result<Pattern> {
+    Pattern::new(text)
+        .ok_or_else(|| failure::usage(format_args!("the expression {text:?} is invalid or too complex")))
+}
+
 fn select(expressions: [&Option<String>; 2]) -> anyhow::Result<Selection> {
-    let compile = |text: &str| {
-        Pattern::new(text)
-            .ok_or_else(|| failure::usage(format_args!("the expression {text:?} is invalid or too complex")))
-    };
     let [include, exclude] = expressions.map(|it| it.as_deref().map(compile).transpose());
     Ok(Selection { include: include?, exclude: exclude? })
 }
@@ -242,6 +271,14 @@ fn print_report(report: Report) -> std::io::Result<()> {
     table.print("(no topics)")?;
     let groups = if report.groups.is_empty() { "(none)".to_owned() } else { report.groups.join(", ") };
     print::line(&format_args!("groups: {}", print::printable(&groups)))?;
+    if let Some(acls) = &report.acls {
+        let removed = if report.dry_run { "would remove acl" } else { "removed acl" };
+        for (label, rules) in [("acl", &acls.copied), (removed, &acls.removed)] {
+            for rule in rules {
+                print::line(&format_args!("{label}: {}", print::printable(rule)))?;
+            }
+        }
+    }
     print::line(&if report.dry_run {
         format!("would copy up to {remaining_offsets} records")
     } else if report.finished {
@@ -263,12 +300,38 @@ async fn force_finish(args: &Common) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let topics = import::force_finish(&client, &options).await.map_err(classify)?;
     if args.json {
-        return Ok(print::json(&json!({ "topics": topics, "dry_run": args.dry_run }))?);
-    } else if topics.is_empty() {
-        return print::empty_placeholder("(no selected topic is being imported)");
+        let names = Vec::from_iter(topics.iter().map(|topic| &topic.name));
+        let mut mirrors = serde_json::Map::new();
+        for topic in &topics {
+            let mut mirror = serde_json::to_value(Mirror::from(&topic.import))?;
+            mirror["end_offsets"] = json!(topic.ends);
+            mirrors.insert(topic.name.clone(), mirror);
+        }
+        return Ok(print::json(&json!({ "topics": names, "mirrors": mirrors, "dry_run": args.dry_run }))?);
     }
+    let mut table = Table::new(&["TOPIC", "AGE", "RECORDS_AGE", "STOPPED", "END_OFFSETS"]);
+    for topic in &topics {
+        let mirror = Mirror::from(&topic.import);
+        let ends = topic.ends.as_ref().map(|ends| Vec::from_iter(ends.iter().map(u64::to_string)).join(","));
+        table.row(vec![
+            topic.name.clone(),
+            age_cell(mirror.age_ms),
+            age_cell(mirror.records_age_ms),
+            mirror.stopped.unwrap_or_else(|| "-".to_owned()),
+            ends.unwrap_or_else(|| "unknown".to_owned()),
+        ]);
+    }
+    table.print("(no selected topic is being imported)")?;
     let verb = if args.dry_run { "would open" } else { "opened" };
-    Ok(topics.iter().try_for_each(|name| print::line(&format_args!("{verb} topic {name:?}")))?)
+    Ok(topics.iter().try_for_each(|topic| print::line(&format_args!("{verb} topic {:?}", topic.name)))?)
+}
+
+/// A mirror's age, rounded up to seconds.
+pub(super) fn age_cell(age_ms: Option<u64>) -> String {
+    age_ms.map_or_else(
+        || "unknown".to_owned(),
+        |ms| units::duration_cell(ms.div_ceil(1000).saturating_mul(1000)),
+    )
 }
 
 fn classify(error: Error) -> anyhow::Error {
@@ -278,13 +341,17 @@ fn classify(error: Error) -> anyhow::Error {
                 .context(format!("{context} (an import needs an administrator)"));
         }
         Error::Target(context, error) => return anyhow::Error::from(error).context(context),
-        Error::Unavailable(_) | Error::Source(_) => Code::IMPORT_SOURCE_FAILED,
-        Error::Changed(_) => Code::IMPORT_SOURCE_CHANGED,
+        Error::Unavailable(_) | Error::Source(_) | Error::Stopped(StopCause::InvalidBatch, _) => {
+            Code::IMPORT_SOURCE_FAILED
+        }
+        Error::Mismatch(_) | Error::Stopped(StopCause::Diverged | StopCause::DataLoss, _) => {
+            Code::IMPORT_MISMATCH
+        }
+        Error::Changed(_) | Error::Stopped(..) => Code::IMPORT_SOURCE_CHANGED,
         Error::Active(_) => Code::IMPORT_SOURCE_ACTIVE,
         Error::Refused(_) => Code::IMPORT_REFUSED,
         Error::WouldExpire(_) => Code::IMPORT_WOULD_EXPIRE,
         Error::ConsumersMaySkip(_) => return failure::error(client::Reason::ConsumersMaySkip, error),
-        Error::Mismatch(_) => Code::IMPORT_MISMATCH,
     };
     failure::error(code, error)
 }

@@ -319,6 +319,13 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     if let Some(source) = importing_from {
         field("importing_from", source.clone());
     }
+    if let Some(mirror) = &setup.mirror {
+        field("mirror_age", super::import::age_cell(mirror.age_ms));
+        field("mirror_records_age", super::import::age_cell(mirror.records_age_ms));
+        if let (Some(cause), Some(detail)) = (&mirror.stopped, &mirror.stop_detail) {
+            field("mirror_stopped", format!("{cause}: {detail}"));
+        }
+    }
     field("kind", kind.name().to_owned());
     field("partitions", partitions.to_string());
     if let Some(pin) = pin {

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::{Client, ImportedOffset, TopicImport};
 use kafka::batch::{Builder, Record};
@@ -11,24 +10,25 @@ use kafka::messages::ConsumerGroupHeartbeatRequest;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
 
 use crate::process::node::{Node, runtime, wait_converged};
 use crate::process::{Fixture, ports, wait_for, write};
 use crate::security::authentication::kafka_port;
 
 #[track_caller]
-fn assert_fails(result: Result<String, String>, code: &str, cause: &str) {
+pub(crate) fn assert_fails(result: Result<String, String>, code: &str, cause: &str) {
     let report = result.unwrap_err();
     assert!(report.contains(code) && report.contains(cause), "{report}");
 }
 
 #[track_caller]
-fn parse(result: Result<String, String>) -> Value {
+pub(crate) fn parse(result: Result<String, String>) -> Value {
     serde_json::from_str(&result.unwrap()).unwrap()
 }
 
 /// Writes a record at the first of `offsets` in partition 0, and leaves the others unused.
-async fn append(topic: &TopicImport, offsets: Range<u64>, value: &str) {
+pub(crate) async fn append(topic: &TopicImport, offsets: Range<u64>, value: &str) {
     let mut batch = Builder::new(offsets.start.cast_signed(), 0);
     batch.push(offsets.start.cast_signed(), &Record::new(1, None, Some(value.as_bytes())));
     topic.append(0, offsets, batch.finish(None)).await.unwrap();
@@ -81,6 +81,9 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     assert_fails(import(""), "import_source_changed", "truncated");
     append(&bad, 15..20, "theirs").await;
     assert_fails(import("--finish"), "import_mismatch", "offset 15");
+    assert_fails(import("--allow-gaps"), "import_mismatch", "offset 15");
+    ours.delete_topic("bad").await.unwrap();
+    wait_for("a new copy", || import("").is_ok());
     append(&bad, 20..25, "expired").await;
     bad.trim(&[22, 0]).await.unwrap();
     assert_fails(import(""), "import_source_changed", "offsets 20 to 21");
@@ -183,25 +186,39 @@ fn importer_logs_in_over_tls() {
     assert_fails(import("PLAIN -Xssl.ca.location=foreign/ca.pem"), "import_source_failed", "certificate");
 }
 
-async fn admin(fixture: &Fixture) -> Client {
+pub(crate) async fn admin(fixture: &Fixture) -> Client {
     Client::connect(&fixture.address(), "admin", "admin123").await.unwrap()
 }
 
-/// An application in the source, which is as fast as can harm: it takes a step before each listing of groups.
+/// An application in the source, which is as fast as can harm. It writes its output, and then what depends on that.
 struct Pipeline {
+    /// If set, it writes a schema and a record before each request. Otherwise it commits before each listing of groups.
+    writes_schemas: bool,
     input: TopicImport,
     output: TopicImport,
-    processed: AtomicU64,
+    processed: Mutex<u64>,
 }
 
 impl Pipeline {
     const INPUTS: u64 = 10;
 
     async fn step(&self) {
-        let next = self.processed.fetch_add(1, Ordering::SeqCst);
+        let mut processed = self.processed.lock().await;
+        let next = *processed;
+        *processed += 1;
         append(&self.output, next..next + 1, "output").await;
+        if self.writes_schemas {
+            return append(&self.input, next..next + 1, "record").await;
+        }
         let commit = ImportedOffset { partition: 0, offset: next + 1, metadata: String::new() };
         self.input.set_offsets("pipeline", vec![commit]).await.unwrap();
+    }
+
+    async fn serve(self, listener: TcpListener, port: u16) {
+        let pipeline = Arc::new(self);
+        while let Ok((importer, _)) = listener.accept().await {
+            tokio::spawn(pipeline.clone().relay(importer, port));
+        }
     }
 
     async fn relay(self: Arc<Self>, importer: TcpStream, port: u16) -> std::io::Result<()> {
@@ -212,7 +229,7 @@ impl Pipeline {
             let length = requests.read_u32().await?;
             let mut request = vec![0; length as usize];
             requests.read_exact(&mut request).await?;
-            if request.starts_with(&(kafka::ApiKey::ListGroups as i16).to_be_bytes()) {
+            if self.writes_schemas || request.starts_with(&(kafka::ApiKey::ListGroups as i16).to_be_bytes()) {
                 self.step().await;
             }
             to_source.write_all(&[&length.to_be_bytes()[..], &request].concat()).await?;
@@ -236,12 +253,9 @@ async fn committed_inputs_are_never_ahead_of_the_copied_outputs() {
     for offset in 0..Pipeline::INPUTS {
         append(&input, offset..offset + 1, "input").await;
     }
-    let pipeline = Arc::new(Pipeline { input, output, processed: AtomicU64::new(0) });
-    tokio::spawn(async move {
-        while let Ok((importer, _)) = listener.accept().await {
-            tokio::spawn(pipeline.clone().relay(importer, port));
-        }
-    });
+    tokio::spawn(
+        Pipeline { writes_schemas: false, input, output, processed: Mutex::new(0) }.serve(listener, port),
+    );
 
     target.run(&format!("import kafka {relay}")).unwrap();
     assert_fails(target.run(&format!("import kafka {relay} --finish")), "import_source_active", "written to");
@@ -249,6 +263,26 @@ async fn committed_inputs_are_never_ahead_of_the_copied_outputs() {
     let count = |command: &str| target.run(command).unwrap().lines().count() as u64;
     assert_eq!(count("consume output"), 1);
     assert_eq!(count("consume input --group pipeline"), Pipeline::INPUTS - 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_are_never_ahead_of_their_schemas() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let relay = listener.local_addr().unwrap().to_string();
+    let (source, port) =
+        kafka_port::with_kafka(Fixture::new().with("MALACHI_KAFKA_ADVERTISED_ADDRESS", &relay));
+    let target = Fixture::new();
+    let _brokers = [source.start(), target.start()];
+    let theirs = admin(&source).await;
+    let input = crate::mirror::create(&theirs, "records", &[]).await;
+    let output = crate::mirror::create(&theirs, "_schemas", &[]).await;
+    tokio::spawn(
+        Pipeline { writes_schemas: true, input, output, processed: Mutex::new(0) }.serve(listener, port),
+    );
+
+    target.run(&format!("import kafka {relay}")).unwrap();
+    let count = |topic: &str| target.run(&format!("consume {topic}")).unwrap().lines().count();
+    assert!((1..=count("_schemas")).contains(&count("records")));
 }
 
 #[tokio::test(flavor = "multi_thread")]

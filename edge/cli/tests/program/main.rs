@@ -67,6 +67,8 @@ mod large_records;
 mod live_settings;
 mod loadtest;
 #[cfg(feature = "server")]
+mod mirror;
+#[cfg(feature = "server")]
 mod name_reuse;
 mod nodes;
 #[cfg(feature = "server")]

@@ -4,10 +4,12 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 use types::Offset;
+use types::mirror::Report;
+use types::settings::Changes;
 pub use wire::import::ImportedOffset;
 use wire::import::{Append, BATCHES_MAX, Response, Step, Target};
 use wire::request::SettingChanges;
-use wire::{Payload, Reason, Request, backup};
+use wire::{Payload, Request, backup};
 
 use super::Client;
 use crate::Error;
@@ -23,28 +25,6 @@ pub struct TopicImport {
     target: Target,
 }
 
-/// What the cluster has under the name of an imported topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ImportState {
-    /// No topic.
-    Absent,
-    /// A copy that refuses producers.
-    Importing {
-        /// The partition count.
-        partitions: u32,
-    },
-    /// A copy that accepts producers.
-    Finished {
-        /// The partition count.
-        partitions: u32,
-    },
-    /// A topic that does not come from this source.
-    Other {
-        /// Its source, if it was imported.
-        source: Option<String>,
-    },
-}
-
 impl Client {
     /// Addresses the import of `topic`. `source` identifies the original, in up to 255 printable bytes.
     #[must_use]
@@ -57,24 +37,6 @@ impl Client {
 }
 
 impl TopicImport {
-    /// Finds out whether the import has begun or finished.
-    pub async fn state(&self) -> Result<ImportState, Error> {
-        let setup =
-            match self.client.call(Request::DescribeSetup { topic: Some(self.target.topic.clone()) }).await {
-                Ok(Payload::Setup(setup)) => *setup,
-                Err(Error::Refused(Reason::NoSuchTopic)) => return Ok(ImportState::Absent),
-                other => return other.and(Err(unexpected_payload())),
-            };
-        let partitions = setup.partitions;
-        Ok(match setup.import {
-            Some(it) if it.source == self.target.source && it.is_finished => {
-                ImportState::Finished { partitions }
-            }
-            Some(it) if it.source == self.target.source => ImportState::Importing { partitions },
-            other => ImportState::Other { source: other.map(|it| it.source) },
-        })
-    }
-
     /// Finds a running Kafka consumer that has an offset in an earlier topic of this name.
     pub async fn earlier_reader(&self) -> Result<Option<backup::KafkaReader>, Error> {
         let search = backup::Request::FindKafkaReader { topic: self.target.topic.clone() };
@@ -148,7 +110,17 @@ impl TopicImport {
         self.step(Step::SetOffsets { group: group.to_owned().into(), offsets }).await.map(drop)
     }
 
-    /// Opens the topic to producers, retention and compaction.
+    /// Adds empty partitions, unless the topic has `total` already.
+    pub async fn grow(&self, total: u32) -> Result<(), Error> {
+        self.step(Step::Grow { total }).await.map(drop)
+    }
+
+    /// Records how far the copy is, and changes the topic's settings. Does both or neither.
+    pub async fn report(&self, report: Report, settings: Changes) -> Result<(), Error> {
+        self.step(Step::Report { report: Box::new(report), settings: settings.into() }).await.map(drop)
+    }
+
+    /// Opens the topic to producers and retention.
     pub async fn finish(&self) -> Result<(), Error> {
         self.step(Step::Finish).await.map(drop)
     }

@@ -32,7 +32,7 @@ pub use admin::{GroupReset, ResetTarget};
 pub use buffered_producer::{BufferOptions, BufferedProducer, Receipt};
 pub use client::Client;
 pub use credentials::{Credentials, TokenSource};
-pub use import::{ImportState, ImportedOffset, TopicImport};
+pub use import::{ImportedOffset, TopicImport};
 pub use producer::Producer;
 pub use retry_log::RetryFilter;
 pub use scan::{Scanner, Selection};

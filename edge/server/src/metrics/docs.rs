@@ -57,7 +57,7 @@ fn page() -> String {
     lag::AGGREGATES.iter().for_each(|(name, help, _)| add(name, help, &[]));
     add(lag::STATES.0, lag::STATES.1, &["state"]);
     topics::COUNTERS.iter().for_each(|(name, help, _)| add(name, help, &["topic"]));
-    add(topics::BACKUP_AGE.0, topics::BACKUP_AGE.1, &["topic"]);
+    topics::MAXIMA.iter().for_each(|(name, help, _)| add(name, help, &["topic"]));
     topics::GAUGES.iter().for_each(|(name, help, _)| add(name, help, &["topic"]));
     all.sort();
     let mut page = INTRO.to_owned();

@@ -38,6 +38,8 @@ pub struct TopicRow {
     pub(super) domain_violations: u64,
     #[serde(skip)]
     pub(super) backup_age_ms: Option<u64>,
+    #[serde(skip)]
+    pub(super) mirror: Option<broker::api::stats::MirrorStats>,
     /// The topic has counters here, but only the members of its vnode list it.
     #[serde(skip)]
     pub(super) is_partial: bool,
@@ -100,7 +102,9 @@ pub(super) fn serialize<S: Serializer>(list: &Arc<TopicList>, serializer: S) -> 
 }
 
 impl From<TopicStats> for TopicRow {
-    fn from(TopicStats { overview, is_partial, domain_violations, backup_age_ms }: TopicStats) -> Self {
+    fn from(
+        TopicStats { overview, is_partial, domain_violations, backup_age_ms, mirror }: TopicStats,
+    ) -> Self {
         let groups = overview.groups.iter().map(|group| types::name::escape(group.as_bytes()));
         Self {
             name: overview.name.as_str().to_owned(),
@@ -119,6 +123,7 @@ impl From<TopicStats> for TopicRow {
             groups: groups.collect(),
             domain_violations: domain_violations as u64,
             backup_age_ms,
+            mirror,
             is_partial,
         }
     }

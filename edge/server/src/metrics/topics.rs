@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 use std::time::Instant;
 
-use prometheus::proto::{MetricFamily, MetricType};
+use prometheus::proto::{Metric, MetricFamily, MetricType};
 use types::collections::SharedSort;
 
 use super::family::{counter, family, gauge};
@@ -55,10 +55,16 @@ pub(super) const GAUGES: [(&str, &str, RowAccessor); 6] = [
     ("malachi_domain_violations", "Segments of the topic that break a placement rule; at least 1 while its policy cannot be met", |row| row.domain_violations),
 ];
 
-pub(super) const BACKUP_AGE: (&str, &str) = (
-    "malachi_topic_backup_age_seconds",
-    "The last backup has all older records of the topic; absent without backups; `(other)` is a maximum",
-);
+type OptionalAccessor = fn(&TopicRow) -> Option<u64>;
+
+/// Gauges that only some topics have. Each names the topics with the highest values.
+#[rustfmt::skip]
+pub(super) const MAXIMA: [(&str, &str, OptionalAccessor); 4] = [
+    ("malachi_topic_backup_age_seconds", "The last backup has all older records of the topic; absent without backups; `(other)` is a maximum", |row| Some(row.backup_age_ms? / 1000)),
+    ("malachi_mirror_age_seconds", "The mirror has all older records and committed offsets of its source; counts from 1970 until the first checkpoint; `(other)` is a maximum", |row| Some(row.mirror?.age_ms / 1000)),
+    ("malachi_mirror_records_age_seconds", "The mirror has all older records of its source; counts from 1970 until it has caught up; `(other)` is a maximum", |row| Some(row.mirror?.records_age_ms / 1000)),
+    ("malachi_mirror_stopped", "1 if the mirror no longer follows its source; `(other)` is a maximum", |row| Some(u64::from(row.mirror?.is_stopped))),
+];
 
 #[derive(Debug)]
 pub(super) struct TopicSeries {
@@ -142,19 +148,20 @@ impl TopicSeries {
                 counts.iter().map(|(topic, values)| counter(&[("topic", topic)], values[count as usize]));
             family(name, help, MetricType::COUNTER, metrics.collect())
         });
-        gauges.into_iter().chain([self.backup_ages(topics)]).chain(counters)
+        let maxima = MAXIMA
+            .map(|(name, help, value)| family(name, help, MetricType::GAUGE, self.highest(topics, value)));
+        gauges.into_iter().chain(maxima).chain(counters)
     }
 
-    /// Names the topics that are furthest behind.
-    fn backup_ages(&self, topics: &[TopicRow]) -> MetricFamily {
-        let mut ages = Vec::from_iter(topics.iter().filter_map(|row| Some((&row.name, row.backup_age_ms?))));
-        ages.shared_sort_by_key(|(_, age_ms)| Reverse(*age_ms));
+    fn highest(&self, topics: &[TopicRow], value: OptionalAccessor) -> Vec<Metric> {
+        let mut values = Vec::from_iter(topics.iter().filter_map(|row| Some((&row.name, value(row)?))));
+        values.shared_sort_by_key(|(_, value)| Reverse(*value));
         let mut metrics = Vec::new();
-        for (index, (name, age_ms)) in ages.into_iter().enumerate().take(self.named_max.saturating_add(1)) {
+        for (index, (name, value)) in values.into_iter().enumerate().take(self.named_max.saturating_add(1)) {
             let label = if index < self.named_max { name.as_str() } else { OTHER };
-            metrics.push(gauge(&[("topic", label)], (age_ms / 1000) as f64));
+            metrics.push(gauge(&[("topic", label)], value as f64));
         }
-        family(BACKUP_AGE.0, BACKUP_AGE.1, MetricType::GAUGE, metrics)
+        metrics
     }
 
     /// Copies the counters, so that a produce does not wait for the lock while a scrape is encoded.
@@ -193,7 +200,7 @@ mod tests {
         };
         let produce = |topic: &str| metrics.topics.add(topic.as_bytes(), &[(Count::RecordsProduced, 1)]);
         ["a", "b", "c"].into_iter().for_each(produce);
-        assert_eq!(series(BACKUP_AGE.0), [r#"topic="a"} 100"#, r#"topic="(other)"} 50"#]);
+        assert_eq!(series(MAXIMA[0].0), [r#"topic="a"} 100"#, r#"topic="(other)"} 50"#]);
         assert_eq!(series("malachi_topic_bytes"), [r#"topic="b"} 50"#, r#"topic="(other)"} 3"#]);
         assert_eq!(series(COUNTERS[0].0), [r#"topic="(other)"} 2"#, r#"topic="a"} 1"#]);
         metrics.topics.reconcile(&rows[1..], Instant::now());

@@ -18,6 +18,7 @@ mod gaps;
 mod group;
 mod group_cause;
 mod kafka_group;
+mod mirror;
 mod node;
 mod range;
 mod range_facts;

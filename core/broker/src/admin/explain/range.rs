@@ -19,6 +19,7 @@ use super::closing::cause_of_closing;
 use super::compaction::explain_compaction;
 use super::faults::{FREE_SPACE, local_disk_cause, sickness};
 use super::gaps::cause_of_stopped_reads;
+use super::mirror::explain_mirror;
 use super::range_facts::{describe_limit, facts_of_range};
 use super::transaction::{cause_of_refused_transactions, cause_of_unstable_records};
 use super::view::View;
@@ -66,7 +67,7 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let cause = cause.outranked_by(compaction, &mut facts);
     let reassignment = explain_assignment(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(reassignment, &mut facts);
-    let import = cause_of_import(view, id).filter(|_| cause.is_progressing());
+    let import = explain_mirror(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(import, &mut facts);
     view.conclude(cause, facts)
 }
@@ -94,13 +95,6 @@ fn cause_of_too_few_replicas(view: &View<'_>, id: RangeId) -> Option<Cause> {
         format!("min.insync.replicas is {needed}, but only {} node(s) can store records", possible.len());
     let next = "restore the nodes that are down or full, add one, or lower the setting";
     Some(Cause::stalled("not_enough_replicas", text, next))
-}
-
-fn cause_of_import(view: &View<'_>, id: RangeId) -> Option<Cause> {
-    let topic = view.ctx.meta.stored(id.topic).filter(|topic| topic.is_importing())?;
-    let source = &topic.origin.as_ref()?.source;
-    let text = format!("the topic is importing from {source}; producers, retention and compaction must wait");
-    Some(Cause::progressing("topic_importing", text, "to switch over, run `malachi import kafka --finish`"))
 }
 
 fn cause_of_unmet_placement(view: &View<'_>, id: RangeId) -> Option<Cause> {

@@ -57,8 +57,7 @@ impl Backlog {
 
     fn of_compaction(ctx: &Context, id: RangeId) -> Option<Self> {
         let vnode = ctx.meta.state_for(id.topic);
-        let topic @ Topic { settings, ledgers, .. } =
-            vnode.resolve(id.topic).ok().filter(|it| !it.is_importing())?.row();
+        let topic @ Topic { settings, ledgers, .. } = vnode.resolve(id.topic).ok()?.row();
         // Otherwise they would reach the limit at which the topic refuses transactions.
         let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
         if !settings.is_compacted() {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use ::kafka::batch::{self, Builder};
 use peer::Message;
 use types::Offset;
+use types::mirror::{BEHIND_AFTER_MS, Report as MirrorReport, Stop as MirrorStop, StopCause};
 use wire::import::{Append, ImportedOffset, Response, Step, Target};
 use wire::request::SettingChanges;
 
@@ -148,7 +149,8 @@ fn retries_and_a_failover_store_each_record_once() {
             _ => matches!(message, Message::AppendReply(_)),
         });
         let lost = cluster.nodes[node].send(append(3..9, &[&[4], &[6, 7]]));
-        cluster.deliver_all();
+        // A timer releases it from its read barrier.
+        cluster.advance(Duration::from_millis(60));
         cluster.isolate(primary);
         cluster.release();
         assert!(matches!(cluster.await_reply(node, lost), Reply::Failed(it) if it.is_retriable()));
@@ -219,8 +221,8 @@ fn node_that_has_missed_the_finish_refuses_no_producer_for_good() {
 }
 
 #[test]
-fn retention_and_compaction_wait_for_the_finish() {
-    for setting in [("retention.bytes", "1"), ("cleanup.policy", "compact")] {
+fn retention_waits_for_the_finish_and_compaction_does_not() {
+    for (setting, kept) in [(("retention.bytes", "1"), 4), (("cleanup.policy", "compact"), 1)] {
         let interval = Duration::from_millis(200);
         let configure = |config: &mut Config| {
             (config.segment_bytes, config.compaction.interval, config.retention.interval) =
@@ -229,10 +231,49 @@ fn retention_and_compaction_wait_for_the_finish() {
         let mut cluster = begin(Cluster::new_with(configure), &[setting]);
         assert!(matches!(cluster.call(0, append(0..6, &[&[0, 2], &[4], &[5]])), Reply::Ok(_)));
         cluster.advance(interval * 10);
-        assert_eq!(values(&mut cluster).len(), 4, "{setting:?}");
+        assert_eq!(values(&mut cluster).len(), kept, "{setting:?}");
+        assert_eq!(end(&mut cluster, 0), 6);
         assert_eq!(cluster.call(0, step(Step::Finish)), Reply::DONE);
         cluster.advance(interval * 10);
         assert!(values(&mut cluster).len() <= 1, "{setting:?}");
+    }
+}
+
+#[test]
+fn node_that_has_missed_the_finish_takes_no_records_from_the_importer() {
+    let mut cluster = begin(Cluster::with_nodes(3), &[]);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let stale = (leader + 1) % 3;
+    assert_eq!(cluster.call(stale, append(0..1, &[&[0]])), produced(1));
+    cluster.hold(move |_, to, message| {
+        to == stale && matches!(message, Message::Raft(_) | Message::RaftBulk(_))
+    });
+    assert_eq!(cluster.call(leader, step(Step::Finish)), Reply::DONE);
+    assert!(matches!(cluster.call(stale, append(1..2, &[&[1]])), Reply::Failed(_)));
+    cluster.release();
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(end(&mut cluster, leader), 1);
+}
+
+#[test]
+fn explain_shows_a_mirror_that_is_behind_or_stopped() {
+    let mut cluster = begin(Cluster::with_nodes(1), &[]);
+    let now = cluster.nodes[0].node.ctx.rt.wall;
+    let request =
+        |report| step(Step::Report { report: Box::new(report), settings: SettingChanges::default() });
+    let as_of = |at| MirrorReport { caught_up_at: Some(at), checkpoint_at: Some(at), stop: None };
+    let stopped = |detail: &str| MirrorReport {
+        stop: Some(MirrorStop { cause: StopCause::Diverged, at: now, detail: detail.to_owned() }),
+        ..MirrorReport::default()
+    };
+    assert_eq!(cluster.call(0, request(stopped("two\nlines"))), failed(Reason::MalformedRequest));
+    for (report, cause) in [
+        (as_of(types::WallTime(now.0 - BEHIND_AFTER_MS - 1)), "mirror_behind"),
+        (as_of(now), "topic_importing"),
+        (stopped("offset 7"), "mirror_stopped"),
+    ] {
+        assert_eq!(cluster.call(0, request(report)), Reply::DONE);
+        assert_eq!(as_explanation(cluster.call(0, explain_range(0))).cause, cause);
     }
 }
 

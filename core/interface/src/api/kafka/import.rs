@@ -44,6 +44,8 @@ impl Request {
         Needs {
             leader: matches!(self.op, Op::Step(_)),
             importing: Some(&self.source),
+            // A node that has missed the finish would let the importer change a promoted topic.
+            confirmed: matches!(self.op, Op::Append(..) | Op::Step(Step::Trim { .. })),
             fresh: Metadata::Topic,
             ..needs
         }
@@ -51,7 +53,16 @@ impl Request {
 
     /// Whether the request only changes metadata.
     pub fn is_administrative(&self) -> bool {
-        matches!(self.op, Op::Step(Step::Create { .. } | Step::SetOffsets { .. } | Step::Finish))
+        matches!(
+            self.op,
+            Op::Step(
+                Step::Create { .. }
+                    | Step::SetOffsets { .. }
+                    | Step::Finish
+                    | Step::Grow { .. }
+                    | Step::Report { .. }
+            )
+        )
     }
 }
 

@@ -211,13 +211,19 @@ fn compaction_commands_match_golden_file() {
 }
 
 fn other_commands() -> Vec<Command> {
+    use types::mirror::{Report, Stop, StopCause};
     let topic = OTHER;
     let segment = segment(2);
     let lease = FenceToken(3);
     let node = NodeId(4);
     let remote = upload(5, true);
+    let stop = Stop { cause: StopCause::Stale, at: WallTime(3), detail: "d".to_owned() };
+    let report =
+        Report { caught_up_at: Some(WallTime(2)), checkpoint_at: Some(WallTime(1)), stop: Some(stop) };
     let mut commands = vec![
         Command::FinishImport { topic },
+        Command::GrowImport { topic, total: 5, by: by_ann() },
+        Command::ReportImport { topic, report: Box::new(report), changes: [].into(), now: WallTime(4) },
         Command::Configure {
             topic,
             changes: [("retention.ms".to_owned(), Some("7".to_owned()))].into(),

@@ -174,6 +174,30 @@ fn import_needs_a_fixed_topic_with_one_start_for_each_partition() {
 }
 
 #[test]
+fn commands_of_an_importer_apply_only_until_the_finish() {
+    let mut vnode = Vnode::default();
+    run(&mut vnode, &Command::CreateTopic(import(&[5, 7])));
+    let now = types::WallTime(9);
+    let grow =
+        |total| Command::GrowImport { topic: TOPIC, total, by: crate::vnode::Attribution::recovery(now) };
+    let report =
+        Box::new(types::mirror::Report { caught_up_at: Some(now), checkpoint_at: Some(now), stop: None });
+    let report = Command::ReportImport { topic: TOPIC, report, changes: [].into(), now };
+    for command in [&grow(3), &grow(3), &report] {
+        run(&mut vnode, command);
+    }
+    assert_refused(&mut vnode, &grow(u32::MAX), Refusal::InvalidPartitions);
+    assert_eq!(Vec::from_iter(vnode.ranges_of(TOPIC).map(|(_, range)| range.sealed_end.0)), [5, 7, 0]);
+    let origin = vnode.stored(TOPIC).unwrap().mirror().unwrap();
+    assert_eq!(origin.progress.age_ms(now), Some(0));
+    assert_eq!(origin.restored().progress.age_ms(now), None);
+    run(&mut vnode, &Command::FinishImport { topic: TOPIC });
+    assert_refused(&mut vnode, &grow(4), Refusal::NotImporting);
+    assert_refused(&mut vnode, &report, Refusal::NotImporting);
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()), Ok(vnode));
+}
+
+#[test]
 fn a_bad_topic_is_refused() {
     let mut vnode = vnode();
     for name in ["", "..", "a b", &"x".repeat(250)] {

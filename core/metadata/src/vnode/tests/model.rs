@@ -167,6 +167,8 @@ impl Model {
             | Command::MakeFixed { .. }
             | Command::MakeElastic { .. }
             | Command::FinishImport { .. }
+            | Command::GrowImport { .. }
+            | Command::ReportImport { .. }
             | Command::AddPartitions { .. }
             | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }

@@ -16,9 +16,11 @@ use crate::process::{Fixture, ports, raw, wait_for, wait_until, write};
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "deploy/prometheus/alerts.test.yml";
 const TOKEN: &str = "the-scrape-token-of-this-test";
-/// Series that exist only after an error, or once a consumer loses records or is about to, or only with TLS.
-const ABSENT_WHILE_HEALTHY: [&str; 6] = [
+/// Series that exist only after an error, or once a consumer loses records or is about to, or with TLS or mirrors.
+const ABSENT_WHILE_HEALTHY: [&str; 9] = [
     "malachi_group_blocked_seconds",
+    "malachi_mirror_age_seconds",
+    "malachi_mirror_stopped",
     "malachi_group_lost_records",
     "malachi_kafka_errors_total",
     "malachi_tls_certificate_expiry_timestamp_seconds",

@@ -7,7 +7,7 @@
 //! - In one seed in five the topic is fixed. Otherwise it splits and merges, or in one seed in three becomes fixed
 //!   and grows.
 //! - In one seed in seven, records also expire.
-//! - In two seeds in five, a second topic is imported from Kafka.
+//! - In two seeds in five, a second topic is imported from Kafka. In one of them, it is compacted too.
 
 mod importers;
 mod readers;
@@ -67,7 +67,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     world.records = Records { topics, is_closed: true, targeted: Default::default(), ..Records::new(seed) };
     let mut compaction = Compaction {
         is_fixed: seed % 5 == 4,
-        importers: (seed % 5 < 2).then(Default::default),
+        importers: (seed % 5 < 2).then(|| importers::Importers::new(seed % 5 == 1)),
         has_retention: seed % 7 == 6,
         tombstone_ms: world.pick(&[0, 1000, 5000]),
         dirty_ratio: world.pick(&["0", "0.1", "0.5"]),
@@ -151,7 +151,7 @@ impl World {
         self.clock.schedule_in(self.records.rng.random_range(500..30_000), SimEvent::KafkaTick);
         self.check_kafka_sockets()?;
         let Some(node) = self.random_serving_node() else { return Ok(()) };
-        let importers = self.compaction().importers.as_ref().map_or(0, |_| importers::COUNT);
+        let importers = self.compaction().importers.as_ref().map_or(0, |_| importers::CLIENTS);
         let client = self.records.rng.random_range(0..WRITERS + READERS + importers);
         let is_own = |kind| matches!(kind, RequestKind::Compaction(it) if it == client);
         if self.compaction().ranges.is_empty() {
@@ -180,7 +180,11 @@ impl World {
         if let Some(importers) = self.compaction().importers.as_mut().filter(|_| client >= WRITERS + READERS)
         {
             importers.is_abandoned |= has_gap;
-            return if has_gap { Ok(()) } else { importers.on_reply(client, reply, is_healing) };
+            return if has_gap {
+                Ok(())
+            } else {
+                importers.on_reply(client - WRITERS - READERS, reply, is_healing)
+            };
         }
         if client < WRITERS { self.on_keys_written(client, reply) } else { self.on_keys_read(client, reply) }
     }

@@ -1,0 +1,33 @@
+//! What `explain range` says about a topic that is being imported.
+
+use std::time::Duration;
+
+use types::RangeId;
+use types::mirror::BEHIND_AFTER_MS;
+
+use super::cause::{Cause, Facts};
+use super::view::View;
+
+pub(super) fn explain_mirror(view: &View<'_>, id: RangeId, facts: &mut Facts) -> Option<Cause> {
+    let origin = view.ctx.meta.resolve(id.topic).ok()?.row().mirror()?;
+    let now = view.ctx.rt.wall;
+    let age_ms = origin.progress.age_ms(now);
+    let describe =
+        |age: Option<u64>| age.map_or_else(|| "unknown".to_owned(), |ms| format!("{} s", ms / 1000));
+    facts.push(("mirror_age", describe(age_ms)));
+    facts.push(("mirror_records_age", describe(origin.progress.records_age_ms(now))));
+    if let Some(stop) = &origin.progress.stop {
+        let text = format!("the mirror has stopped ({}): {}", stop.cause.name(), stop.detail);
+        let next =
+            "save the records that the source lacks, and run `malachi topic delete` to have it copied again";
+        let since = Duration::from_millis(now.0.saturating_sub(stop.at.0));
+        return Some(Cause::stalled("mirror_stopped", text, next).since(Some(since)));
+    }
+    if age_ms > Some(BEHIND_AFTER_MS) {
+        let text = format!("the mirror is {} behind {}", describe(age_ms), origin.source);
+        let next = "check that `malachi import kafka --follow` runs, and read its warnings";
+        return Some(Cause::stalled("mirror_behind", text, next));
+    }
+    let text = format!("the topic is importing from {}; producers and retention must wait", origin.source);
+    Some(Cause::progressing("topic_importing", text, "to switch over, run `malachi import kafka --finish`"))
+}

@@ -1,0 +1,289 @@
+//! A standby that follows another broker, through kills, stops and a promotion.
+//!
+//! Most of the source's topics are being imported themselves, which lets a test choose their offsets.
+
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Instant;
+
+use client::{Client, ImportedOffset, TopicImport};
+use serde_json::{Value, json};
+
+use crate::import::{admin, append, assert_fails, parse};
+use crate::process::{Fixture, wait_for};
+use crate::security::authentication::kafka_port;
+use crate::shell;
+
+struct Regions {
+    source: Fixture,
+    target: Fixture,
+    kafka_port: u16,
+}
+
+/// `import kafka --follow`. Dropping it sends SIGKILL.
+struct Follower {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+impl Follower {
+    #[track_caller]
+    fn wait_for_warning(&self, text: &str) {
+        wait_for(text, || std::fs::read_to_string(&self.log).unwrap().contains(text));
+    }
+}
+
+impl Regions {
+    fn new() -> Self {
+        let (source, kafka_port) = kafka_port::with_kafka(Fixture::new());
+        Self { source, target: Fixture::new().with("MALACHI_DASHBOARD_AUTH_ENABLED", "false"), kafka_port }
+    }
+
+    fn line(&self, options: &str) -> String {
+        format!("import kafka 127.0.0.1:{} --json {options}", self.kafka_port)
+    }
+
+    fn import(&self, options: &str) -> Result<String, String> {
+        self.target.run(&self.line(options))
+    }
+
+    fn follow(&self, options: &str) -> Follower {
+        let (file, log) = tempfile::NamedTempFile::new_in(self.target.dir.path()).unwrap().keep().unwrap();
+        let mut command = self.target.cli(&self.line(options));
+        Follower { child: command.arg("--follow").stdout(Stdio::null()).stderr(file).spawn().unwrap(), log }
+    }
+
+    /// Null if the target lacks the topic.
+    fn describe(&self, topic: &str) -> Value {
+        let text = self.target.run(&format!("topic describe {topic} --json")).unwrap_or_default();
+        serde_json::from_str(&text).unwrap_or_default()
+    }
+
+    fn values(&self, arguments: &str) -> String {
+        self.target.run(&format!("consume {arguments}")).unwrap_or_default().trim().replace('\n', " ")
+    }
+
+    #[track_caller]
+    fn wait_for_values(&self, topic: &str, values: &str) {
+        wait_for(&format!("{topic} to have {values}"), || self.values(topic) == values);
+    }
+
+    #[track_caller]
+    fn wait_for_stop(&self, topic: &str, cause: &str) {
+        wait_for(&format!("{topic} to stop as {cause}"), || {
+            self.describe(topic)["mirror"]["stopped"] == cause
+        });
+    }
+
+    /// Waits until the target claims to have everything that the source has now.
+    #[track_caller]
+    fn wait_for_checkpoint(&self, topic: &str) {
+        let began = Instant::now();
+        wait_for("a checkpoint", || {
+            let waited = began.elapsed().as_millis();
+            self.describe(topic)["mirror"]["age_ms"].as_u64().is_some_and(|age| u128::from(age) < waited)
+        });
+    }
+}
+
+/// An empty topic of one partition.
+pub(crate) async fn create(client: &Client, name: &str, settings: &[(&str, &str)]) -> TopicImport {
+    let settings = Vec::from_iter(settings.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
+    let topic = client.import(name, "test");
+    topic.create(&[0], &settings, false).await.unwrap();
+    topic
+}
+
+async fn commit(topic: &TopicImport, offset: u64) {
+    topic
+        .set_offsets("g", vec![ImportedOffset { partition: 0, offset, metadata: String::new() }])
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_followers_survive_kills_and_change_nothing_after_the_promotion() {
+    let regions = Regions::new();
+    let Regions { source, target, .. } = &regions;
+    let _source = source.start();
+    let standby = target.start();
+    let topic = create(&admin(source).await, "t", &[]).await;
+    append(&topic, 0..1, "a").await;
+    let first = regions.follow("--acls shop");
+    regions.wait_for_values("t", "a");
+    let second = regions.follow("--acls shop");
+    append(&topic, 1..2, "b").await;
+    regions.wait_for_values("t", "a b");
+    standby.kill();
+    let _standby = target.start();
+    drop(second);
+
+    topic.grow(2).await.unwrap();
+    topic.append(1, 0..7, bytes::Bytes::new()).await.unwrap();
+    append(&topic, 2..3, "c").await;
+    commit(&topic, 1).await;
+    source.run("config set --topic t max.message.bytes=5000").unwrap();
+    regions.wait_for_checkpoint("t");
+    shell::signal(&first.child, "-STOP");
+    let promoted = parse(target.run("import force-finish --yes --json"));
+    assert_eq!(promoted["mirrors"]["t"]["end_offsets"], json!([3, 7]));
+
+    append(&topic, 3..4, "late").await;
+    commit(&topic, 3).await;
+    source.run("config set --topic t max.message.bytes=6000").unwrap();
+    source.run("acl add deny shop all --topic t").unwrap();
+    shell::signal(&first.child, "-CONT");
+    first.wait_for_warning("already finished");
+    first.wait_for_warning("none is promoted");
+    assert_eq!(regions.values("t --group g"), "b c");
+    assert_eq!(regions.describe("t")["settings"]["max.message.bytes"], "5000");
+    assert_eq!(parse(target.run("acl list --json")), json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn source_that_loses_its_tail_and_grows_again_stops_only_that_topic() {
+    let regions = Regions::new();
+    let Regions { source, target, .. } = &regions;
+    let broker = source.start();
+    let _standby = target.start();
+    for name in ["t", "other"] {
+        append(&create(&admin(source).await, name, &[]).await, 0..1, "a").await;
+    }
+    broker.stop();
+    let directories = [source.log_dir(), source.raft_dir()];
+    for directory in &directories {
+        shell::outcome(Command::new("cp").arg("-a").arg(directory).arg(directory.with_extension("old")))
+            .unwrap();
+    }
+    let broker = source.start();
+    append(&admin(source).await.import("t", "test"), 1..2, "lost").await;
+    let follower = regions.follow("");
+    regions.wait_for_values("t", "a lost");
+
+    shell::signal(&follower.child, "-STOP");
+    broker.kill();
+    for directory in &directories {
+        std::fs::remove_dir_all(directory).unwrap();
+        std::fs::rename(directory.with_extension("old"), directory).unwrap();
+    }
+    let _broker = source.start();
+    for name in ["t", "other"] {
+        let topic = admin(source).await.import(name, "test");
+        append(&topic, 1..2, "b").await;
+        append(&topic, 2..3, "c").await;
+    }
+    shell::signal(&follower.child, "-CONT");
+    regions.wait_for_stop("t", "diverged");
+    regions.wait_for_checkpoint("other");
+    assert_eq!([regions.values("t"), regions.values("other")], ["a lost", "a b c"]);
+    let metrics = target.http("/metrics").unwrap();
+    for series in [r#"malachi_mirror_stopped{topic="t"} 1"#, r#"malachi_mirror_age_seconds{topic="other"}"#] {
+        assert!(metrics.contains(series), "{metrics}");
+    }
+
+    admin(target).await.delete_topic("t").await.unwrap();
+    regions.wait_for_values("t", "a b c");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topics_that_were_deleted_or_replaced_during_a_pause_stop_and_keep_their_records() {
+    let regions = Regions::new();
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let theirs = admin(&regions.source).await;
+    let names = ["deleted", "replaced"];
+    for name in names {
+        append(&create(&theirs, name, &[]).await, 0..1, "a").await;
+    }
+    regions.import("").unwrap();
+    let copied_at = Instant::now();
+    for name in names {
+        theirs.delete_topic(name).await.unwrap();
+    }
+    wait_for("the name to be free", || regions.source.run("topic create replaced --partitions 1").is_ok());
+    let _follower = regions.follow("");
+    for name in names {
+        regions.wait_for_stop(name, name);
+        assert_eq!(regions.values(name), "a");
+        let true_age = copied_at.elapsed().as_millis();
+        assert!(u128::from(regions.describe(name)["mirror"]["records_age_ms"].as_u64().unwrap()) >= true_age);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_schemas_hold_back_the_other_topics_and_their_offsets() {
+    let regions = Regions::new();
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let theirs = admin(&regions.source).await;
+    let schemas =
+        create(&theirs, "_schemas", &[("cleanup.policy", "compact"), ("delete.retention.ms", "0")]).await;
+    let topic = create(&theirs, "t", &[]).await;
+    // No tombstone can hide between consecutive offsets.
+    for offset in 0..2 {
+        append(&schemas, offset..offset + 1, "schema").await;
+        append(&topic, offset..offset + 1, "a").await;
+        regions.import("").unwrap();
+    }
+    append(&schemas, 2..4, "schema").await;
+    append(&topic, 2..3, "b").await;
+    commit(&topic, 1).await;
+    let follower = regions.follow("");
+    regions.wait_for_stop("_schemas", "stale");
+    follower.wait_for_warning("offsets wait for topic");
+    assert_eq!(regions.values("t"), "a a");
+    assert_eq!(regions.describe("t")["groups"], 0);
+    drop(follower);
+
+    assert_fails(regions.import("--finish"), "import_source_changed", "--allow-stale");
+    regions.import("--allow-stale").unwrap();
+    assert_eq!(regions.values("t --group g"), "a b");
+    assert_eq!(regions.describe("_schemas")["mirror"].get("stopped"), Some(&Value::Null));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tail_comparison_covers_the_last_mebibyte() {
+    let regions = Regions::new();
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let original = create(&admin(&regions.source).await, "t", &[]).await;
+    regions.import("").unwrap();
+    let copy =
+        admin(&regions.target).await.import("t", regions.describe("t")["importing_from"].as_str().unwrap());
+    let large = "x".repeat(400_000);
+    for (topic, value) in [(&original, "theirs"), (&copy, "ours")] {
+        append(topic, 0..1, value).await;
+        append(topic, 1..2, &large).await;
+        append(topic, 2..3, &large).await;
+    }
+    assert_fails(regions.import("--finish --compare tail"), "import_mismatch", "offset 0");
+    append(&original, 3..4, &large).await;
+    assert_fails(regions.import("--finish"), "import_mismatch", "offset 0");
+    assert_eq!(parse(regions.import("--finish --compare tail"))["compared_records"], 3);
+}
+
+#[test]
+fn acls_of_the_selected_users_and_of_everybody_are_made_equal() {
+    let regions = Regions::new();
+    let Regions { source, target, .. } = &regions;
+    let _brokers = [source.start(), target.start()];
+    source.run("topic create t --partitions 1").unwrap();
+    for user in ["*", "shop", "other"] {
+        source.run(&format!("acl add allow {user} read --topic new")).unwrap();
+        target.run(&format!("acl add allow {user} read --topic old")).unwrap();
+    }
+    // Sorted by user.
+    let names = || {
+        let rules = parse(target.run("acl list --json"));
+        Value::from_iter(rules.as_array().unwrap().iter().map(|rule| rule["name"].clone()))
+    };
+    for (option, expected) in [("--dry-run", ["old"; 3]), ("", ["new", "old", "new"])] {
+        let report = parse(regions.import(&format!("--acls sh.* {option}")));
+        assert_eq!(["copied", "removed"].map(|list| report["acls"][list].as_array().unwrap().len()), [2, 2]);
+        assert_eq!(names(), json!(expected));
+    }
+}

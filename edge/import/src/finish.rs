@@ -1,0 +1,182 @@
+//! Promotes mirrors: after a comparison with their idle source, or by force.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use client::{Client, ImportInfo};
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep_until};
+
+use crate::attach::{describe, describe_mirror};
+use crate::compare::Pair;
+use crate::entries::Status;
+use crate::topic::partitions;
+use crate::{Error, Importer, Mode, Progress, Result, Selection, cannot, expiry};
+
+impl Importer<'_> {
+    /// Compares, and opens the topics if the source is still unchanged at `next_poll` or later.
+    pub(crate) async fn finish(&self, next_poll: Instant) -> Result<bool> {
+        let client = &self.attach_client;
+        if let Some(name) = self.unlisted_mirrors(client).await?.first() {
+            return Err(Error::Changed(format!(
+                "topic {name:?} is no longer in Kafka, or this user may not describe it"
+            )));
+        }
+        if !self.copy_final_offsets().await? {
+            return Ok(false);
+        }
+        // Before the comparison, which is downtime.
+        self.check_expiry().await?;
+        self.compare_all().await?;
+        self.progress.update(|it| Progress { phase: "finishing", ..it });
+        sleep_until(next_poll).await;
+        for topic in self.attached() {
+            topic.read_ends(client).await?;
+        }
+        self.refresh().await?;
+        // Offsets that differ from the first copy mean that a group has committed.
+        let is_copied = self.copy_final_offsets().await?;
+        let topics = self.attached();
+        // The source may have a new topic.
+        if !is_copied || partitions(&topics).any(|(_, it)| it.compared.get().is_none()) {
+            return Ok(false);
+        }
+        // Records have aged during the comparison.
+        self.check_expiry().await?;
+        for topic in &topics {
+            topic.at(client).finish().await.map_err(cannot("open", topic))?;
+            self.change_entry(&topic.name, |entry| entry.status = Status::Finished);
+        }
+        Ok(true)
+    }
+
+    /// The selected mirrors of this source that it has not listed.
+    pub(crate) async fn unlisted_mirrors(&self, client: &Client) -> Result<Vec<String>> {
+        let is_unlisted =
+            |name: &str| self.options.topics.contains(name) && !self.entries.borrow().contains_key(name);
+        let mut found = mirrors(client, &is_unlisted).await?;
+        found.retain(|_, import| self.source.has_issued(&import.source));
+        Ok(found.into_keys().collect())
+    }
+
+    pub(crate) fn check_idle(&self) -> Result<()> {
+        for (_, partition) in partitions(&self.attached()) {
+            partition.check_idle()?;
+        }
+        Ok(())
+    }
+
+    /// Copies the offsets of a source that should be idle. Returns false if it has a new topic to copy first.
+    async fn copy_final_offsets(&self) -> Result<bool> {
+        let checkpoint = self.begin_checkpoint().await?;
+        let listed_at = self.refresh().await?;
+        self.check_idle()?;
+        Box::pin(self.copy(listed_at)).await?;
+        if !self.has_reached(&checkpoint) {
+            return Ok(false);
+        }
+        self.store_checkpoint(Some(&checkpoint)).await.map(|()| true)
+    }
+
+    /// Only warns unless the import is finishing, so that the operator knows before the cut-over.
+    pub(crate) async fn check_expiry(&self) -> Result<()> {
+        let client = &self.attach_client;
+        let mut losses = Vec::new();
+        for topic in self.attached().iter().filter(|topic| topic.is_created.get()) {
+            losses.extend(Box::pin(expiry::by_retention(client, &topic.name)).await?);
+            if !topic.is_compacted
+                && describe(client, &topic.name).await?.is_some_and(|own| own.settings.is_compacted())
+            {
+                losses.push(format!(
+                    "compaction would delete records of {topic}, which Kafka does not compact"
+                ));
+            }
+        }
+        let is_accepted = self.options.allow_expiry || self.options.mode != Mode::Finish;
+        expiry::check(losses, is_accepted, |loss| self.warn(format!("after the import, {loss}")))
+    }
+
+    async fn compare_all(&self) -> Result<()> {
+        self.begin("comparing", |it| it.compared.get().map_or(0, |_| it.goal));
+        let topics = self.attached();
+        let jobs = RefCell::new(partitions(&topics).filter(|(_, it)| it.compared.get().is_none()));
+        let next = || jobs.borrow_mut().next();
+        let advance = |count: u64| self.advance(count);
+        let workers = self.workers.iter().map(async |client| -> Result<()> {
+            while let Some((topic, partition)) = next() {
+                let pair = Pair { source: &self.source, client, topic, partition };
+                partition.compared.set(Some(pair.compare(self.options.comparison, &advance).await?));
+            }
+            Ok(())
+        });
+        try_join_all(workers).await.map(drop)
+    }
+}
+
+/// Options of [`force_finish`].
+#[derive(Debug)]
+pub struct ForceOptions {
+    pub topics: Selection,
+    /// Turns [`Error::WouldExpire`] into warnings.
+    pub allow_expiry: bool,
+    pub dry_run: bool,
+    pub on_warning: fn(&str),
+}
+
+/// A topic just before [`force_finish`] opens it.
+#[derive(Debug)]
+pub struct Promoted {
+    pub name: String,
+    pub import: ImportInfo,
+    /// One for each partition. `None` if they cannot be read.
+    pub ends: Option<Vec<u64>>,
+}
+
+/// Opens the selected topics as they are, without their source.
+pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Vec<Promoted>> {
+    let warn = |text: String| (options.on_warning)(&text);
+    let is_selected = |name: &str| options.topics.contains(name);
+    let mut topics = Vec::new();
+    let mut losses = Vec::new();
+    for (name, import) in mirrors(client, &is_selected).await? {
+        losses.extend(expiry::by_retention(client, &name).await?);
+        // The source may have been lost before the first checkpoint.
+        if client.groups(&name).await.map_err(cannot("list the groups of", &name))?.is_empty() {
+            warn(format!(
+                "no group has offsets on topic {name:?}, so its consumers follow auto.offset.reset"
+            ));
+        }
+        if let Some(stop) = &import.progress.stop {
+            warn(format!(
+                "topic {name:?} has stopped, and may lack the output of committed input: {}",
+                stop.detail
+            ));
+        }
+        let ends = client.import(&name, &import.source).ends().await;
+        if let Err(error) = &ends {
+            warn(format!("cannot find the ends of topic {name:?}: {error}"));
+        }
+        topics.push(Promoted { name, import, ends: ends.ok() });
+    }
+    expiry::check(losses, options.allow_expiry || options.dry_run, warn)?;
+    for Promoted { name, import, .. } in topics.iter().filter(|_| !options.dry_run) {
+        client.import(name, &import.source).finish().await.map_err(cannot("open the topic", name))?;
+    }
+    Ok(topics)
+}
+
+/// The target's selected topics that are being imported.
+async fn mirrors(
+    client: &Client,
+    is_selected: &dyn Fn(&str) -> bool,
+) -> Result<BTreeMap<String, ImportInfo>> {
+    let mut found = BTreeMap::new();
+    for topic in client.topics("").await.map_err(cannot("list", "the topics"))? {
+        let name = String::from_utf8_lossy(&topic.name).into_owned();
+        if is_selected(&name) {
+            let import = describe_mirror(client, &name).await?;
+            found.extend(import.map(|import| (name, import)));
+        }
+    }
+    Ok(found)
+}
