@@ -9,6 +9,7 @@ import { formatBytes, formatDuration, plural } from "@/lib/format";
 import { topicPath } from "@/lib/url";
 import { totals } from "./keyspace/model";
 import { rangesQuery } from "./keyspace/rangesQuery";
+import { MirrorStatus } from "./MirrorStatus";
 import { ChangePartitioning, describeKind } from "./partitioning";
 import { State } from "./State";
 import { topicQuery } from "./topicQuery";
@@ -74,6 +75,7 @@ export function TopicPage() {
         </>
       }
     >
+      {data?.mirror && <MirrorStatus mirror={data.mirror} />}
       <TabLinks
         tabs={Object.entries(TABS).map(([label, tab]) => ({ label, to: topicPath(topic, tab), end: true }))}
       />

@@ -1,0 +1,41 @@
+import { Code } from "@mantine/core";
+import type { Schema } from "@/api/client";
+import { Message, Notice } from "@/components";
+import { formatDuration } from "@/lib/format";
+
+/** How far an imported topic is behind its source, and why it has stopped. */
+export function MirrorStatus({ mirror }: { mirror: Schema<"Mirror"> }) {
+  const { age_ms, records_age_ms, behind, stopped, stop_detail } = mirror;
+  const ages = (
+    <div>
+      {records_age_ms === null
+        ? "Its records have not caught up yet."
+        : `Its records are at most ${formatDuration(records_age_ms)} behind.`}{" "}
+      {age_ms === null
+        ? "Committed offsets follow with the first checkpoint."
+        : `Committed offsets are at most ${formatDuration(age_ms)} behind.`}
+    </div>
+  );
+  if (stopped) {
+    return (
+      <Notice tone="bad" title={`This mirror has stopped: ${stopped.replace("_", " ")}`}>
+        {stop_detail && <Message>{stop_detail}</Message>}
+        {ages}
+        Save the records that the source lacks, and delete the topic to have it copied again.
+      </Notice>
+    );
+  }
+  if (behind) {
+    return (
+      <Notice tone="warn" title="This mirror is behind">
+        {ages}
+        Check that <Code>malachi import kafka --follow</Code> runs, and read its warnings.
+      </Notice>
+    );
+  }
+  return (
+    <Notice tone="info" title="This topic is a mirror">
+      {ages}
+    </Notice>
+  );
+}
