@@ -1,0 +1,218 @@
+"""Measures a standby against its targets, with one node on each side, on Linux.
+
+BINARY=optimized/malachi BASELINE=earlier/malachi python3 -B compat/mirror_benchmark.py [MEASURE...]
+
+The measures are rate, delay, cost, finish and partitions. MEGABYTES (2000), FINISH_MEGABYTES (10000),
+PARTITIONS (10000) and DELAY_SECONDS (60) size them. `finish` needs twice its size on disk.
+"""
+
+import contextlib
+import json
+import os
+import re
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+import brokers
+import cluster
+import connect
+import kcat
+from import_benchmark import MEMORY_MB_MAX, PARTITIONS, RECORD_BYTES, measure, tool
+from part import WORK, Service, call, require, wait_for
+
+LOGS = WORK / "logs/mirror-benchmark"
+RECORDS_PER_MB = 1_000_000 // RECORD_BYTES
+RECORDS = int(os.environ.get("MEGABYTES", "2000")) * RECORDS_PER_MB
+
+
+class Usage(NamedTuple):
+    seconds: float
+    cpu_seconds: float
+    memory_mb: float
+
+
+def judge(name: str, value: float, low: float = 0, high: float = float("inf")) -> bool:
+    is_met = low <= value <= high
+    target = f"at least {low}" if low else f"at most {high}"
+    print(f"{name}: {value:.2f} (target: {target}){'' if is_met else ' MISSED'}", flush=True)
+    return is_met
+
+
+def produce(source: str, records: int, per_second: int = -1) -> str:
+    options = [f"--record-size={RECORD_BYTES}", f"--throughput={per_second}"]
+    return tool("ProducerPerformance", source, records, *options, "--command-property", "batch.size=131072")
+
+
+@contextlib.contextmanager
+def loaded_kafka(records: int) -> Iterator[str]:
+    with brokers.kafka(LOGS / "kafka.log") as kafka:
+        cluster.create_topic(kafka["BOOTSTRAP"], "t", PARTITIONS)
+        produce(kafka["BOOTSTRAP"], records)
+        os.sync()
+        yield kafka["BOOTSTRAP"]
+
+
+def standby():
+    return brokers.malachi(LOGS / "standby.log", auto_create=False)
+
+
+def follower(source: str, env: dict) -> Service:
+    return Service([env["BINARY"], "import", "kafka", source, "--follow"], LOGS / "importer.log", env=env)
+
+
+def mirror_maker(source: str, env: dict) -> Service:
+    settings = LOGS / "mirror.properties"
+    internal = ["checkpoints.topic", "heartbeats.topic", "offset-syncs.topic"]
+    internal += ["config.storage", "offset.storage", "status.storage"]
+    factors = "".join(f"{name}.replication.factor=1\n" for name in internal)
+    settings.write_text(f"""{factors}
+        replication.factor=1
+        clusters=a,b
+        a.bootstrap.servers={source}
+        b.bootstrap.servers={env["BOOTSTRAP"]}
+        a->b.enabled=true
+        a->b.topics=t
+        a.consumer.isolation.level=read_committed
+        b.producer.batch.size=131072
+        tasks.max=4
+        emit.heartbeats.enabled=false
+        replication.policy.class=org.apache.kafka.connect.mirror.IdentityReplicationPolicy
+    """)
+    log = LOGS / "mirror-maker.log"
+    command = connect.command("mirror.MirrorMaker", settings, {}, log)
+    # Without its optimizing compiler, the JVM would be too easy to beat.
+    return Service([word for word in command if "TieredStopAtLevel" not in str(word)], log)
+
+
+def copied(env: dict) -> int:
+    with contextlib.suppress(RuntimeError):
+        ends = kcat.run(env["BOOTSTRAP"], ["-m1", "-Q", *(f"-tt:{it}:-1" for it in range(PARTITIONS))])
+        return sum(map(int, re.findall(rb"offset (\d+)", ends)))
+    return 0
+
+
+def usage(service: Service) -> Usage:
+    process = Path(f"/proc/{service.process.pid}")
+    ticks = sum(map(int, (process / "stat").read_text().rsplit(")", 1)[1].split()[11:13]))
+    peak = int(re.search(r"VmHWM:\s*(\d+)", (process / "status").read_text())[1])
+    return Usage(time.monotonic(), ticks / os.sysconf("SC_CLK_TCK"), peak * 1024 / 1e6)
+
+
+def catch_up(service: Service, env: dict) -> Usage:
+    """The times are per GB, and count from the first copied record, which leaves out a JVM's start."""
+    skipped = wait_for("the first record", lambda: service.check() or copied(env), interval=0.1)
+    before = usage(service)
+    require(skipped < RECORDS / 2, "the copy is too short to measure; raise MEGABYTES")
+    wait_for("the copy", lambda: service.check() or copied(env) >= RECORDS, 3600, interval=0.2)
+    after = usage(service)
+    gigabytes = (RECORDS - skipped) * RECORD_BYTES / 1e9
+    seconds = (after.seconds - before.seconds) / gigabytes
+    result = Usage(seconds, (after.cpu_seconds - before.cpu_seconds) / gigabytes, after.memory_mb)
+    print(f"{service.command[0]}, per GB: {result}", flush=True)
+    return result
+
+
+def copy_once(source: str, copier) -> Usage:
+    with standby() as env, copier(source, env) as service:
+        return catch_up(service, env)
+
+
+def rate() -> bool:
+    require(os.environ.get("BASELINE"), "BASELINE must name an earlier optimized build")
+    binaries = [os.environ["BASELINE"], os.environ["BINARY"]]
+    seconds = []
+    with loaded_kafka(RECORDS) as source:
+        for binary in binaries * 3:
+            os.environ["BINARY"] = binary
+            seconds.append(copy_once(source, follower).seconds)
+    ratio = statistics.median(seconds[::2]) / statistics.median(seconds[1::2])
+    return judge("catch-up rate, over the baseline's", ratio, low=0.9)
+
+
+def cost() -> bool:
+    connect.install()
+    with loaded_kafka(RECORDS) as source:
+        ours = copy_once(source, follower)
+        theirs = copy_once(source, mirror_maker)
+    is_cheap = judge("CPU time, over MirrorMaker's", ours.cpu_seconds / theirs.cpu_seconds, high=0.5)
+    return judge("memory, over MirrorMaker's", ours.memory_mb / theirs.memory_mb, high=0.5) and is_cheap
+
+
+def mirror_of(env: dict, topic: str) -> dict:
+    with contextlib.suppress(RuntimeError):
+        return json.loads(call([env["BINARY"], "topic", "describe", topic, "--json"], env=env))["mirror"]
+    return {}
+
+
+def delay_p99(source: str, env: dict, per_second: int) -> float:
+    """From a record's creation to a consumer of the standby, in one of the partitions."""
+    records = per_second * int(os.environ.get("DELAY_SECONDS", "60"))
+    goal = copied(env) + records
+    command = ["kcat", "-b", env["BOOTSTRAP"], "-C", "-q", "-u", "-tt", "-p0", "-oend", "-f", r"%T\n"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as consumer, ThreadPoolExecutor(1) as pool:
+        delays = pool.submit(lambda: [time.time() - int(line) / 1000 for line in consumer.stdout])
+        try:
+            summary = produce(source, records, per_second).splitlines()[-1]
+            wait_for("the rest", lambda: copied(env) >= goal)
+        finally:
+            consumer.terminate()
+    reached = float(re.search(r"([\d.]+) records/sec", summary)[1])
+    require(reached >= 0.9 * per_second, f"the producer missed {per_second} records a second: {summary}")
+    return statistics.quantiles(delays.result(), n=100)[-1]
+
+
+def delay() -> bool:
+    with loaded_kafka(RECORDS) as source, standby() as env, follower(source, env) as importer:
+        per_second = int(1e9 / RECORD_BYTES / catch_up(importer, env).seconds / 2)
+        cluster.create_topic(source, "other", 1)
+        is_met = judge("p99 delay in seconds", delay_p99(source, env, per_second), high=2)
+        topics = [*brokers.java(), "org.apache.kafka.tools.TopicCommand", "--bootstrap-server", source]
+        call([*topics, "--delete", "--topic=other"])
+        wait_for("the other topic to stop", lambda: mirror_of(env, "other").get("stopped"))
+        return judge("the same beside a stopped topic", delay_p99(source, env, per_second), high=2) and is_met
+
+
+def finish_seconds(megabytes: int) -> float:
+    with loaded_kafka(megabytes * RECORDS_PER_MB) as source, standby() as env:
+        command = [env["BINARY"], "import", "kafka", source, "--json"]
+        measure(command, env)
+        report, seconds, _ = measure([*command, "--finish", "--compare=tail"], env)
+    require(report["finished"] and report["compared_records"], f"nothing was compared: {report}")
+    print(f"--finish --compare tail with {megabytes} MB: {seconds:.1f} s")
+    return seconds
+
+
+def finish() -> bool:
+    large = finish_seconds(int(os.environ.get("FINISH_MEGABYTES", "10000")))
+    return judge("the large finish over the small one", large / finish_seconds(100), high=2)
+
+
+def partitions() -> bool:
+    names = [f"t{number}" for number in range(int(os.environ.get("PARTITIONS", "10000")) // 100)]
+    lines = [f"{key}:{'v' * RECORD_BYTES}" for key in range(1000)]
+    with brokers.malachi(LOGS / "source.log") as source, standby() as env:
+        for name in names:
+            cluster.create_topic(source["BOOTSTRAP"], name, 100)
+            kcat.write(source["BOOTSTRAP"], name, lines)
+        with follower(source["BOOTSTRAP"], env) as importer:
+            wait_for("a checkpoint", lambda: importer.check() or mirror_of(env, "t0").get("age_ms"))
+            return judge(f"MB for {len(names)}00 partitions", usage(importer).memory_mb, high=MEMORY_MB_MAX)
+
+
+def main() -> int:
+    measures = {it.__name__: it for it in (rate, delay, cost, finish, partitions)}
+    chosen = sys.argv[1:] or list(measures)
+    require(os.environ.get("BINARY") and set(chosen) <= set(measures), __doc__)
+    LOGS.mkdir(parents=True, exist_ok=True)
+    results = [measures[name]() for name in chosen]
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
