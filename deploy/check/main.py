@@ -128,6 +128,9 @@ def check_chart(cleanup):
 
     follow("kubernetes.md", "Create the secrets")
     run("kubectl label namespace malachi pod-security.kubernetes.io/enforce=restricted")
+    mirror = "-s templates/mirror.yaml --set mirror.source=kafka:9092,mirror.secretName=source"
+    Path("mirror.yaml").write_text(run(f"helm template -n malachi deploy/helm/malachi {mirror}"))
+    run("kubectl apply --dry-run=server --warnings-as-errors -f mirror.yaml")
     follow("kubernetes.md", "Install")
     first_pods = check_cluster(3)
     assert len(json.loads(shell("admin ring --json"))["vnodes"]) == 3, "each pod has a vnode"

@@ -656,6 +656,34 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_mirror_age_seconds{job="malachi",instance="a",topic="t"}
+        values: 30x9 330+60x60
+    alert_rule_test:
+      - { eval_time: 14m, alertname: MalachiMirrorBehind }
+      - eval_time: 16m
+        alertname: MalachiMirrorBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi }
+            exp_annotations:
+              summary: A mirror is more than five minutes behind its source
+              runbook: docs/operators/alerts.md#malachimirrorbehind
+
+  - interval: 1m
+    input_series:
+      - series: malachi_mirror_stopped{job="malachi",instance="a",topic="t"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 10m, alertname: MalachiMirrorStopped }
+      - eval_time: 12m
+        alertname: MalachiMirrorStopped
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, topic: t }
+            exp_annotations:
+              summary: The mirror t no longer follows its source
+              runbook: docs/operators/alerts.md#malachimirrorstopped
+
+  - interval: 1m
+    input_series:
       - series: malachi_tier_backup_age_seconds{job="malachi",instance="a"}
         values: 290x9 660+60x60
       - series: malachi_tier_backup_interval_seconds{job="malachi",instance="a"}

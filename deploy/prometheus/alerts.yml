@@ -348,6 +348,24 @@ groups:
           summary: "Kafka groups on {{ $labels.instance }} have been rebalancing for 15 minutes"
           runbook: docs/operators/alerts.md#malachikafkagrouprebalancing
 
+  - name: malachi-mirrors
+    rules:
+      - alert: MalachiMirrorBehind
+        expr: max by (job) (min by (job, topic) (malachi_mirror_age_seconds)) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A mirror is more than five minutes behind its source"
+          runbook: docs/operators/alerts.md#malachimirrorbehind
+
+      - alert: MalachiMirrorStopped
+        expr: max by (job, topic) (malachi_mirror_stopped) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror {{ $labels.topic }} no longer follows its source"
+          runbook: docs/operators/alerts.md#malachimirrorstopped
+
   - name: malachi-tiered-storage
     rules:
       - alert: MalachiBackupOld

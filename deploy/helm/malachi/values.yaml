@@ -84,6 +84,19 @@ external:
   # The networks that may connect to any of the chart's load balancers. Empty allows all.
   sourceRanges: []
 
+# Makes this cluster a standby of another one. See docs/operators/standby.md.
+mirror:
+  # The source's Kafka bootstrap servers, separated by commas. Empty runs no importer.
+  source: ""
+  # An existing secret with client.properties for the source, and the files that it names. It is mounted at
+  # /etc/malachi/source.
+  secretName: ""
+  # More arguments of `malachi import kafka`, such as ["--topics", "orders.*"].
+  args: []
+  resources:
+    requests: { cpu: 250m, memory: 256Mi }
+    limits: { memory: 1Gi }
+
 # These need the Prometheus Operator.
 monitoring:
   serviceMonitor: false
