@@ -82,7 +82,9 @@ impl Groups {
                 .map_err(|_| Reason::Unavailable),
             _ => Err(Reason::Unavailable),
         };
-        self.lags.on_kafka_group(&key, &kafka);
+        let is_mixed = self.members.coordinator.has_members(&key)
+            && matches!(&kafka, Ok(Some(group)) if !group.members.is_empty());
+        self.lags.on_kafka_group(&key, &kafka, is_mixed);
         match query {
             KafkaQuery::Owners => {}
             KafkaQuery::Describe(id) => {
@@ -92,7 +94,8 @@ impl Groups {
                 );
             }
             KafkaQuery::Operation(id) => self.ask_native_coordinator(ctx, id, kafka),
-            KafkaQuery::Explain { requester, report } => {
+            KafkaQuery::Explain { requester, mut report } => {
+                report.assessment.decide_state(is_mixed);
                 ctx.emit(InternalEvent::LagMeasured { requester, key, report: Box::new((*report, kafka)) });
             }
             KafkaQuery::Expiry => self.expiry.on_answer(ctx, &self.members.coordinator, &key, kafka),

@@ -35,6 +35,8 @@ pub(super) struct Tracked {
     pub(super) record_bytes: Option<u64>,
     /// What the Kafka coordinator last said of its members' ranges.
     pub(super) kafka_owners: SortedMap<RangeSeq, Owner>,
+    /// Whether the group then had members of both protocols.
+    pub(super) is_mixed: bool,
 }
 
 impl TrackedGroups {
@@ -71,6 +73,7 @@ impl TrackedGroups {
                 latest: Assessment::default(),
                 record_bytes: None,
                 kafka_owners: SortedMap::new(),
+                is_mixed: false,
             }
         };
         let tracked = old.filter(|old| old.reset == reset).unwrap_or_else(new);
@@ -84,6 +87,13 @@ impl TrackedGroups {
             member.ranges.iter().map(move |range| (RangeSeq(*range), owner))
         });
         tracked.kafka_owners = ranges.collect();
+    }
+
+    pub(super) fn set_mixed(&mut self, key: &GroupKey, is_mixed: bool) {
+        if let Some(tracked) = self.groups.get_mut(key) {
+            tracked.is_mixed = is_mixed;
+            tracked.latest.decide_state(is_mixed);
+        }
     }
 
     /// Keeps the groups for which `keeps` is true, given the time of their last observation.
@@ -104,8 +114,18 @@ impl Tracked {
 }
 
 impl Assessment {
-    /// Decides the state that lists, metrics and `explain` report.
-    ///
+    /// Decides the state that lists, metrics and `explain` report. Members of both protocols overwrite each other's
+    /// commits, which then show no progress.
+    pub(in crate::groups) fn decide_state(&mut self, is_mixed: bool) {
+        self.progress.state = if self.progress.lost_records > 0 {
+            GroupState::LostRecords
+        } else if is_mixed {
+            GroupState::Stalled
+        } else {
+            self.movement
+        };
+    }
+
     /// `lag` has the forecasts for this `movement`. A position beyond the end makes no progress, whatever the lag.
     pub(super) fn new(
         seen: &Observation,
@@ -144,7 +164,7 @@ impl Assessment {
             movement.commit_rate.zip(movement.append_rate).and_then(|(out, into)| out.checked_sub(into));
         let is_healthy = matches!(state, GroupState::Progressing | GroupState::CaughtUp);
         let progress = GroupProgress {
-            state: if seen.lost_records > 0 { GroupState::LostRecords } else { state },
+            state,
             lag: lag.records,
             lag_exact: lag.exact,
             append_rate: movement.append_rate,

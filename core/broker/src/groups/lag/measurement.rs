@@ -433,10 +433,11 @@ impl LagTracker {
         measurement.rows.shared_sort_by_key(|row| row.backlog.range);
         measurement.settle_unread(topic, ctx.rt.wall);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
-        let Measurement { key, requester, seen, .. } = measurement;
+        let Measurement { key, requester, seen, has_native_members, .. } = measurement;
         if requester == LagRequester::Survey
-            && topic.has_kafka_commit(&key.group)
-            && self.tracked.get(&key).is_some_and(|tracked| tracked.needs_owners())
+            && let Some(tracked) = self.tracked.get(&key)
+            && (tracked.is_mixed
+                || topic.has_kafka_commit(&key.group) && (has_native_members || tracked.needs_owners()))
         {
             query_kafka_group(ctx, key.clone(), KafkaQuery::Owners);
         }
@@ -482,7 +483,10 @@ impl LagTracker {
         let lag = measurement.lag(ctx, &movement);
         let past_end = past_end.map(|at| at.range);
         let stall_after = ctx.rt.config.lag.stall_after;
-        let assessment = Assessment::new(seen, &movement, &lag, past_end, stall_after);
+        let mut assessment = Assessment::new(seen, &movement, &lag, past_end, stall_after);
+        assessment.decide_state(
+            measurement.has_native_members && tracked.as_ref().is_some_and(|tracked| tracked.is_mixed),
+        );
         if let Some(tracked) = tracked {
             (tracked.latest, tracked.record_bytes) = (assessment.clone(), measurement.record_bytes);
         }

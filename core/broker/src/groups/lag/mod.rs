@@ -89,7 +89,8 @@ impl LagTracker {
     }
 
     /// Notes which Kafka member reads which ranges.
-    pub(super) fn on_kafka_group(&mut self, key: &GroupKey, answer: &KafkaAnswer) {
+    pub(super) fn on_kafka_group(&mut self, key: &GroupKey, answer: &KafkaAnswer, is_mixed: bool) {
+        self.tracked.set_mixed(key, is_mixed);
         if let Ok(group) = answer {
             self.tracked.set_kafka_owners(key, group.as_ref().map_or(&[], |group| &group.members));
         }

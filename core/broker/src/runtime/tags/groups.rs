@@ -72,7 +72,7 @@ pub(crate) struct LagReport {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Assessment {
     pub(crate) progress: GroupProgress,
-    /// The state that the group would have without its loss.
+    /// The state that the group would have without its loss, and with members of one protocol.
     pub(crate) movement: GroupState,
     /// Whether all unread records are in ranges where a Kafka consumer may have started at the end.
     pub(crate) awaits_first_commit: bool,

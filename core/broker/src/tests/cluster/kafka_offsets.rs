@@ -128,6 +128,9 @@ fn native_members_start_at_kafka_offsets_and_block_a_reset() {
         matches!(&reply, Reply::Ok(Payload::Explanation(it)) if it.cause == "mixed_protocols"),
         "{reply:?}"
     );
+    let reply = cluster.call(OUTSIDER, wire::Request::GroupProgress { topic: name("t"), group: name("g") });
+    let Reply::Ok(Payload::GroupProgress(progress)) = reply else { panic!("{reply:?}") };
+    assert_eq!(progress.state, wire::response::GroupState::Stalled);
 }
 
 #[test]
@@ -363,4 +366,25 @@ fn one_users_queries_leave_room_for_those_of_others() {
     cluster.hold = None;
     let consumer = Permissions { consume: true, ..Permissions::default() };
     assert_eq!(offset_in(cluster.call_as(OUTSIDER, consumer, query("g", true))), Some(3));
+}
+
+#[test]
+fn outsider_lists_the_states_of_more_groups_than_fit_a_page() {
+    let mut cluster = cluster_with_outsider();
+    let groups = Vec::from_iter((10..20).map(|number| format!("{number}{}", "g".repeat(30_000))));
+    for group in &groups {
+        assert_eq!(commit_offset(&mut cluster, group, 1), STORED);
+    }
+    cluster.advance(Duration::from_secs(20));
+    let mut from = None;
+    let mut listed: Vec<wire::response::GroupRow> = Vec::new();
+    for has_next in [true, false] {
+        let reply = cluster.call(OUTSIDER, wire::Request::ListGroupStates { topic: None, group: None, from });
+        let Reply::Ok(Payload::GroupRows(page)) = reply else { panic!("{reply:?}") };
+        assert_eq!(page.next.is_some(), has_next);
+        from = page.next.map(Box::new);
+        listed.extend(page.rows);
+    }
+    assert!(listed.iter().map(|row| &row.group[..]).eq(groups.iter().map(String::as_bytes)));
+    assert!(listed.iter().all(|row| row.members == Some(0) && row.progress.as_ref().unwrap().lag > 0));
 }
