@@ -142,3 +142,33 @@ fn doctor_finds_passwords_left_from_development_and_locks_nobody_out() {
     expect(&fixture, &format!("{doctor} --user app"), 1, &["permission_denied"]);
     assert!(!broker.output().contains("auth_failure"));
 }
+
+#[test]
+fn only_a_topic_that_stays_on_the_disks_fills_them() {
+    let location = tempfile::tempdir().unwrap();
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    fixture.run("topic create archive --local-max-age 1s").unwrap();
+    fixture.run("topic create local --tier off").unwrap();
+    expect(&fixture, "doctor", 2, &["until the disk is full: archive, local Fix:"]);
+
+    fixture.run(&format!("tier enable {}", location.path().display())).unwrap();
+    let findings = ["until the disk is full: local Fix:", "every record in tiered storage: archive Fix:"];
+    expect(&fixture, "doctor", 2, &findings);
+}
+
+#[test]
+fn stalled_group_is_warned_of_retention_until_it_catches_up() {
+    let fixture = Fixture::new()
+        .with("MALACHI_RETENTION_MAX_AGE_MS", "1h")
+        .with("MALACHI_LAG_INTERVAL_MS", "100")
+        .with("MALACHI_LAG_STALL_MS", "200");
+    let mut broker = fixture.start();
+    broker.allow_log("stalled");
+    fixture.run("produce orders --sample 1 --create").unwrap();
+    fixture.run("consume orders --group billing").unwrap();
+    fixture.run("produce orders --sample 5").unwrap();
+    expect(&fixture, "doctor", 2, &["group billing of topic orders is stalled, and will lose records in"]);
+    fixture.run("consume orders --group billing").unwrap();
+    wait_for("the warning to end", || !run(&fixture, "doctor").1.contains("group billing"));
+}

@@ -117,11 +117,13 @@ impl Checkup {
     }
 }
 
-/// Warns of a consumer group that retention has overtaken, or will although the group is running.
+/// Warns of a consumer group that retention has overtaken, or will unless the group reads faster.
 fn retention_of_group(LaggingGroup { topic, group, progress, .. }: &LaggingGroup) -> Vec<Finding> {
     let detail = match (progress.state, progress.retention_headroom_ms) {
         (GroupState::LostRecords, _) => format!("has lost {} record(s)", progress.lost_records),
-        (GroupState::FallingBehind, Some(left)) => format!("will lose records in about {} s", left / 1000),
+        (state @ (GroupState::FallingBehind | GroupState::Blocked | GroupState::Stalled), Some(left)) => {
+            format!("is {}, and will lose records in about {} s", state.name().replace('_', " "), left / 1000)
+        }
         _ => return Vec::new(),
     };
     let fix = "extend the topic's retention, and run `malachi explain group`";

@@ -7,6 +7,7 @@ use views::checkup::Status::{Fail, Unknown, Warn};
 use views::checkup::{Check, Finding};
 use views::cluster::{Cluster, Node};
 use views::policy::{EffectiveNumber, PolicySource, TopicPolicy};
+use views::tier::TierStatus;
 
 use super::nodes::Examined;
 use crate::print::lossy;
@@ -27,19 +28,21 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
     let addresses = registered.map(|node| (node.name, node.kafka.map(|it| it.addresses).unwrap_or_default()));
     findings.extend(super::kafka::check(&addresses.collect::<Vec<_>>()));
     findings.extend(vnodes(status));
-    findings.extend(tier(client, &topics).await);
+    let tier_status = client.tier_status().await.map(TierStatus::from);
+    let has_location = tier_status.as_ref().is_ok_and(|status| status.location.is_some());
+    findings.extend(tier(tier_status, &topics));
     // The other nodes already have an unknown result for these checks.
     let reported: Vec<&Examined> = nodes.iter().filter(|node| !node.shared_settings.is_empty()).collect();
     if !reported.is_empty() {
-        findings.extend([retention(&reported, &topics), settings(&reported)].concat());
+        findings.extend([retention(&reported, &topics, has_location), settings(&reported)].concat());
     }
     findings
 }
 
 /// Has no finding without a location, because backups may be made in another way.
-async fn tier(client: &Client, topics: &Topics) -> Vec<Finding> {
-    let status = match client.tier_status().await {
-        Ok(status) => views::tier::TierStatus::from(status),
+fn tier(status: Result<TierStatus, client::Error>, topics: &Topics) -> Vec<Finding> {
+    let status = match status {
+        Ok(status) => status,
         Err(error) => {
             return Check::single("tier", Unknown, format!("cannot read the status: {error}"), "retry");
         }
@@ -173,7 +176,7 @@ fn replication(status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
     check.or_pass(format!("{active} active nodes, and no topic has a factor below {REPLICAS_MIN}"))
 }
 
-fn retention(nodes: &[&Examined], topics: &Topics) -> Vec<Finding> {
+fn retention(nodes: &[&Examined], topics: &Topics, has_location: bool) -> Vec<Finding> {
     let mut check = topic_check("retention", topics);
     let is_shared =
         |name: &str| nodes.iter().all(|node| node.shared_settings.get(name).is_some_and(Option::is_some));
@@ -183,18 +186,25 @@ fn retention(nodes: &[&Examined], topics: &Topics) -> Vec<Finding> {
     let fix =
         "set retention.ms or retention.node.bytes with `malachi config set`, or bind a policy with a limit";
     let is_unlimited = |policy: &TopicPolicy| keeps_everything(policy, has_size_default);
+    // Uploaded segments leave a volume that fills up, whatever their local retention.
+    let is_tiered = |policy: &TopicPolicy| has_location && policy.settings.tier.value == Some(true);
+    let fills_disks = |policy: &TopicPolicy| is_unlimited(policy) && !is_tiered(policy);
     // A policy that turns the age limit off is a decision, and not an oversight.
     let is_chosen = |policy: &TopicPolicy| {
         matches!(policy.settings.max_age_ms.from, PolicySource::Policy | PolicySource::Topic)
     };
-    if let Some(names) = matching(topics, |policy| is_unlimited(policy) && !is_chosen(policy)) {
+    if let Some(names) = matching(topics, |policy| fills_disks(policy) && !is_chosen(policy)) {
         check.add(Fail, format!("topics that grow until the disk is full: {names}"), fix);
     } else if !has_size_default && !["AGE_MS", "BYTES", "TOPIC_BYTES"].into_iter().any(is_set) {
         check.add(Warn, "a new topic has no limit", fix);
     }
-    if let Some(names) = matching(topics, |policy| is_unlimited(policy) && is_chosen(policy)) {
+    if let Some(names) = matching(topics, |policy| fills_disks(policy) && is_chosen(policy)) {
         let fix = "plan disk space for their growth, or set a limit";
         check.add(Warn, format!("topics whose policy keeps every record: {names}"), fix);
+    }
+    if let Some(names) = matching(topics, |policy| is_unlimited(policy) && is_tiered(policy)) {
+        let fix = "plan for the growth of the location, or set retention.ms";
+        check.add(Warn, format!("topics that keep every record in tiered storage: {names}"), fix);
     }
     check.or_pass("existing and new topics have an age or size limit")
 }
