@@ -13,6 +13,9 @@ pub struct TrashPage {
     pub more: bool,
     /// How long a deleted topic is kept. 0 if deletions are final.
     pub period_ms: u64,
+    /// The names of the nodes that lack the space to keep the live topic of the requested name in the trash. Empty
+    /// unless the user may delete that topic.
+    pub full_nodes: Vec<String>,
 }
 
 /// A deleted topic.

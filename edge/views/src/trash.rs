@@ -16,6 +16,8 @@ pub struct Trash {
     pub next: Option<String>,
     /// How long a deleted topic is kept. 0 if deletions are final.
     pub period_ms: u64,
+    /// The nodes that lack the space to keep the live topic of the requested name in the trash.
+    pub full_nodes: Vec<String>,
 }
 
 /// A deleted topic. Several can have the same name.
@@ -38,7 +40,7 @@ pub struct TopicUndeleted {
 }
 
 impl From<TrashPage> for Trash {
-    fn from(TrashPage { topics, more, period_ms }: TrashPage) -> Self {
+    fn from(TrashPage { topics, more, period_ms, full_nodes }: TrashPage) -> Self {
         let items = topics.into_iter().map(|it| TrashedTopic {
             topic: lossy(&it.name),
             id: it.id.to_string(),
@@ -47,7 +49,7 @@ impl From<TrashPage> for Trash {
             purged_at_ms: it.deleted_at_ms.saturating_add(period_ms),
         });
         let Page { items, next } = Page::new(items.collect(), more, |it| format!("{}/{}", it.topic, it.id));
-        Self { items, next, period_ms }
+        Self { items, next, period_ms, full_nodes }
     }
 }
 

@@ -124,15 +124,7 @@ function DeleteTopic(props: { topic: string; summary?: Schema<"Topic">; onClose:
         This deletes every record, and the positions of{" "}
         {groups === undefined ? "all its consumer groups" : plural(groups, "consumer group")}.{" "}
       </div>
-      <Loaded query={trash}>
-        {({ period_ms }) => (
-          <div>
-            {period_ms
-              ? `You can undelete it from the trash for up to ${formatDuration(period_ms)}.`
-              : "It cannot be undone: this cluster keeps no trash."}
-          </div>
-        )}
-      </Loaded>
+      <Loaded query={trash}>{(page) => <div>{describeUndo(page)}</div>}</Loaded>
       <Loaded query={contents}>
         {({ records, bytes, exact }) => (
           <b>
@@ -151,4 +143,14 @@ function DeleteTopic(props: { topic: string; summary?: Schema<"Topic">; onClose:
       )}
     </Confirm>
   );
+}
+
+function describeUndo({ period_ms, full_nodes }: Schema<"Trash">) {
+  if (!period_ms) return "It cannot be undone: this cluster keeps no trash.";
+  if (full_nodes.length > 0) {
+    const nodes = full_nodes.join(", ");
+    return `Treat this as permanent: space is short on ${nodes}, so the topic can be purged within seconds.`;
+  }
+  const period = formatDuration(period_ms);
+  return `You can undelete it from the trash for up to ${period}, unless a node runs short of space.`;
 }

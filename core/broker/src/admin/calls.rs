@@ -26,6 +26,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         super::transactions::FindWithheld::KIND => {
             serve::<super::transactions::FindWithheld>(job, body).await
         }
+        super::trash::LacksRoom::KIND => serve::<super::trash::LacksRoom>(job, body).await,
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,

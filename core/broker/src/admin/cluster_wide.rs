@@ -96,8 +96,8 @@ impl Admin {
                 let vnodes = name.as_ref().filter(|_| is_settled).map(|name| vec![meta.vnode_for_name(name)]);
                 let barriers = if name.is_some() { Barriers::All } else { Barriers::Peers };
                 let question = trash::Query { session, name, after, max };
-                caller.ask(self, question, barriers, vnodes, move |_, deps, answers| {
-                    trash::list(deps.ctx, answers.complete()?, max)
+                caller.ask(self, question.clone(), barriers, vnodes, move |admin, deps, answers| {
+                    admin.list_trash(deps.ctx, id, question, answers.complete()?)
                 })
             }
             R::ListTopics { prefix, after, max } => {

@@ -7,12 +7,14 @@ use wire::trash::{TrashPage, TrashedTopic};
 use wire::{Payload, Reason, Str};
 
 use super::census::Question;
-use super::{Outcome, PENDING, finish, page, ready, text, topics};
+use super::job::{Job, NODE_TIMEOUT};
+use super::{Admin, Outcome, PENDING, finish, page, ready, text, topics};
 use crate::api::event::RequestId;
 use crate::api::needs::Access;
 use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::context::Context;
+use crate::jobs::calls::Call;
 use crate::metadata::Catalog;
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
@@ -79,10 +81,49 @@ pub(super) fn rows_after(state: &Vnode, last: Option<Key>) -> impl Iterator<Item
     rows.filter(move |(key, _)| Some(key) != last.as_ref())
 }
 
-pub(super) fn list(ctx: &Context, found: SortedMap<Key, TrashedTopic>, max: u32) -> Outcome {
-    let (topics, more) = page::take(found.into_values(), max);
-    let period_ms = u64::try_from(ctx.rt.config.retention.trash.as_millis()).unwrap_or(u64::MAX);
-    ready(Payload::Trash(TrashPage { topics, more, period_ms }))
+impl Admin {
+    pub(super) fn list_trash(
+        &mut self,
+        ctx: &Context,
+        id: RequestId,
+        query: Query,
+        found: SortedMap<Key, TrashedTopic>,
+    ) -> Outcome {
+        let Query { session, name, max, .. } = query;
+        let (topics, more) = page::take(found.into_values(), max);
+        let period_ms = u64::try_from(ctx.rt.config.retention.trash.as_millis()).unwrap_or(u64::MAX);
+        let mut listed = TrashPage { topics, more, period_ms, full_nodes: Vec::new() };
+        let may_delete =
+            |name: &TopicName| auth::permits(ctx, &session, Access::DeleteTopic, name.as_str().as_bytes());
+        let Some(name) = name.filter(may_delete) else { return ready(Payload::Trash(listed)) };
+        self.serve_in_share(id, &session, move |job| async move {
+            let answers = job.ask_nodes(LacksRoom { name }, NODE_TIMEOUT).await.answers;
+            listed.full_nodes = answers.into_iter().filter_map(|(_, node)| node).collect();
+            ready(Payload::Trash(listed))
+        })
+    }
+}
+
+/// A node replies with its own name if it has no room for this topic in the trash.
+#[derive(Clone, Debug, Codec)]
+pub(super) struct LacksRoom {
+    name: TopicName,
+}
+
+impl Call for LacksRoom {
+    const KIND: u8 = 180;
+    type Host = Admin;
+    type Reply = Option<String>;
+
+    async fn serve(self, job: &Job) -> Option<String> {
+        job.with_env(move |env| {
+            let ctx: &Context = env.deps.ctx;
+            let (topic, _) = ctx.meta.topic_by_name(&self.name)?;
+            let lacks_room = env.deps.maintenance.trash().lacks_room_for(ctx, topic);
+            lacks_room.then(|| ctx.rt.config.identity.name.to_string())
+        })
+        .await
+    }
 }
 
 /// An id counts only with its own name, because the permissions were checked for that.

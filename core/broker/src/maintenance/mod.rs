@@ -83,6 +83,10 @@ impl Maintenance {
         &mut self.closer
     }
 
+    pub(crate) fn trash(&self) -> &trash::Trash {
+        &self.trash
+    }
+
     pub(crate) fn trash_mut(&mut self) -> &mut trash::Trash {
         &mut self.trash
     }

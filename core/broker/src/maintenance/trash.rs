@@ -63,6 +63,15 @@ impl Trash {
         }
     }
 
+    /// Whether this node has too little space to keep `topic` in the trash.
+    pub(crate) fn lacks_room_for(&self, ctx: &Context, topic: TopicId) -> bool {
+        let config = &ctx.rt.config;
+        // Retention holds a node just below its limit, which the next seal exceeds.
+        let is_at_limit = excess_bytes(ctx, config.segment_bytes) > 0 && !ctx.meta.is_tiered(topic);
+        let is_short = self.shortfall > 0 || ctx.rt.space.is_log_volume_full || is_at_limit;
+        is_short && ctx.meta.state_for(topic).bytes_on(config.node, topic).is_some()
+    }
+
     pub(super) fn step(&mut self, ctx: &mut Context) {
         schedule(ctx);
         if !self.purging.is_empty() || !ctx.rt.is_serving() {
@@ -98,13 +107,10 @@ impl Trash {
         ];
         // Migrating topics would count twice.
         if meta.cluster().topology().is_some_and(|it| it.pending.is_none()) {
-            let own = meta.vnodes().flat_map(Vnode::node_totals).filter(|(node, ..)| *node == config.node);
-            let stored = own.map(|(.., bytes)| bytes).fold(0, u64::saturating_add);
-            let bytes = stored.saturating_sub(config.retention.node_bytes_max.unwrap_or(u64::MAX));
             // A node with tiered topics exceeds its limit with every seal, until an eviction follows.
             let untiered_bytes =
                 |state: &Vnode, topic| if meta.is_tiered(topic) { 0 } else { local_bytes(state, topic) };
-            found.push(("node_byte_limit", oldest(ctx, bytes, untiered_bytes)));
+            found.push(("node_byte_limit", oldest(ctx, excess_bytes(ctx, 0), untiered_bytes)));
         }
         found.into_iter().find(|(_, topics)| !topics.is_empty())
     }
@@ -122,6 +128,14 @@ impl Trash {
         }
         self.shortfall.max(u64::from(ctx.rt.space.is_log_volume_full && failures > self.failures_seen))
     }
+}
+
+/// By how much this node would exceed its byte limit with `added` more bytes.
+fn excess_bytes(ctx: &Context, added: u64) -> u64 {
+    let config = &ctx.rt.config;
+    let own = ctx.meta.vnodes().flat_map(Vnode::node_totals).filter(|(node, ..)| *node == config.node);
+    let stored = own.map(|(.., bytes)| bytes).fold(added, u64::saturating_add);
+    stored.saturating_sub(config.retention.node_bytes_max.unwrap_or(u64::MAX))
 }
 
 fn schedule(ctx: &mut Context) {

@@ -96,14 +96,18 @@ pub(super) async fn delete(Delete { target, yes, force, purge }: Delete) -> anyh
 }
 
 async fn how_to_undo(client: &Client, topic: &str) -> String {
-    match client.trash(Some(topic)).await.map(|trash| trash.period_ms) {
-        Ok(0) => "This cannot be undone: MALACHI_TRASH_RETENTION_MS is 0.".to_owned(),
-        Ok(ms) => {
-            format!(
-                "`malachi topic undelete {topic}` undoes this for up to {}.",
-                humantime::format_duration(std::time::Duration::from_millis(ms))
-            )
+    match client.trash(Some(topic)).await {
+        Ok(trash) if trash.period_ms == 0 => {
+            "This cannot be undone: MALACHI_TRASH_RETENTION_MS is 0.".to_owned()
         }
+        Ok(trash) if !trash.full_nodes.is_empty() => format!(
+            "Treat this as permanent: space is short on {}, so the topic can be purged within seconds.",
+            print::printable(&trash.full_nodes.join(", "))
+        ),
+        Ok(trash) => format!(
+            "`malachi topic undelete {topic}` undoes this for up to {}, unless a node runs short of space.",
+            humantime::format_duration(std::time::Duration::from_millis(trash.period_ms))
+        ),
         Err(_) => "This may be permanent: the trash is unavailable.".to_owned(),
     }
 }

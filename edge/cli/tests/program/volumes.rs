@@ -49,6 +49,17 @@ fn appends_leave_a_reserve_and_node_starts_on_a_full_volume() {
 }
 
 #[test]
+fn deletion_offers_no_undo_for_a_topic_on_a_node_at_its_limit() {
+    let fixture = Fixture::new().with("MALACHI_RETENTION_MAX_NODE_BYTES", "1MB");
+    let _broker = start(&fixture);
+    fixture.run("topic create empty").unwrap();
+    fixture.run("produce orders --sample 5 --create").unwrap();
+    assert!(fixture.run("topic delete empty -y").unwrap().contains("malachi topic undelete empty"));
+    let deleted = fixture.run("topic delete orders -y").unwrap();
+    assert!(deleted.contains("space is short on") && !deleted.contains("undelete"), "{deleted}");
+}
+
+#[test]
 #[ignore = "needs tmpfs"]
 fn producers_on_every_node_are_told_that_the_cluster_is_full() {
     let nodes = three_nodes();

@@ -209,6 +209,7 @@ impl Client {
                 Request::ListTrash { topic: topic.and_then(text), after: last(&all), max: PAGE_SIZE };
             let Payload::Trash(page) = self.call(request).await? else { return Err(unexpected_payload()) };
             (all.more, all.period_ms) = (has_next_page(page.more, last(&all), last(&page))?, page.period_ms);
+            all.full_nodes = page.full_nodes;
             all.topics.extend(page.topics);
         }
         Ok(all)

@@ -187,6 +187,29 @@ fn each_shortage_purges_only_the_oldest_trash_that_helps() {
 }
 
 #[test]
+fn any_node_names_those_that_would_purge_a_topic_at_once() {
+    let (mut cluster, _, set) = with_record(3, 1);
+    cluster.enable_trash();
+    let holder = set[0];
+    let other = (holder + 1) % 3;
+    let full_nodes = |cluster: &mut Cluster| {
+        let reply = cluster.call(other, R::ListTrash { topic: name("t"), after: None, max: 0 });
+        let Reply::Ok(Payload::Trash(page)) = reply else { panic!("{reply:?}") };
+        page.full_nodes
+    };
+    assert!(full_nodes(&mut cluster).is_empty());
+    for node in [holder, other] {
+        let space = VolumeSpace { total_bytes: 2000, free_bytes: 99 };
+        cluster.nodes[node].step(Event::VolumeMeasured(Volume::Log, space));
+    }
+    assert_eq!(full_nodes(&mut cluster), [format!("n{holder}")]);
+
+    cluster.succeed(other, R::DeleteTopic { topic: name("t") });
+    cluster.advance(4 * SECOND);
+    assert!(listed(cluster.call(other, list())).is_empty());
+}
+
+#[test]
 fn late_purge_spares_an_undeleted_topic() {
     let mut broker = with_trash();
     let topic = listed(broker.call(list()))[1].id;
