@@ -4,31 +4,12 @@ use serde::Serialize;
 use types::NodeId;
 use utoipa::ToSchema;
 use wire::request::NodeChange;
-use wire::response::{self, ClusterNode, ClusterStatus, Rebalancing, Resharding};
+use wire::response::{self, ClusterNode, Rebalancing, Resharding};
 
 use crate::cluster::NodeNames;
 use crate::lossy;
 use crate::ring::RingStep;
 use crate::upgrade::FloorChange;
-
-/// What a new node needs in order to join, besides a name, an address and the cluster's secret or certificate.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct JoinSettings {
-    /// Peer addresses for the new node's `MALACHI_SEED_NODES`, which takes them separated by commas.
-    pub seeds: Vec<String>,
-    /// A single node accepts peers only if it was started with `MALACHI_CLUSTER_SECRET` (or `MALACHI_PEER_TLS`)
-    /// and a reachable `MALACHI_PEER_ADDRESS`.
-    pub single_node: bool,
-}
-
-impl From<&ClusterStatus> for JoinSettings {
-    fn from(status: &ClusterStatus) -> Self {
-        Self {
-            seeds: status.nodes.iter().map(|node| lossy(&node.peer)).collect(),
-            single_node: status.nodes.len() == 1,
-        }
-    }
-}
 
 /// A change to a node's membership.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]

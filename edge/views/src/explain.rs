@@ -78,7 +78,7 @@ pub struct Explanation {
 
 impl Explanation {
     pub fn new(explanation: &response::Explanation, names: &NodeNames) -> Self {
-        let facts = explanation.facts.iter().filter(|(name, _)| name != crate::checkup::FACT);
+        let facts = explanation.facts.iter().filter(|(name, _)| is_displayed(name));
         Self {
             verdict: Verdict::of(explanation),
             cause: lossy(&explanation.cause),
@@ -95,6 +95,11 @@ impl Explanation {
 /// The values of the facts called `name`.
 pub(crate) fn facts(explanation: &response::Explanation, name: &str) -> impl Iterator<Item = String> {
     explanation.facts.iter().filter(move |(key, _)| key == name.as_bytes()).map(|(_, text)| lossy(text))
+}
+
+/// Whether a fact is meant for people, and not for another command.
+pub fn is_displayed(fact: &[u8]) -> bool {
+    fact != crate::checkup::FACT.as_bytes() && fact != crate::join::FACT.as_bytes()
 }
 
 /// Explains a range, with a `degraded` fact for each sealed segment that has an unhealthy replica.

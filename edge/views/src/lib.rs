@@ -42,6 +42,7 @@ pub mod config;
 pub mod explain;
 pub mod group;
 pub mod history;
+pub mod join;
 pub mod next_records;
 mod page;
 pub mod partition;

@@ -153,6 +153,10 @@ function Summary({ cluster }: { cluster: Schema<"Cluster"> }) {
   );
 }
 
+function variableLine({ name, value, hint }: Schema<"JoinSetting">) {
+  return `${name}=${value ?? "..."}${hint ? `    # ${hint}` : ""}`;
+}
+
 function JoinInstructions() {
   const join = useQuery({
     queryKey: ["cluster", "join"],
@@ -160,7 +164,7 @@ function JoinInstructions() {
   });
   return (
     <Loaded query={join}>
-      {({ seeds, single_node }) => (
+      {({ seeds, single_node, settings }) => (
         <Stack>
           {single_node && (
             <Notice tone="info">
@@ -171,17 +175,15 @@ function JoinInstructions() {
           Start a broker with empty data directories and these settings. It joins by itself and receives its
           share of the segments.
           <Code block tabIndex={0}>
-            {[
-              "MALACHI_NODE_NAME=<a unique name>",
-              "MALACHI_PEER_ADDRESS=<the new node's address>",
-              "MALACHI_PEER_TLS_CERTFILE=<from malachi cert node>",
-              "MALACHI_PEER_TLS_KEYFILE=<its key>",
-              "MALACHI_PEER_TLS_CACERTFILE=<the cluster's CA>",
-              "MALACHI_CLUSTER_SECRET=<if the other nodes have one>",
-              "MALACHI_KAFKA_PORT=<if the other nodes have one>",
-              `MALACHI_SEED_NODES=${seeds.join()}`,
-            ].join("\n")}
+            {[`MALACHI_SEED_NODES=${seeds.join()}`, ...(settings ?? []).map(variableLine)].join("\n")}
           </Code>
+          {!settings && (
+            <Notice tone="warn">It also needs the settings of the other nodes, which you may not see.</Notice>
+          )}
+          <div>
+            If <Code>malachi cluster init</Code> set up this cluster,{" "}
+            <Code>malachi cluster add NAME=HOST</Code> writes the settings and a certificate.
+          </div>
         </Stack>
       )}
     </Loaded>

@@ -101,7 +101,7 @@ fn show(explanation: &Explanation, names: &NodeNames, as_json: bool) -> anyhow::
     }
     field("next", &print::lossy(&explanation.next))?;
     field("reported_by", &names.name_of(explanation.reported_by))?;
-    for (name, text) in explanation.facts.iter().filter(|(name, _)| name != views::checkup::FACT) {
+    for (name, text) in explanation.facts.iter().filter(|(name, _)| views::explain::is_displayed(name)) {
         field(&print::printable(&print::lossy(name)), &print::lossy(text))?;
     }
     let Some(segment) = &explanation.segment else { return Ok(()) };

@@ -179,7 +179,7 @@ async fn list(args: List) -> anyhow::Result<()> {
 }
 
 /// Returns 192 random bits as text.
-fn generate_password() -> anyhow::Result<String> {
+pub(super) fn generate_password() -> anyhow::Result<String> {
     let mut bytes = [0; 24];
     getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("cannot generate a password: {error}"))?;
     Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))

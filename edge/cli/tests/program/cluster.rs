@@ -80,7 +80,7 @@ fn single_node_cluster_reports_its_status() {
 
     let add = run_ok(&fixture, &["cluster", "add"]);
     let peers = status["nodes"][0]["peer"].as_str().unwrap();
-    assert!(add.contains(&format!("MALACHI_SEED_NODES={peers}\n")), "{add}");
+    assert!(add.contains("MALACHI_SEED_NODES=") && add.contains(&format!("@{peers}\n")), "{add}");
     assert!(add.contains("single-node cluster"), "{add}");
 }
 

@@ -89,8 +89,10 @@ fn doctor_checks_every_node_and_passes_none_that_is_down() {
     ];
     expect(fixture, "doctor", 2, &findings);
     assert!(brokers[2].as_ref().unwrap().output().contains("using the cluster's value of a setting"));
-    assert!(!expect(fixture, "explain node c", 0, &[]).contains("checkup"));
-    assert!(!expect(fixture, "explain node c --json", 0, &[]).contains("checkup"));
+    for command in ["explain node c", "explain node c --json"] {
+        let explanation = expect(fixture, command, 0, &[]);
+        assert!(!explanation.contains("checkup") && !explanation.contains("join_settings"), "{explanation}");
+    }
 
     brokers[2].take().unwrap().kill();
     let command = "doctor --json --skip cluster,mode,passwords,tls,acls,replication,retention,disk,fsync";

@@ -2,9 +2,10 @@
 
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::change::{Flags, JoinSettings};
+use views::change::Flags;
 use views::cluster::{Cluster, NodeDetail, NodeNames, find_node};
 use views::explain::Explanation;
+use views::join::JoinSettings;
 use views::ring::Vnode;
 use views::setting::Setting;
 use views::{Page, Source};
@@ -71,7 +72,8 @@ async fn explain_node(caller: Caller, node: Path<NodePath>) -> Result<Json<Expla
     responses((status = 200, description = "The new node's settings", body = JoinSettings)),
 )]
 async fn join_settings(mut caller: Caller) -> Result<Json<JoinSettings>, ApiError> {
-    Ok(Json(JoinSettings::from(&caller.cluster().await?)))
+    let status = caller.cluster().await?;
+    Ok(Json(JoinSettings::gather(&mut caller, &status).await?))
 }
 
 /// List the vnodes and their Raft groups

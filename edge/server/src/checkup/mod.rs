@@ -12,6 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use broker::cluster_clock::Reading;
 use broker::{Action, LaggingGroup, Node, Reply};
+use bytes::Bytes;
 use peer::Message;
 use peer::message::ForwardReply;
 use types::Codec;
@@ -20,7 +21,7 @@ use views::checkup::{Check, FACT, Finding, NodeReport, Status};
 use wire::Payload;
 use wire::response::{Explanation, GroupState};
 
-use crate::config::Config;
+use crate::config::{Config, join};
 use crate::driver::Disks;
 use crate::identity::Auth;
 use crate::tls::Tls;
@@ -35,6 +36,8 @@ pub(crate) struct Checkup {
     /// The part that cannot change while the process runs.
     fixed: NodeReport,
     configured: Vec<views::setting::Setting>,
+    /// The value of [`views::join::FACT`].
+    join_settings: Bytes,
     requires_login: bool,
     certificates: Vec<Arc<Tls>>,
     passwords: passwords::Passwords,
@@ -55,11 +58,13 @@ impl Checkup {
         }
         let fixed = NodeReport { findings, ..NodeReport::default() };
         let configured = config.settings.to_vec();
+        let join_settings = serde_json::to_vec(&join::settings(&configured)).expect("all keys are strings");
         let requires_login = config.http.requires_login;
         Self {
             id,
             fixed,
             configured,
+            join_settings: join_settings.into(),
             requires_login,
             certificates,
             passwords: passwords::Passwords::new(auth),
@@ -75,6 +80,10 @@ impl Checkup {
                 let json =
                     serde_json::to_string(&self.report(node, disks, clock)).expect("all keys are strings");
                 explanation.facts.push((FACT.into(), json.into()));
+                // The node that the client asks removes this fact if the client may not see settings.
+                if let Some(fact) = explanation.facts.iter_mut().find(|fact| fact.0 == views::join::FACT) {
+                    fact.1.clone_from(&self.join_settings);
+                }
             }
             is_own
         };

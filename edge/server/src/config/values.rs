@@ -13,7 +13,7 @@ use super::setting::{self, Effect, Setting, Value};
 use super::sources::{Input, Origin, Sources};
 
 /// Shown in place of a secret.
-const MASK: &str = "***";
+pub(super) const MASK: &str = "***";
 
 /// One setting with its effective value.
 #[derive(Clone, Debug)]
@@ -229,5 +229,9 @@ impl Resolved {
 
 /// A URL may carry a password even if its setting is not secret.
 fn is_secret(setting: &Setting, text: &str) -> bool {
-    setting.secret || text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
+    setting.secret || has_url_password(text)
+}
+
+pub(super) fn has_url_password(text: &str) -> bool {
+    text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
 }

@@ -57,10 +57,16 @@ fn check_as_peer(loaded: &Loaded, host: &str, now: SystemTime) -> Result<(), Str
     loaded.verify_node(&loaded.chain, unix_time(now)).map_err(|error| {
         format!("a node needs a certificate from the peer CA for both serverAuth and clientAuth: {error}")
     })?;
-    let name = ServerName::try_from(host).map_err(|error| format!("peer address {host}: {error}"))?;
-    ParsedCertificate::try_from(&loaded.chain[0])
-        .and_then(|leaf| verify_server_name(&leaf, &name))
-        .map_err(|_| format!("the certificate does not cover {host}, the host of MALACHI_PEER_ADDRESS"))
+    ServerName::try_from(host).map_err(|error| format!("peer address {host}: {error}"))?;
+    if !covers(loaded, host) {
+        return Err(format!("the certificate does not cover {host}, the host of MALACHI_PEER_ADDRESS"));
+    }
+    Ok(())
+}
+
+pub(super) fn covers(loaded: &Loaded, host: &str) -> bool {
+    let Ok(name) = ServerName::try_from(host) else { return false };
+    ParsedCertificate::try_from(&loaded.chain[0]).and_then(|leaf| verify_server_name(&leaf, &name)).is_ok()
 }
 
 fn unix_time(time: SystemTime) -> UnixTime {

@@ -124,6 +124,10 @@ impl Tls {
         checks::expiry(&self.current(), now)
     }
 
+    pub(crate) fn covers(&self, host: &str) -> bool {
+        checks::covers(&self.current(), host)
+    }
+
     /// The configuration for a new connection.
     pub(crate) fn current(&self) -> Arc<Loaded> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()

@@ -63,6 +63,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// and often the account and another topic's object.
 const CLUSTER_FACTS: [&str; 5] =
     ["object_store_error", "last_backup", "upload_backlog", "full_in", "foreign_cluster"];
+/// The driver fills this fact with the node's settings, which the core does not know.
+const SETTINGS_FACT: &str = "join_settings";
 
 #[derive(Debug, Default)]
 pub(super) struct Explainer {
@@ -84,6 +86,9 @@ impl Asked {
         explanation.facts.retain(|(name, value)| match &self.subject {
             _ if name == transaction::ID_FACT => {
                 auth::monitors(ctx, &self.session, Resource::TransactionalId(value))
+            }
+            _ if name == SETTINGS_FACT => {
+                auth::authorize(ctx, &self.session, Operation::DescribeConfigs, Resource::Cluster)
             }
             _ if CLUSTER_FACTS.iter().any(|fact| name == fact) => {
                 auth::authorize(ctx, &self.session, Operation::Describe, Resource::Cluster)

@@ -350,6 +350,7 @@ fn local_failures(view: &View<'_>, facts: &mut Facts) -> LocalFailures {
         let Some(space) = space else { continue };
         facts.extend([(total, space.total_bytes.to_string()), (free, space.free_bytes.to_string())]);
     }
+    facts.push((super::SETTINGS_FACT, String::new()));
     facts.push(("vnodes_led", view.ctx.raft.led_groups().count().to_string()));
     let vnodes =
         view.ctx.meta.cluster().topology().into_iter().flat_map(|topology| topology.placements.keys());

@@ -16,11 +16,18 @@ const BACKDATE: Duration = Duration::from_secs(3600);
 
 /// Whom a certificate identifies.
 #[derive(Clone, Debug)]
-pub(super) struct Subject {
+pub(crate) struct Subject {
     pub(super) common_name: String,
     /// A node's DNS names and IP addresses. A client has none, and its certificate lacks serverAuth, which
     /// the peer port requires.
     pub(super) hosts: Vec<String>,
+}
+
+impl Subject {
+    /// A node's first host, as the settings take it.
+    pub(crate) fn peer_host(&self) -> Option<String> {
+        self.hosts.first().map(|host| if host.contains(':') { format!("[{host}]") } else { host.clone() })
+    }
 }
 
 pub(super) struct Authority {

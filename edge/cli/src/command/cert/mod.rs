@@ -3,6 +3,8 @@
 //! A certificate is `NAME.pem` and its key is `NAME-key.pem`. No command destroys the content of a file.
 
 mod authority;
+#[cfg(feature = "server")]
+mod credentials;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::Write;
@@ -14,10 +16,15 @@ use std::process::ExitCode;
 use anyhow::Context;
 use rcgen::KeyPair;
 
-use self::authority::{Authority, CA_DAYS, Subject};
+use self::authority::{Authority, CA_DAYS};
 use crate::print;
 
-const CA: &str = "ca";
+pub(super) use authority::Subject;
+#[cfg(feature = "server")]
+pub(super) use credentials::Credentials;
+
+pub(super) const CA: &str = "ca";
+const DAYS_DEFAULT: u32 = 365;
 
 /// Subcommands of `cert`.
 #[derive(Debug, clap::Subcommand)]
@@ -63,14 +70,25 @@ pub(crate) struct Store {
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     /// Days until the certificates expire; the CA lasts ten years
-    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=i64::from(CA_DAYS)))]
+    #[arg(long, default_value_t = DAYS_DEFAULT)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(CA_DAYS)))]
     days: u32,
 }
 
-struct NewFile {
-    path: PathBuf,
+pub(crate) struct NewFile {
+    pub(super) path: PathBuf,
     content: String,
     mode: u32,
+}
+
+impl NewFile {
+    pub(super) fn public(path: PathBuf, content: String) -> Self {
+        Self { path, content, mode: 0o644 }
+    }
+
+    pub(super) fn private(path: PathBuf, content: String) -> Self {
+        Self { path, content, mode: 0o600 }
+    }
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -117,7 +135,7 @@ impl Store {
         let ca = show(self.certificate(CA))?;
         let cert = show(self.certificate(name))?;
         let key = show(self.key(name))?;
-        let Some(host) = subject.hosts.first() else {
+        let Some(host) = subject.peer_host() else {
             print::line(&format!(
                 "\n# Broker settings that verify client certificates\nMALACHI_TLS_VERIFY=verify_peer\n\
                  MALACHI_TLS_CACERTFILE={ca}\nMALACHI_MTLS_AUTH=true\n\n\
@@ -125,7 +143,6 @@ impl Store {
             ))?;
             return Ok(());
         };
-        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
         print::line(&format!("\n# Settings for node {name}. Clients connect with --ca {ca}"))?;
         print::line(&format!("MALACHI_PEER_ADDRESS={host}\nMALACHI_PEER_TLS_CACERTFILE={ca}"))?;
         for prefix in ["MALACHI_PEER_TLS", "MALACHI_TLS", "MALACHI_HTTP_TLS"] {
@@ -141,7 +158,7 @@ impl Store {
             let path = self.certificate(name);
             let renewed = self.read(name).and_then(|(pem, key)| ca.renew(&pem, &key, self.days));
             let content = renewed.with_context(|| format!("cannot renew {name}"))?;
-            files.push(NewFile { path: path.with_extension("pem.new"), content, mode: 0o644 });
+            files.push(NewFile::public(path.with_extension("pem.new"), content));
         }
         create_all(&files)?;
         for (name, new) in names.iter().zip(files) {
@@ -169,8 +186,8 @@ impl Store {
 
     fn pair(&self, name: &str, certificate: String, key: &KeyPair) -> [NewFile; 2] {
         [
-            NewFile { path: self.certificate(name), content: certificate, mode: 0o644 },
-            NewFile { path: self.key(name), content: key.serialize_pem(), mode: 0o600 },
+            NewFile::public(self.certificate(name), certificate),
+            NewFile::private(self.key(name), key.serialize_pem()),
         ]
     }
 
@@ -185,7 +202,7 @@ impl Store {
 }
 
 /// Creates every file or none. Fails if one exists.
-fn create_all(files: &[NewFile]) -> anyhow::Result<()> {
+pub(super) fn create_all(files: &[NewFile]) -> anyhow::Result<()> {
     let mut created = Vec::new();
     let result = files.iter().try_for_each(|NewFile { path, content, mode }| {
         let written =
@@ -209,7 +226,7 @@ fn parse_name(name: &str) -> Result<String, String> {
     Ok(name.to_owned())
 }
 
-fn parse_node(text: &str) -> Result<(String, Subject), String> {
+pub(super) fn parse_node(text: &str) -> Result<(String, Subject), String> {
     let (name, hosts) = text.split_once('=').unwrap_or((text, text));
     let is_label = |label: &str| {
         (1..64).contains(&label.len()) && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))

@@ -5,6 +5,8 @@ mod change;
 pub(super) mod lease_holder;
 #[cfg(feature = "server")]
 mod recover;
+#[cfg(feature = "server")]
+mod setup;
 mod status;
 
 use std::process::ExitCode;
@@ -23,7 +25,15 @@ pub(crate) enum Command {
     /// Show the health of all nodes and Raft groups
     #[command(aliases = ["info", "health"])]
     Status(Status),
-    /// Print the settings that a new node needs to join this cluster
+    /// Write the settings and certificates of a new cluster with TLS, SASL and strict ACLs
+    ///
+    /// Also writes client.properties for Kafka's tools. Works on local files and needs no broker. For example:
+    /// `malachi cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --retention 7d`.
+    #[cfg(feature = "server")]
+    Init(setup::Init),
+    /// Print or write the settings that a new node needs to join this cluster
+    ///
+    /// They follow those of the node that answers, including its Kafka ports and its bucket's variables.
     Add(Add),
     /// Move all replicas off a node and stop placing new ones on it
     Drain(Drain),
@@ -52,6 +62,9 @@ pub(crate) struct Status {
 /// Arguments of `cluster add`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
+    #[cfg(feature = "server")]
+    #[command(flatten)]
+    new_node: setup::NewNode,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -97,6 +110,8 @@ pub(crate) struct Remove {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(args) => status::run(args).await,
+        #[cfg(feature = "server")]
+        Command::Init(args) => setup::init(&args),
         Command::Add(args) => add::run(args).await,
         Command::Drain(args) => change::drain(args).await,
         Command::Undrain(args) => change::undrain(args).await,

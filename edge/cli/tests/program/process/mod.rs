@@ -183,10 +183,7 @@ impl Fixture {
 
     /// Starts a broker without waiting for readiness.
     pub(crate) fn spawn(&self) -> Broker {
-        let log = self.output_path();
-        let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
-        let child = self.server_command().stdout(Stdio::null()).stderr(file).spawn().unwrap();
-        Broker { child, log, allowed_logs: Vec::new() }
+        Broker::spawn(self.server_command(), self.output_path())
     }
 
     /// Starts a broker whose output goes to `stderr` and is not checked. Does not wait for readiness.
@@ -221,6 +218,13 @@ impl Fixture {
 }
 
 impl Broker {
+    /// Runs `server`, and appends its output to `log`.
+    pub(crate) fn spawn(mut server: Command, log: PathBuf) -> Self {
+        let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
+        let child = server.stdout(Stdio::null()).stderr(file).spawn().unwrap();
+        Self { child, log, allowed_logs: Vec::new() }
+    }
+
     pub(crate) fn allow_log(&mut self, pattern: &'static str) {
         self.allowed_logs.push(pattern);
     }

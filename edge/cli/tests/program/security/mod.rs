@@ -10,4 +10,5 @@ mod overload;
 mod quotas;
 mod rules;
 mod settings;
+mod setup;
 mod tls;

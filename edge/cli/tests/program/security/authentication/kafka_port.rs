@@ -23,7 +23,7 @@ pub(crate) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
     (fixture.with("MALACHI_KAFKA_PORT", &port.to_string()), port)
 }
 
-pub(crate) struct Client<S>(pub(super) S);
+pub(crate) struct Client<S>(pub(crate) S);
 
 pub(crate) fn connect(port: u16) -> Client<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -92,7 +92,7 @@ impl<S: Read + Write> Client<S> {
         (format!("c=biws,r={nonce},p={}", BASE64.encode(proof)), salt.to_owned())
     }
 
-    fn scram(&mut self, user: &str, password: &str) -> Result<SaslAuthenticateResponse, String> {
+    pub(crate) fn scram(&mut self, user: &str, password: &str) -> Result<SaslAuthenticateResponse, String> {
         let (proof, _) = self.start_scram(user, password);
         self.authenticate(proof)
     }
