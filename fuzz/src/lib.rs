@@ -10,6 +10,7 @@ mod kafka_batch;
 mod kafka_connection;
 mod kafka_request;
 mod peer_handshake;
+mod schema_record;
 mod segment_recovery;
 
 #[allow(dead_code, reason = "the broker's tests use more of it")]
@@ -32,6 +33,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "kafka-connection", run: kafka_connection::run, seeds: kafka_connection::seeds },
     Target { name: "kafka-request", run: kafka_request::run, seeds: kafka_connection::frames },
     Target { name: "peer-handshake", run: peer_handshake::run, seeds: peer_handshake::seeds },
+    Target { name: "schema-record", run: schema_record::run, seeds: schema_record::seeds },
     Target { name: "segment-recovery", run: segment_recovery::run, seeds: segment_recovery::seeds },
 ];
 

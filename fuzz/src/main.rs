@@ -46,6 +46,9 @@ fn prepare() {
         let largest = NATIVE_BYTES_MAX + if has_frames { BATCH_ENVELOPE_BYTES } else { 0 };
         ALLOCATOR.bytes_max.store(2 * largest, Relaxed);
     }
+    if TARGET.name == "schema-record" {
+        ALLOCATOR.bytes_max.store(schema::limits::MEMORY_BYTES_MAX, Relaxed);
+    }
     let Ok(corpus) = std::env::var("FUZZ_CORPUS") else { return };
     for (index, seed) in (TARGET.seeds)().iter().enumerate() {
         std::fs::write(format!("{corpus}/seed-{index}"), seed).expect("the corpus directory is writable");

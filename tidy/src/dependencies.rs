@@ -57,18 +57,21 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         // Only its tests use `storage` and `broker`, to run a node.
         "connection" => vec!["types", "wire", "storage", "kafka", "interface", "broker"],
         "location" => vec!["types", "archive"],
+        "schema" => vec!["types"],
         "views" => vec!["types", "wire"],
-        "server" => core().chain(["views", "location"]).collect(),
-        "http" => core().chain(["views", "client", "server"]).collect(),
+        "server" => core().chain(["views", "location", "schema"]).collect(),
+        "http" => core().chain(["views", "client", "server", "schema"]).collect(),
         // Connects Raft groups to their log storage.
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
         // Every crate may use `types`.
-        "cli" => vec!["types", "archive", "views", "server", "http", "client", "backup", "import", "load"],
+        "cli" => vec![
+            "types", "archive", "views", "server", "http", "client", "backup", "import", "load", "schema",
+        ],
         "import" => vec!["types", "kafka", "client"],
         "backup" => vec!["types", "archive", "wire", "kafka", "storage", "metadata", "client", "location"],
         "sim" => core().chain(["client"]).collect(),
-        "fuzz" => core().chain(["server", "http", "client"]).collect(),
+        "fuzz" => core().chain(["server", "http", "client", "schema"]).collect(),
         "bench" => vec!["types", "archive", "metadata", "location", "kafka", "client", "load"],
         "python" => vec!["types", "views", "client"],
         sibling if SIBLINGS.contains(&sibling) => vec!["types"],

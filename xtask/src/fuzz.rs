@@ -3,8 +3,7 @@
 use crate::shell::{Result, cargo, command, output, run, variable};
 use crate::target_dir;
 
-const TARGETS: &str =
-    "connection cursor kafka-batch kafka-connection kafka-request peer-handshake segment-recovery";
+const TARGETS: &str = "connection cursor kafka-batch kafka-connection kafka-request peer-handshake schema-record segment-recovery";
 /// What `cargo fuzz` passes, without the sanitizers that need a nightly compiler.
 const INSTRUMENTATION: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \

@@ -1,0 +1,259 @@
+//! Fetches schemas and their references. It contacts only the configured URL, and uses no redirect or proxy.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use reqwest::{Response, StatusCode, Url};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, RootCertStore};
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use crate::limits::{
+    LOOKUP_TIMEOUT, REFERENCES_MAX, REQUEST_TIMEOUT, REQUESTS_MAX, SCHEMA_BYTES_MAX, check_name,
+};
+use crate::{Error, Format, Result, SchemaId, Source, invalid};
+
+/// How to reach a registry.
+#[derive(Clone, Copy, Default)]
+pub struct Settings<'a> {
+    pub url: &'a str,
+    /// For basic authentication.
+    pub user: Option<&'a str>,
+    pub password: Option<&'a str>,
+    /// PEM certificates to trust instead of the system's.
+    pub ca_file: Option<&'a Path>,
+}
+
+/// The setting that is wrong. The text follows the setting's name in a sentence.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error("must be one http:// or https:// URL, without a login or a query")]
+    Url,
+    #[error("needs a user")]
+    Password,
+    #[error("{0}")]
+    CaFile(String),
+}
+
+/// A client for a registry.
+#[derive(Clone)]
+pub struct Registry {
+    http: reqwest::Client,
+    url: Url,
+    user: Option<String>,
+    password: Option<String>,
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Registry").field("url", &self.url.as_str()).finish_non_exhaustive()
+    }
+}
+
+impl Registry {
+    /// Reads the CA certificates, but does not contact the registry.
+    pub fn new(settings: Settings<'_>) -> Result<Self, SettingsError> {
+        let url = Url::parse(settings.url).map_err(|_| SettingsError::Url)?;
+        if !["http", "https"].contains(&url.scheme()) || settings.url.contains(['@', '?', '#', ',']) {
+            return Err(SettingsError::Url);
+        }
+        if settings.password.is_some() && settings.user.is_none() {
+            return Err(SettingsError::Password);
+        }
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_root_certificates(roots(&url, settings.ca_file).map_err(SettingsError::CaFile)?)
+            .with_no_client_auth();
+        let http = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .user_agent("malachi")
+            .timeout(REQUEST_TIMEOUT)
+            .pool_max_idle_per_host(REQUESTS_MAX)
+            // Lookups come in bursts, and a connection that is kept for longer may have been dropped.
+            .pool_idle_timeout(REQUEST_TIMEOUT)
+            .build()
+            .expect("reqwest uses our version of rustls");
+        let user = settings.user.map(str::to_owned);
+        Ok(Self { http, url, user, password: settings.password.map(str::to_owned) })
+    }
+
+    /// Whether the registry answers and accepts the login.
+    pub async fn check(&self) -> Result<()> {
+        match self.get(self.url_of(&["subjects"])).await?.status() {
+            StatusCode::OK => Ok(()),
+            status => Err(unexpected(status)),
+        }
+    }
+
+    pub(crate) async fn fetch(&self, id: SchemaId) -> Result<Source> {
+        let fetch = Fetch { registry: self, source: Source::default(), indexes: BTreeMap::new(), bytes: 0 };
+        let too_slow =
+            |_| Error::Unavailable(format!("the references take over {LOOKUP_TIMEOUT:?} to fetch"));
+        timeout(LOOKUP_TIMEOUT, fetch.run(id)).await.map_err(too_slow)?
+    }
+
+    /// Escapes each segment, because a subject may contain a slash.
+    fn url_of(&self, segments: &[&str]) -> Url {
+        let mut url = self.url.clone();
+        url.path_segments_mut().expect("an HTTP URL has a path").pop_if_empty().extend(segments);
+        url
+    }
+
+    async fn get(&self, url: Url) -> Result<Response> {
+        let mut request = self.http.get(url);
+        if let Some(user) = &self.user {
+            request = request.basic_auth(user, self.password.as_ref());
+        }
+        request.send().await.map_err(unavailable)
+    }
+}
+
+fn roots(url: &Url, ca_file: Option<&Path>) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    let certificates = match (url.scheme(), ca_file) {
+        ("http", None) => return Ok(roots),
+        ("http", Some(_)) => return Err("needs an https:// URL".to_owned()),
+        (_, None) => rustls_native_certs::load_native_certs().certs,
+        (_, Some(path)) if !path.is_file() => return Err("is not a file".to_owned()),
+        (_, Some(path)) => CertificateDer::pem_file_iter(path)
+            .and_then(Iterator::collect)
+            .map_err(|error| format!("cannot be read: {error}"))?,
+    };
+    roots.add_parsable_certificates(certificates);
+    match ca_file {
+        _ if !roots.is_empty() => Ok(roots),
+        Some(_) => Err("has no PEM certificate".to_owned()),
+        None => Err("is required, because the system has no CA certificates".to_owned()),
+    }
+}
+
+fn unexpected(status: StatusCode) -> Error {
+    Error::Unavailable(format!("it answered {status}"))
+}
+
+/// Gives the innermost cause. Any consumer may see it, so it omits the URL.
+fn unavailable(error: reqwest::Error) -> Error {
+    let mut cause: &dyn std::error::Error = &error.without_url();
+    while let Some(inner) = cause.source() {
+        cause = inner;
+    }
+    Error::Unavailable(cause.to_string())
+}
+
+/// A response of the registry.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Document {
+    schema: String,
+    schema_type: Option<Format>,
+    references: Option<Vec<Reference>>,
+}
+
+#[derive(Deserialize)]
+struct Reference {
+    name: String,
+    subject: String,
+    version: i32,
+}
+
+/// The requests for one schema.
+struct Fetch<'a> {
+    registry: &'a Registry,
+    source: Source,
+    /// Where `source` has each subject and version. `None` while its own references are being fetched.
+    indexes: BTreeMap<(String, i32), Option<usize>>,
+    bytes: usize,
+}
+
+/// A reference whose own references are being fetched.
+struct Open {
+    reference: Reference,
+    document: Document,
+}
+
+impl Fetch<'_> {
+    async fn run(mut self, id: SchemaId) -> Result<Source> {
+        let collection = if matches!(id, SchemaId::Guid(_)) { "guids" } else { "ids" };
+        let url = self.registry.url_of(&["schemas", collection, &id.to_string()]);
+        let mut root = self.document(url, &format!("schema {id}")).await?;
+        let format = root.schema_type.unwrap_or_default();
+        if format != Format::Json {
+            self.add_references(&mut root).await?;
+        }
+        Ok(Source { format, text: root.schema, ..self.source })
+    }
+
+    /// Goes depth first, so that each reference is added after its own.
+    async fn add_references(&mut self, root: &mut Document) -> Result<()> {
+        let mut path: Vec<Open> = Vec::new();
+        loop {
+            let current = path.last_mut().map_or(&mut *root, |open| &mut open.document);
+            if let Some(reference) = current.references.as_mut().and_then(Vec::pop) {
+                path.extend(self.open(reference).await?);
+                continue;
+            }
+            let Some(Open { reference, document }) = path.pop() else { return Ok(()) };
+            let index = self.source.references.len();
+            self.source.references.push(document.schema);
+            self.source.names.insert(reference.name, index);
+            self.indexes.insert((reference.subject, reference.version), Some(index));
+        }
+    }
+
+    /// Returns `None` for a reference that has been added before.
+    async fn open(&mut self, reference: Reference) -> Result<Option<Open>> {
+        let Reference { subject, version, .. } = &reference;
+        check_name(subject.len())?;
+        let key = (subject.clone(), *version);
+        if let Some(index) = self.indexes.get(&key) {
+            let index = index.ok_or_else(|| invalid(format!("the references of {subject} form a cycle")))?;
+            self.source.names.insert(reference.name, index);
+            return Ok(None);
+        }
+        if self.indexes.len() == REFERENCES_MAX {
+            return Err(invalid(format!("the schema has more than {REFERENCES_MAX} references")));
+        }
+        self.indexes.insert(key, None);
+        let mut url = self.registry.url_of(&["subjects", subject, "versions", &version.to_string()]);
+        // Records outlive the soft deletion of their schemas.
+        url.set_query(Some("deleted=true"));
+        let document = self.document(url, &format!("version {version} of the subject {subject}")).await?;
+        Ok(Some(Open { reference, document }))
+    }
+
+    async fn document(&mut self, url: Url, what: &str) -> Result<Document> {
+        let mut response = self.registry.get(url).await?;
+        match response.status() {
+            StatusCode::OK => {}
+            StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => {
+                return Err(invalid(format!("the registry has no {what}")));
+            }
+            status => return Err(unexpected(status)),
+        }
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
+            self.bytes += chunk.len();
+            if self.bytes > SCHEMA_BYTES_MAX {
+                return Err(invalid(format!("the schema is larger than {} MiB", SCHEMA_BYTES_MAX >> 20)));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        let mut document: Document = serde_json::from_slice(&body).map_err(|error| {
+            if error.is_data() {
+                return invalid(format!("the registry's {what} cannot be used: {error}"));
+            }
+            // A proxy's error page, for example.
+            Error::Unavailable("its answer is not JSON".to_owned())
+        })?;
+        // They are taken from the end.
+        document.references.get_or_insert_default().reverse();
+        Ok(document)
+    }
+}
