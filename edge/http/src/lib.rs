@@ -44,8 +44,7 @@ impl HttpPorts for Ports {
         server: Handles,
         stop: watch::Receiver<bool>,
     ) -> BoxFuture<'static, io::Result<Finished>> {
-        let shared = Shared { server: Arc::new(server), reports: Arc::default() };
-        Box::pin(start(dashboard, self.console, shared, stop))
+        Box::pin(start(dashboard, self.console, server, stop))
     }
 }
 
@@ -54,6 +53,8 @@ impl HttpPorts for Ports {
 struct Shared {
     server: Arc<Handles>,
     reports: Arc<api::listing::Reports>,
+    /// Set if there is a schema registry.
+    decoder: Option<Arc<schema::Decoder>>,
 }
 
 impl Deref for Shared {
@@ -67,9 +68,14 @@ impl Deref for Shared {
 async fn start(
     listener: TcpListener,
     console_files: EmbeddedFiles,
-    shared: Shared,
+    server: Handles,
     stop: watch::Receiver<bool>,
 ) -> io::Result<Finished> {
+    let decoder = match server.config.http.schema_registry.clone() {
+        Some(registry) => Some(Arc::new(schema::Decoder::start(registry, server::panics::isolated_thread)?)),
+        None => None,
+    };
+    let shared = Shared { server: Arc::new(server), reports: Arc::default(), decoder };
     let listener = listener.into_std()?;
     // Not in an async context, where dropping a runtime after an error would panic.
     let spawn = move || -> io::Result<Finished> {

@@ -34,6 +34,11 @@ pub fn isolated<F: Future>(task: F) -> impl Future<Output = F::Output> {
     ISOLATED.scope((), task)
 }
 
+/// Like [`isolated`], for the body of a thread that catches its own panics.
+pub fn isolated_thread(work: &mut dyn FnMut()) {
+    ISOLATED.sync_scope((), work);
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -52,12 +57,16 @@ mod tests {
             let fail: fn() = || panic!("deliberate failure");
             match victim.as_str() {
                 "thread" => drop(std::thread::spawn(fail).join()),
+                "decoder" => {
+                    let mut work = fail;
+                    drop(std::thread::spawn(move || isolated_thread(&mut work)).join());
+                }
                 "task" => drop(tokio::spawn(async move { fail() }).await),
                 _ => drop(tokio::spawn(isolated(async move { fail() })).await),
             }
             return stderr::flush();
         }
-        for (victim, code) in [("thread", 1), ("task", 1), ("connection", 0)] {
+        for (victim, code) in [("thread", 1), ("task", 1), ("connection", 0), ("decoder", 0)] {
             let mut child = Command::new(std::env::current_exe().unwrap());
             let output =
                 child.arg("only_an_isolated_panic_is_survived").env(VICTIM, victim).output().unwrap();

@@ -9,7 +9,7 @@ use wire::response::Explanation;
 pub const FACT: &str = "checkup";
 
 /// The items of the production checklist, in display order. The first three need no report from each node.
-pub const CHECKS: [&str; 15] = [
+pub const CHECKS: [&str; 16] = [
     "cluster",
     "vnodes",
     "tier",
@@ -22,6 +22,7 @@ pub const CHECKS: [&str; 15] = [
     "limits",
     "settings",
     "kafka",
+    "schemas",
     "clock",
     "disk",
     "fsync",

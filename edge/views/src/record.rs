@@ -58,6 +58,45 @@ pub struct JsonRecord {
     /// The range that stores the record. Set by HTTP reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range: Option<u64>,
+    /// Set by reads that decode, if the key appears to name a schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Decoded>)]
+    pub key_decoded: Option<Box<Decoded>>,
+    /// Likewise for the value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Decoded>)]
+    pub value_decoded: Option<Box<Decoded>>,
+}
+
+/// What a registry's schema makes of a key or value. It has either `json` or `error`.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Decoded {
+    /// A number or a GUID.
+    schema_id: String,
+    /// `avro`, `protobuf` or `json`. Absent without a usable schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_type: Option<String>,
+    /// The JSON as text, because JavaScript would round its large numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    json: Option<String>,
+    /// Why there is no JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl Decoded {
+    pub fn boxed(
+        id: impl ToString,
+        schema_type: Option<&str>,
+        json: &Result<String, impl ToString>,
+    ) -> Box<Self> {
+        Box::new(Self {
+            schema_id: id.to_string(),
+            schema_type: schema_type.map(str::to_owned),
+            json: json.as_ref().ok().cloned(),
+            error: json.as_ref().err().map(ToString::to_string),
+        })
+    }
 }
 
 /// `[name, value]` pairs. Input may use an object instead.
@@ -128,6 +167,14 @@ pub struct NewRecord {
     #[serde(rename = "topic")]
     #[schema(ignore)]
     _topic: Option<String>,
+    /// Ignored. Reads that decode add it beside the raw key.
+    #[serde(rename = "key_decoded")]
+    #[schema(value_type = Option<serde_json::Value>)]
+    _key_decoded: Option<de::IgnoredAny>,
+    /// Ignored. Reads that decode add it beside the raw value.
+    #[serde(rename = "value_decoded")]
+    #[schema(value_type = Option<serde_json::Value>)]
+    _value_decoded: Option<de::IgnoredAny>,
 }
 
 /// Parses one line. `now` is the default timestamp.
@@ -181,31 +228,65 @@ impl<'de> de::Visitor<'de> for FieldsNamed<'_> {
     }
 }
 
-/// Like [`encode`], but nests a value that is a JSON object or array, if [`parse`] restores it exactly.
-#[must_use]
-pub fn encode_nested(record: &Record) -> String {
-    #[derive(Serialize)]
-    struct Nested<'a> {
-        #[serde(flatten)]
-        rest: JsonRecord,
-        value: &'a RawValue,
+impl JsonRecord {
+    /// One line, without the newline.
+    #[must_use]
+    pub fn into_line(self) -> String {
+        serde_json::to_string(&self).expect("strings, numbers and lists always serialize")
     }
-    let can_nest = |text: &str| {
-        text.len() == record.value.len() && text.starts_with(['{', '[']) && !text.contains(['\n', '\r'])
-    };
-    match serde_json::from_slice::<&RawValue>(&record.value) {
-        Ok(value) if can_nest(value.get()) => {
-            let rest = JsonRecord { value: None, ..record.into() };
-            serde_json::to_string(&Nested { rest, value }).expect("valid JSON always serializes")
+
+    /// Like [`into_line`](Self::into_line), but nests decoded JSON, and a value that is a JSON object or array if
+    /// [`parse`] restores it exactly.
+    #[must_use]
+    pub fn into_nested_line(mut self) -> String {
+        let value = self.value.as_deref().and_then(nestable);
+        if value.is_some() {
+            self.value = None;
         }
-        _ => encode(record),
+        let key_decoded = self.key_decoded.take().map(|decoded| NestedDecoded::new(*decoded));
+        let value_decoded = self.value_decoded.take().map(|decoded| NestedDecoded::new(*decoded));
+        let nested = NestedRecord { rest: self, value, key_decoded, value_decoded };
+        serde_json::to_string(&nested).expect("valid JSON always serializes")
+    }
+}
+
+fn nestable(text: &str) -> Option<Box<RawValue>> {
+    let json: Box<RawValue> = serde_json::from_str(text).ok()?;
+    let is_exact = json.get().len() == text.len();
+    (is_exact && text.starts_with(['{', '[']) && !text.contains(['\n', '\r'])).then_some(json)
+}
+
+#[derive(Serialize)]
+struct NestedRecord {
+    #[serde(flatten)]
+    rest: JsonRecord,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_decoded: Option<NestedDecoded>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_decoded: Option<NestedDecoded>,
+}
+
+#[derive(Serialize)]
+struct NestedDecoded {
+    #[serde(flatten)]
+    rest: Decoded,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    json: Option<Box<RawValue>>,
+}
+
+impl NestedDecoded {
+    fn new(mut rest: Decoded) -> Self {
+        let json = rest.json.take().and_then(|text| RawValue::from_string(text).ok());
+        Self { rest, json }
     }
 }
 
 /// Encodes a record as one line, without the newline.
 #[must_use]
 pub fn encode(record: &Record) -> String {
-    serde_json::to_string(&JsonRecord::from(record)).expect("strings, numbers and lists always serialize")
+    JsonRecord::from(record).into_line()
 }
 
 impl NewRecord {
@@ -344,10 +425,13 @@ mod tests {
     fn nested_json_is_kept_as_written() {
         let value = r#"{"z": 123456789012345678901234567890,"a":[1.10,1e400,-0]}"#;
         let record = parse(format!(r#"{{"key":7, "value": {value} }}"#).as_bytes(), 1).unwrap();
-        assert_eq!(encode_nested(&record), format!(r#"{{"key":"7","timestamp":1,"value":{value}}}"#));
+        assert_eq!(
+            JsonRecord::from(&record).into_nested_line(),
+            format!(r#"{{"key":"7","timestamp":1,"value":{value}}}"#)
+        );
         for value in [value, " {}", "{} ", "[\n]", "{", "\"a\"", "null"] {
             let record = Record { value: value.into(), ..record.clone() };
-            let line = encode_nested(&record);
+            let line = JsonRecord::from(&record).into_nested_line();
             assert_eq!((parse(line.as_bytes(), 0).unwrap(), line.lines().count()), (record, 1));
         }
     }

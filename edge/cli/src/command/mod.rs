@@ -12,6 +12,7 @@ mod consent;
 mod consume;
 #[cfg(feature = "server")]
 mod data;
+mod decoding;
 mod delete_key;
 mod doctor;
 mod exec;

@@ -5,13 +5,15 @@
 
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
-use client::{Page, Record, Records};
+use client::{Header, Page, Record, RecordId, Records};
 use memchr::{memchr, memmem};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use schema::DecodedRecord;
 use types::record::RecordScanner;
 use views::partition::Place;
-use views::record as json;
+use views::record::{Decoded, JsonRecord};
 
+use super::decoding::Decoding;
 use crate::input::batcher::{TAB, parse_delimiter};
 use crate::{failure, print};
 
@@ -64,16 +66,18 @@ impl FormatArgs {
     }
 
     /// The input of a command that handles `record`: exactly its value, unless a flag has chosen a format.
-    pub(super) fn render(
+    pub(super) async fn render(
         &self,
         record: &Records,
         topic: Option<&str>,
         is_fixed: bool,
+        decoding: Option<&mut Decoding>,
     ) -> anyhow::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         // A single record needs no warning about its delimiters.
         Output { is_ambiguous: true, is_fixed, ..self.open_on(&mut bytes, Format::Value)? }
-            .write_page(record.page(), topic)?;
+            .write(record.page(), topic, decoding)
+            .await?;
         if matches!(
             self,
             Self { format: None, json: false, key_delimiter: None, print_ids: false, print_offsets: false }
@@ -171,40 +175,72 @@ impl<W: Write> Output<W> {
         print::ignore_broken_pipe(writeln!(self.out, "{line}").and_then(|()| self.out.flush()))
     }
 
-    /// Writes and flushes the records of `page`. The formats that are not raw include `topic`.
-    pub(super) fn write_page(&mut self, page: &Page, topic: Option<&str>) -> anyhow::Result<()> {
-        let encode = match self.format {
-            Format::Value | Format::Kv => return self.write_raw(page),
-            Format::Full => None,
-            Format::Json => Some(json::encode as fn(&Record) -> String),
-            Format::JsonNested => Some(json::encode_nested as _),
-        };
+    /// Writes and flushes the records of `page`. It waits only with `decoding`.
+    pub(super) async fn write(
+        &mut self,
+        page: &Page,
+        topic: Option<&str>,
+        decoding: Option<&mut Decoding>,
+    ) -> anyhow::Result<()> {
+        match decoding {
+            Some(decoding) => Box::pin(decoding.write_page(self, page, topic)).await,
+            None => self.write_page(page, topic),
+        }
+    }
+
+    fn write_page(&mut self, page: &Page, topic: Option<&str>) -> anyhow::Result<()> {
+        if matches!(self.format, Format::Value | Format::Kv) {
+            return self.write_raw(page);
+        }
         let mut ids = page.ids();
         for record in &page.decode_records()? {
-            self.written += 1;
-            let id = ids.next();
-            let place = id.filter(|_| self.is_fixed).map(Place::in_fixed_topic);
-            let out = &mut self.out;
-            if let Some(encode) = encode {
-                // Neither a topic name nor an id needs escaping, and a record is never an empty object.
-                out.write_all(b"{")?;
-                topic.map_or(Ok(()), |topic| write!(out, r#""topic":"{topic}","#))?;
-                id.map_or(Ok(()), |id| write!(out, r#""id":"{id}","#))?;
-                if let Some(Place { partition, offset }) = place {
-                    write!(out, r#""partition":{partition},"offset":"{offset}","#)?;
-                }
-                writeln!(out, "{}", &encode(record)[1..])?;
-            } else {
-                write!(out, "[{}] ", self.written)?;
-                topic.map_or(Ok(()), |topic| write!(out, "topic={topic} "))?;
-                id.filter(|_| self.prints_ids).map_or(Ok(()), |id| write!(out, "id={id} "))?;
-                if let Some(Place { partition, offset }) = place {
-                    write!(out, "partition={partition} offset={offset} ")?;
-                }
-                writeln!(out, "{}", format_full(record))?;
-            }
+            self.write_record(record, &DecodedRecord::default(), ids.next(), topic)?;
         }
-        Ok(self.out.flush()?)
+        Ok(self.flush()?)
+    }
+
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+
+    /// The JSON formats write what is decoded beside the raw bytes, and the others instead of them. The formats
+    /// that are not raw include `topic`.
+    pub(super) fn write_record(
+        &mut self,
+        record: &Record,
+        decoded: &DecodedRecord,
+        id: Option<RecordId>,
+        topic: Option<&str>,
+    ) -> io::Result<()> {
+        let key = decoded.key_json().or(record.key.as_deref());
+        let value = decoded.value_json().unwrap_or(&record.value[..]);
+        let json = match self.format {
+            Format::Value | Format::Kv => return self.write_raw_line(key, value, id),
+            Format::Full => None,
+            Format::Json => Some(to_json(record, decoded).into_line()),
+            Format::JsonNested => Some(to_json(record, decoded).into_nested_line()),
+        };
+        self.written += 1;
+        let place = id.filter(|_| self.is_fixed).map(Place::in_fixed_topic);
+        let out = &mut self.out;
+        if let Some(json) = json {
+            // Neither a topic name nor an id needs escaping, and a record is never an empty object.
+            out.write_all(b"{")?;
+            topic.map_or(Ok(()), |topic| write!(out, r#""topic":"{topic}","#))?;
+            id.map_or(Ok(()), |id| write!(out, r#""id":"{id}","#))?;
+            if let Some(Place { partition, offset }) = place {
+                write!(out, r#""partition":{partition},"offset":"{offset}","#)?;
+            }
+            writeln!(out, "{}", &json[1..])
+        } else {
+            write!(out, "[{}] ", self.written)?;
+            topic.map_or(Ok(()), |topic| write!(out, "topic={topic} "))?;
+            id.filter(|_| self.prints_ids).map_or(Ok(()), |id| write!(out, "id={id} "))?;
+            if let Some(Place { partition, offset }) = place {
+                write!(out, "partition={partition} offset={offset} ")?;
+            }
+            writeln!(out, "{}", format_full(key, &record.headers, value))
+        }
     }
 
     fn write_raw(&mut self, page: &Page) -> anyhow::Result<()> {
@@ -215,35 +251,38 @@ impl<W: Write> Output<W> {
             let span = span?;
             let value =
                 &slice[span.start + span.key.map_or(1, |key| 5 + key.len()) + 4..][..span.value_bytes];
-            self.written += 1;
-            let id = ids.next();
-            if self.prints_offsets {
-                match id.filter(|_| self.is_fixed).map(Place::in_fixed_topic) {
-                    Some(Place { partition, offset }) => write!(self.out, "{partition}:{offset}\t")?,
-                    None => self.out.write_all(b"-\t")?,
-                }
-            }
-            if self.prints_ids {
-                match id {
-                    Some(id) => write!(self.out, "{id}\t")?,
-                    None => self.out.write_all(b"-\t")?,
-                }
-            }
-            if self.format == Format::Kv {
-                let prefix = [span.key.unwrap_or_default(), self.delimiter.as_bytes()].concat();
-                let key_len = memmem::find(&prefix, self.delimiter.as_bytes());
-                if key_len != span.key.map(<[u8]>::len) || prefix.contains(&b'\n') {
-                    self.warn_once("no key, or a delimiter in its key");
-                }
-                self.out.write_all(&prefix)?;
-            }
-            if memchr(b'\n', value).is_some() {
-                self.warn_once("a newline in its value");
-            }
-            self.out.write_all(value)?;
-            self.out.write_all(b"\n")?;
+            self.write_raw_line(span.key, value, ids.next())?;
         }
-        Ok(self.out.flush()?)
+        Ok(self.flush()?)
+    }
+
+    fn write_raw_line(&mut self, key: Option<&[u8]>, value: &[u8], id: Option<RecordId>) -> io::Result<()> {
+        self.written += 1;
+        if self.prints_offsets {
+            match id.filter(|_| self.is_fixed).map(Place::in_fixed_topic) {
+                Some(Place { partition, offset }) => write!(self.out, "{partition}:{offset}\t")?,
+                None => self.out.write_all(b"-\t")?,
+            }
+        }
+        if self.prints_ids {
+            match id {
+                Some(id) => write!(self.out, "{id}\t")?,
+                None => self.out.write_all(b"-\t")?,
+            }
+        }
+        if self.format == Format::Kv {
+            let prefix = [key.unwrap_or_default(), self.delimiter.as_bytes()].concat();
+            let key_len = memmem::find(&prefix, self.delimiter.as_bytes());
+            if key_len != key.map(<[u8]>::len) || prefix.contains(&b'\n') {
+                self.warn_once("no key, or a delimiter in its key");
+            }
+            self.out.write_all(&prefix)?;
+        }
+        if memchr(b'\n', value).is_some() {
+            self.warn_once("a newline in its value");
+        }
+        self.out.write_all(value)?;
+        self.out.write_all(b"\n")
     }
 
     fn warn_once(&mut self, problem: &str) {
@@ -256,12 +295,22 @@ impl<W: Write> Output<W> {
     }
 }
 
-fn format_full(record: &Record) -> String {
-    let mut line = format!("key={}", record.key.as_deref().map_or_else(|| "(no key)".to_owned(), printable));
-    for header in &record.headers {
+fn to_json(record: &Record, decoded: &DecodedRecord) -> JsonRecord {
+    let view =
+        |part: &schema::Decoded| Decoded::boxed(part.id, part.format.map(schema::Format::name), &part.json);
+    JsonRecord {
+        key_decoded: decoded.key.as_ref().map(view),
+        value_decoded: decoded.value.as_ref().map(view),
+        ..JsonRecord::from(record)
+    }
+}
+
+fn format_full(key: Option<&[u8]>, headers: &[Header], value: &[u8]) -> String {
+    let mut line = format!("key={}", key.map_or_else(|| "(no key)".to_owned(), printable));
+    for header in headers {
         line += &format!(" [{}={}]", printable(&header.name), printable(&header.value));
     }
-    line + "  " + &printable(&record.value)
+    line + "  " + &printable(value)
 }
 
 /// Escapes invalid UTF-8, and control characters other than tab.
@@ -280,7 +329,7 @@ fn printable(bytes: &[u8]) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use bytes::Bytes;
-    use client::{Batch, Header};
+    use client::Batch;
 
     use super::*;
 
@@ -322,7 +371,7 @@ mod tests {
         let lines = printed(Format::Json, Some("t"), &records);
         assert!(lines.starts_with(r#"{"topic":"t","key":"k","#), "{lines}");
         let parsed: Vec<Record> =
-            lines.lines().map(|line| json::parse(line.as_bytes(), 0).unwrap()).collect();
+            lines.lines().map(|line| views::record::parse(line.as_bytes(), 0).unwrap()).collect();
         assert_eq!(parsed, records);
     }
 }

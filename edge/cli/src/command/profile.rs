@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use serde_json::{Value, json};
 
 use crate::connect::profile::{NONE, Profile, Profiles};
+use crate::connect::schema_registry::RegistryArgs;
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
 use crate::print::{self, Table};
@@ -63,6 +64,8 @@ pub(crate) struct Save {
     #[arg(long = "use", alias = "select")]
     select: bool,
     #[command(flatten)]
+    registry: Box<RegistryArgs>,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -118,6 +121,10 @@ fn save(file: &Profiles, args: &Save, is_new: bool) -> anyhow::Result<()> {
     }
     // Finds unreadable files now, not at the first use.
     profile.options(connect::ADMIN)?;
+    profile.schema_registry = args.registry.over(profile.schema_registry.take(), base.is_none())?;
+    if let Some(registry) = &profile.schema_registry {
+        registry.client()?;
+    }
     let mut is_current = false;
     let path = Profiles::update(|file| {
         if args.select || file.profiles.is_empty() {
@@ -176,6 +183,9 @@ fn view(file: &Profiles, name: &str, profile: &Profile) -> Value {
     let [password, token] =
         [&profile.password, &profile.token].map(|secret| secret.as_ref().map(|_| "(hidden)".to_owned()));
     let mut view = json!(Profile { password, token, ..profile.clone() });
+    if profile.schema_registry.as_ref().is_some_and(|registry| registry.password.is_some()) {
+        view["schema_registry"]["password"] = "(hidden)".into();
+    }
     view["name"] = name.into();
     view["tls"] = profile.uses_tls().into();
     view["current"] = (file.current.as_deref() == Some(name)).into();

@@ -14,9 +14,11 @@ use client::{Client, CommitMode, Error, Event, Page, Start, StreamConsumer, Stre
 use serde_json::json;
 use views::partition::Place;
 
+use super::decoding::Decoding;
 use super::output::{self, Output};
 use super::partitions::{self, Kinds};
 use super::pipe::Pipe;
+use crate::connect::schema_registry::{RegistryArgs, SchemaRegistry};
 use crate::connect::{self, ConnectArgs};
 use crate::interrupt::{self, Interrupt};
 use crate::{failure, print, units};
@@ -72,6 +74,28 @@ pub(super) struct ReadArgs {
     fail_on_loss: bool,
     #[command(flatten)]
     output: output::FormatArgs,
+    /// Print Avro, Protobuf and JSON Schema keys and values as JSON. The JSON formats also keep the raw bytes
+    #[arg(long)]
+    decode: bool,
+    #[command(flatten)]
+    registry: Box<RegistryArgs>,
+}
+
+impl ReadArgs {
+    /// `saved` is the registry of the profile.
+    fn decoding(
+        &self,
+        saved: Option<SchemaRegistry>,
+        connect: &ConnectArgs,
+    ) -> anyhow::Result<Option<Box<Decoding>>> {
+        if !self.decode {
+            anyhow::ensure!(!self.registry.is_given(), failure::usage("--schema-registry needs --decode"));
+            return Ok(None);
+        }
+        let registry = self.registry.over(saved, connect.typed_profile().is_none())?;
+        let registry = registry.ok_or_else(|| failure::usage("--decode needs --schema-registry"))?;
+        Ok(Some(Box::new(Decoding::start(registry.client()?, &self.topic)?)))
+    }
 }
 
 /// A running `consume` or `subscribe`.
@@ -82,6 +106,7 @@ pub(super) struct Reading<'a> {
     /// Set for a member that prints to a pipe.
     pipe: Option<Pipe>,
     kinds: Kinds,
+    decoding: Option<Box<Decoding>>,
     /// Set while received records wait to be printed. If a signal arrives then, they must not be committed.
     has_unprinted: bool,
 }
@@ -102,7 +127,9 @@ impl<'a> Reading<'a> {
             anyhow::bail!(failure::usage("--member requires --group (a member belongs to a consumer group)"));
         }
         let mut output = args.output.open()?;
-        let client = connect.open(connect::CONSUMER).await?;
+        let settings = connect.settings(connect::CONSUMER)?;
+        let decoding = args.decoding(settings.schema_registry.clone(), connect)?;
+        let client = Box::pin(connect.open_with(&mut settings.options(connect::CONSUMER)?)).await?;
         let group = args.group.as_ref().map(|group| format!("  group={group}")).unwrap_or_default();
         let heading = format!(
             "{command}  host={}  topic={}{group}",
@@ -111,7 +138,7 @@ impl<'a> Reading<'a> {
         );
         output.caption(&print::printable(&heading))?;
         let pipe = Pipe::of_stdout().filter(|_| args.group.is_some() && args.exec.is_none());
-        Ok(Self { args, client, output, pipe, kinds: Kinds::default(), has_unprinted: false })
+        Ok(Self { args, client, output, pipe, kinds: Kinds::default(), decoding, has_unprinted: false })
     }
 
     /// A consumer with the common flags applied.
@@ -155,16 +182,15 @@ impl<'a> Reading<'a> {
     async fn print_only(mut self, page: &Page) -> anyhow::Result<ExitCode> {
         let args = self.args;
         self.learn_kind(&args.topic, page).await;
-        let outcome = self.output.write_page(page, None).map(|()| Outcome::Done);
+        let outcome =
+            self.output.write(page, None, self.decoding.as_deref_mut()).await.map(|()| Outcome::Done);
         self.finish(outcome)
     }
 
     /// Tells the output whether the records of `page` have offsets, if its format shows them.
     async fn learn_kind(&mut self, topic: &str, page: &Page) {
         if self.output.shows_offsets() {
-            self.has_unprinted = true;
             self.output.is_fixed = self.kinds.is_fixed(&self.client, topic, page).await;
-            self.has_unprinted = false;
         }
     }
 
@@ -242,17 +268,22 @@ impl<'a> Reading<'a> {
                 None => event?,
             };
             if let Event::Records(records) = &event {
+                self.has_unprinted = true;
                 self.learn_kind(consumer.topic(), records.page()).await;
             }
             match (event, &self.args.exec) {
                 (Event::Records(record), Some(command)) => {
-                    let input = self.args.output.render(&record, topic, self.output.is_fixed)?;
+                    let decoding = self.decoding.as_deref_mut();
+                    let input =
+                        self.args.output.render(&record, topic, self.output.is_fixed, decoding).await?;
                     super::exec::run(command, &record, &input)?;
                     self.output.count_handled();
+                    self.has_unprinted = false;
                 }
                 (Event::Records(records), None) => {
                     let started = Instant::now();
-                    self.output.write_page(records.page(), topic)?;
+                    self.output.write(records.page(), topic, self.decoding.as_deref_mut()).await?;
+                    self.has_unprinted = false;
                     if let Some(pipe) = &mut self.pipe {
                         pipe.deliver(records, started, consumer).await?;
                     }

@@ -6,6 +6,7 @@
 
 mod flags;
 pub(crate) mod profile;
+pub(crate) mod schema_registry;
 
 use std::io::{BufRead, IsTerminal};
 
@@ -118,11 +119,16 @@ impl ConnectArgs {
 
     /// Builds the client options, reading the profile, the password and the TLS files.
     pub(crate) fn options(&self, default: Login) -> anyhow::Result<Options> {
+        self.settings(default)?.options(default)
+    }
+
+    /// The settings in effect. Reads the profile and the password.
+    pub(crate) fn settings(&self, default: Login) -> anyhow::Result<Profile> {
         let (settings, profile) = self.resolve().map_err(failure::usage)?;
         let settings = self.with_password(settings)?;
         let user = settings.login().unwrap_or(default.user).to_owned();
         failure::set_destination(failure::Destination { brokers: settings.brokers.join(","), user, profile });
-        settings.options(default)
+        Ok(settings)
     }
 
     /// Connects and authenticates.

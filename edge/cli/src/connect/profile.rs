@@ -13,6 +13,7 @@ use anyhow::Context;
 use client::ClusterId;
 use serde::{Deserialize, Serialize};
 
+use super::schema_registry::SchemaRegistry;
 use crate::{environment, failure};
 
 /// The name that selects no profile.
@@ -39,6 +40,8 @@ pub(crate) struct Profile {
     pub(crate) cert_key: Option<PathBuf>,
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) insecure: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) schema_registry: Option<SchemaRegistry>,
 }
 
 impl std::fmt::Debug for Profile {
@@ -58,6 +61,11 @@ impl Profile {
 
     pub(crate) fn lacks_password(&self) -> bool {
         self.user.is_some() && self.password.is_none()
+    }
+
+    fn has_secrets(&self) -> bool {
+        let has_registry_password = self.schema_registry.as_ref().is_some_and(|it| it.password.is_some());
+        self.password.is_some() || self.token.is_some() || has_registry_password
     }
 
     /// The brokers without their ports.
@@ -115,7 +123,7 @@ impl Profiles {
             let problem = error.message().split(':').next().unwrap_or_default();
             anyhow::anyhow!("line {}: {problem}", before.filter(|byte| *byte == b'\n').count() + 1)
         })?;
-        let has_secrets = saved.profiles.values().any(|it| it.password.is_some() || it.token.is_some());
+        let has_secrets = saved.profiles.values().any(Profile::has_secrets);
         anyhow::ensure!(
             !has_secrets || file.permissions().mode() & 0o077 == 0,
             "other users can access the secrets in this file; run `chmod 600` on it"

@@ -135,6 +135,9 @@ codes! {
     RESTORE_WOULD_EXPIRE = "restore_would_expire" =>
         "Keep them with a larger `--retention` (age) or `--retention-size`; both take `off`. Or accept the \
          deletion with `--allow-expiry`.",
+    /// `--decode` cannot reach the schema registry or log in, so the record was neither printed nor committed.
+    SCHEMA_REGISTRY_FAILED = "schema_registry_failed" =>
+        "Check the registry, `--schema-registry` and its login, and run the command again.",
     /// A step of tiered storage was refused or did not finish.
     TIER_REFUSED = "tier_refused" => "Correct the cause and repeat the command. See `malachi tier status`.",
     /// A certificate or key file cannot be loaded.

@@ -46,6 +46,8 @@ struct Me {
     expires_at: Option<u64>,
     /// False for a user whom single sign-on created.
     has_password: bool,
+    /// Whether this node accepts `decode=true` for records.
+    has_schema_registry: bool,
 }
 
 /// Log in
@@ -81,7 +83,12 @@ async fn log_out(visitor: Visitor) -> impl IntoResponse {
 async fn me(caller: Caller) -> Result<Json<Me>, ApiError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let expires_at = caller.visitor.expires_at()?.map(|at| (now + (at - Instant::now())).as_secs());
-    Ok(Json(Me { user: caller.user.to_wire().into(), expires_at, has_password: caller.user.has_password }))
+    Ok(Json(Me {
+        user: caller.user.to_wire().into(),
+        expires_at,
+        has_password: caller.user.has_password,
+        has_schema_registry: caller.shared.decoder.is_some(),
+    }))
 }
 
 #[derive(Deserialize, ToSchema)]

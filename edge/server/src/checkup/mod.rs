@@ -5,6 +5,7 @@
 
 mod host;
 mod passwords;
+mod schema_registry;
 mod settings;
 
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(crate) struct Checkup {
     requires_login: bool,
     certificates: Vec<Arc<Tls>>,
     passwords: passwords::Passwords,
+    schema_registry: Option<schema_registry::RegistryProbe>,
 }
 
 impl Checkup {
@@ -68,6 +70,7 @@ impl Checkup {
             requires_login,
             certificates,
             passwords: passwords::Passwords::new(auth),
+            schema_registry: config.http.schema_registry.clone().map(schema_registry::RegistryProbe::new),
         }
     }
 
@@ -103,6 +106,9 @@ impl Checkup {
     fn report(&mut self, node: &Node, disks: &Disks, clock: Reading) -> NodeReport {
         let now = SystemTime::now();
         let mut measured: Vec<Finding> = self.passwords.check(node);
+        if let Some(probe) = &mut self.schema_registry {
+            measured.extend(probe.check());
+        }
         measured.extend(self.certificates.iter().flat_map(|tls| host::certificate(tls, now)));
         measured.extend(host::clock(clock, node.registered_peers().next().is_some()));
         for (name, volume) in ["log", "Raft"].into_iter().zip(disks.health()) {

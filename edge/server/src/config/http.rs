@@ -39,6 +39,8 @@ pub struct Http {
     /// The configured limit per action, for display.
     pub rates: [(&'static str, Rate); 4],
     pub rates_enabled: bool,
+    /// `None` disables the decoding of records.
+    pub schema_registry: Option<schema::Registry>,
 }
 
 /// Limits on the request line and headers.
@@ -113,6 +115,7 @@ pub(super) fn http(
         dashboard_csp: dashboard_csp(values),
         allowed_hosts: allowed_hosts(values, environment, cluster, public_url.as_ref()),
         public_url,
+        schema_registry: super::schema_registry::registry(values),
         cors_origins: Some(cors_origins(values)).filter(|_| values.flag("DASHBOARD_CORS_ENABLED")),
     }
 }

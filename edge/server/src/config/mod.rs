@@ -28,6 +28,7 @@ mod preview;
 mod probe;
 pub mod public_url;
 pub mod report;
+mod schema_registry;
 mod setting;
 mod sources;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::{Client, ClusterStatus, NodeState, Reason};
+use types::settings::CLEANUP_POLICY;
 use views::checkup::Status::{Fail, Unknown, Warn};
 use views::checkup::{Check, Finding};
 use views::cluster::{Cluster, Node};
@@ -16,6 +17,8 @@ use crate::source::Remote;
 /// The smallest number of replicas of which a majority survives one failure.
 const REPLICAS_MIN: u64 = 3;
 const TOPICS_NAMED_MAX: usize = 5;
+/// Where schema registries keep their state.
+const SCHEMAS_TOPIC: &str = "_schemas";
 
 /// Each topic's name and effective policy.
 type Topics = anyhow::Result<Vec<(String, TopicPolicy)>>;
@@ -31,6 +34,7 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
     let tier_status = client.tier_status().await.map(TierStatus::from);
     let has_location = tier_status.as_ref().is_ok_and(|status| status.location.is_some());
     findings.extend(tier(tier_status, &topics));
+    findings.extend(schemas(client, &topics).await);
     // The other nodes already have an unknown result for these checks.
     let reported: Vec<&Examined> = nodes.iter().filter(|node| !node.shared_settings.is_empty()).collect();
     if !reported.is_empty() {
@@ -59,6 +63,28 @@ fn tier(status: Result<TierStatus, client::Error>, topics: &Topics) -> Vec<Findi
         check.add(Warn, format!("not backed up: {names}"), "set `--tier on` on the topic or its policy");
     }
     check.or_pass(format!("the last backup in {location} is recent and complete"))
+}
+
+/// Has no finding without the topic. A registry that has lost a schema can give its id to another.
+async fn schemas(client: &Client, topics: &Topics) -> Vec<Finding> {
+    let Some((_, policy)) = topics.iter().flatten().find(|(name, _)| name == SCHEMAS_TOPIC) else {
+        return Vec::new();
+    };
+    let settings = match client.describe_setup(SCHEMAS_TOPIC).await {
+        Ok(setup) => setup.settings,
+        Err(error) => {
+            return Check::single("schemas", Unknown, format!("cannot describe _schemas: {error}"), "retry");
+        }
+    };
+    let mut check = Check::new("schemas");
+    // Only such a cleanup policy exempts the topic from its own limits and from the cluster's, present and future.
+    if !settings.iter().any(|(name, value)| name == CLEANUP_POLICY && !value.contains("delete")) {
+        let fix = "run `malachi topic alter _schemas --set cleanup.policy=compact`";
+        check.add(Fail, "retention applies to _schemas, so its registry can lose schemas", fix);
+    } else if !keeps_everything(policy, false) {
+        check.add(Fail, "the policy of _schemas expires its records", "run `malachi policy unbind _schemas`");
+    }
+    check.or_pass("nothing expires the records of _schemas")
 }
 
 async fn topics(client: &Client, status: &ClusterStatus) -> Topics {

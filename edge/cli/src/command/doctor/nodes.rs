@@ -72,8 +72,8 @@ async fn ask(client: &Client, node: &ClusterNode, names: &NodeNames) -> Examined
 }
 
 fn unknown(checks: &[&'static str], detail: &str, fix: &str) -> Vec<Finding> {
-    // The node table has the Kafka addresses.
-    let checks = checks.iter().filter(|check| **check != "kafka");
+    // The node table has the Kafka addresses, and most clusters have no schema registry.
+    let checks = checks.iter().filter(|check| !["kafka", "schemas"].contains(*check));
     checks.flat_map(|check| Check::single(check, Unknown, detail, fix)).collect()
 }
 

@@ -12,6 +12,7 @@ mod offsets;
 mod prometheus;
 mod record_ids;
 mod records;
+mod schemas;
 mod skip;
 mod tier;
 mod topics;

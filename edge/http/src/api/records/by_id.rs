@@ -2,18 +2,29 @@
 
 use axum::Extension;
 use axum::response::Response;
-use broker::{Fetch, Scan};
+use broker::{Fetch, Fetched, Scan};
 use bytes::Bytes;
+use schema::{Decoder, Lookups};
+use serde::Deserialize;
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset, RecordId};
+use utoipa::IntoParams;
 use views::partition::OffsetInput;
 use views::record::JsonRecord;
 use wire::Reason;
 
 use super::page::{Stored, respond};
 use super::topic::Topic;
-use super::{AnyCaller, ApiError, Path};
+use super::{AnyCaller, ApiError, Path, Query};
 use crate::budget::ConnectionBudget;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DecodeQuery {
+    /// Adds the JSON of a key or value that names a schema.
+    decode: Option<bool>,
+}
 
 /// Read one record
 #[utoipa::path(
@@ -23,6 +34,7 @@ use crate::budget::ConnectionBudget;
     params(
         ("topic" = String, Path, description = "The topic's name."),
         ("id" = String, Path, description = "The record's id."),
+        DecodeQuery,
     ),
     responses((status = 200, description = "The record.", body = JsonRecord)),
 )]
@@ -30,9 +42,13 @@ pub(super) async fn read_record(
     Extension(connection): Extension<ConnectionBudget>,
     AnyCaller(caller): AnyCaller,
     Path((topic, id)): Path<(String, String)>,
+    Query(query): Query<DecodeQuery>,
 ) -> Result<Response, ApiError> {
-    let fetched = Topic::open(caller, topic).await?.fetch_record(id).await?;
-    Ok(respond(&Stored::decode_one(&fetched)?.to_json(), &fetched.memory, &connection))
+    let mut topic = Topic::open(caller, topic).await?;
+    let decoder = topic.decoder(query.decode.unwrap_or(false))?;
+    let fetched = topic.fetch_record(id).await?;
+    let record = to_json(&fetched, decoder.as_deref()).await?;
+    Ok(respond(&record, &fetched.memory, &connection))
 }
 
 /// Read the record at a partition and offset
@@ -46,6 +62,7 @@ pub(super) async fn read_record(
         ("topic" = String, Path, description = "The topic's name."),
         ("partition" = u32, Path),
         ("offset" = String, Path),
+        DecodeQuery,
     ),
     responses((status = 200, description = "The record.", body = JsonRecord)),
 )]
@@ -53,10 +70,23 @@ pub(super) async fn read_offset(
     Extension(connection): Extension<ConnectionBudget>,
     AnyCaller(caller): AnyCaller,
     Path((topic, partition, offset)): Path<(String, u32, String)>,
+    Query(query): Query<DecodeQuery>,
 ) -> Result<Response, ApiError> {
     let offset = OffsetInput::try_from(serde_json::Value::String(offset)).map_err(ApiError::invalid)?;
-    let fetched = Topic::open(caller, topic).await?.fetch_offset(partition, offset.0).await?;
-    Ok(respond(&Stored::decode_one(&fetched)?.to_json(), &fetched.memory, &connection))
+    let mut topic = Topic::open(caller, topic).await?;
+    let decoder = topic.decoder(query.decode.unwrap_or(false))?;
+    let fetched = topic.fetch_offset(partition, offset.0).await?;
+    let record = to_json(&fetched, decoder.as_deref()).await?;
+    Ok(respond(&record, &fetched.memory, &connection))
+}
+
+async fn to_json(fetched: &Fetched, decoder: Option<&Decoder>) -> Result<JsonRecord, Reason> {
+    let mut stored = Stored::decode_one(fetched)?;
+    if let Some(decoder) = decoder {
+        let mut decoded = decoder.decode_some(&[&stored.record], &mut Lookups::default()).await;
+        stored.decoded = decoded.pop().map(Box::new);
+    }
+    Ok(stored.to_json())
 }
 
 /// The cursor that moves `group` past the record `id`, or `None` if the group need not move.

@@ -26,7 +26,9 @@ pub(super) async fn read(
 ) -> Result<RecordPage, ApiError> {
     let mut max = page.fetch_size();
     let mut more = true;
-    while more && page.room() > 0 && page.has_budget() {
+    // The start of a fetch that is being repeated.
+    let mut earlier: Vec<Stored> = Vec::new();
+    while more && page.room() > 0 && (page.has_budget() || !earlier.is_empty()) {
         let wait_ms = page.wait_ms();
         let scan = topic.scan(cursor.clone(), max, Scan { span, until: None });
         let fetched = match topic.fetch(Fetch { group: group.clone(), wait_ms, ..scan }).await {
@@ -35,15 +37,24 @@ pub(super) async fn read(
             Err(_) if page.has_progress() => break,
             Err(error) => return Err(error),
         };
-        let records = Stored::decode_all(&fetched)?;
-        let matches: Vec<_> = (0..).zip(&records).filter(|(_, it)| page.filter.matches(&it.record)).collect();
-        if let Some((index, _)) = matches.get(page.room() as usize) {
-            // The cursor is past matches that do not fit. Fetch again, and stop before them.
-            max = *index;
+        let mut records = Stored::decode_all(&fetched)?;
+        for (stored, earlier) in records.iter_mut().zip(std::mem::take(&mut earlier)) {
+            stored.reuse(earlier);
+        }
+        let ready = page.decode(&mut records).await;
+        let matches: Vec<usize> = (0..ready).filter(|index| page.matches(&records[*index])).collect();
+        let fitting = matches.get(page.room() as usize).copied().unwrap_or(ready);
+        if fitting < records.len() {
+            // The cursor is past records that do not fit. Fetch again, and stop before them.
+            max = fitting as u32;
+            records.truncate(fitting);
+            earlier = records;
             continue;
         }
         page.count(&fetched, &records);
-        matches.iter().for_each(|(_, stored)| page.push(stored.to_match()));
+        for index in matches {
+            page.push(records[index].to_match());
+        }
         (cursor, more, max) = (Some(fetched.cursor), fetched.count > 0, page.fetch_size());
     }
     Ok(page.finish(&cursor.unwrap_or_default(), more))

@@ -69,8 +69,12 @@ async fn refill(
     let is_newest_first = frontier.is_newest_first;
     let count = input.fetch_size.min(page.fetch_size()).saturating_add(input.empty_offsets);
     let (window, fetched) = fetch_window(topic, frontier, position, count).await?;
-    let records = Stored::decode_all(&fetched)?;
-    page.count(&fetched, &records);
+    let mut records = Stored::decode_all(&fetched)?;
+    if is_newest_first {
+        records.reverse();
+    }
+    let ready = page.decode(&mut records).await;
+    page.count(&fetched, &records[..ready]);
     let empty = window.end.since(window.start).saturating_sub(records.len() as u64);
     input.empty_offsets = if has_gap(&fetched) { 0 } else { empty.try_into().unwrap_or(u32::MAX) };
     let past_window = if is_newest_first { window.start } else { window.end };
@@ -84,20 +88,17 @@ async fn refill(
     let fitting = WINDOW_BYTES / (bytes / records.len());
     input.fetch_size = (records.len() * WINDOW_GROWTH).min(fitting).max(1) as u32;
 
-    let mut records: Vec<_> = records.iter().map(|stored| (stored.id.offset, stored)).collect();
-    if is_newest_first {
-        records.reverse();
-    }
-    for (offset, stored) in records {
+    for (index, stored) in records.iter().enumerate() {
+        let offset = stored.id.offset;
         let next = if is_newest_first { offset } else { offset.plus(1) };
         let after = Progress { position: SpanPosition { next, ..position }, time: Some(stored.append_time) };
         let before = input.matches.back_mut().map_or(&mut input.progress, |(_, progress)| progress);
-        if !(page.filter.matches(&stored.record) && is_in_span(frontier.layout, position, offset, stored)) {
+        if index < ready && !(page.matches(stored) && is_in_span(frontier.layout, position, offset, stored)) {
             *before = after;
             continue;
         }
         before.time = after.time;
-        if input.matches.len() >= page.room() as usize {
+        if index == ready || input.matches.len() >= page.room() as usize {
             return Ok(());
         }
         input.matches.push_back((stored.to_match(), after));

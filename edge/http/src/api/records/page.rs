@@ -1,5 +1,6 @@
 //! One page of a read: the filter that selects its records, and the limits on its size and on the work for it.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::header;
@@ -8,13 +9,14 @@ use broker::Fetched;
 use broker::budget::Charge;
 use bytes::Bytes;
 use memchr::memmem::Finder;
+use schema::{DecodedRecord, Decoder, Format, Lookups};
 use serde::Serialize;
 use types::RecordId;
 use types::codec::Reader;
 use types::record::Record;
 use utoipa::ToSchema;
 use views::partition::Place;
-use views::record::JsonRecord;
+use views::record::{Decoded, JsonRecord};
 use wire::Reason;
 
 use crate::budget::ConnectionBudget;
@@ -37,6 +39,8 @@ pub(super) struct RecordPage {
     pub(super) scanned_records: u64,
     /// Uncompressed size of the scanned records.
     pub(super) scanned_bytes: u64,
+    /// Scanned records with a key or value that `decode` failed on. The filter saw its raw bytes.
+    pub(super) undecoded_records: u64,
     /// Records that this page passed over because retention deleted them, whatever their key.
     pub(super) expired: u64,
     /// Records that this page passed over because no replica has them intact, whatever their key.
@@ -67,6 +71,16 @@ pub(super) struct Stored {
     pub(super) append_time: u64,
     pub(super) id: RecordId,
     is_fixed: bool,
+    /// What its schemas make of it. A page keeps this only for its matches.
+    pub(super) decoded: Option<Box<DecodedRecord>>,
+    /// Set by [`PageBuilder::decode`].
+    verdict: Option<Verdict>,
+}
+
+#[derive(Clone, Copy)]
+struct Verdict {
+    is_match: bool,
+    is_undecoded: bool,
 }
 
 impl Stored {
@@ -84,6 +98,8 @@ impl Stored {
                     append_time: slice.batch.append_time.0,
                     id,
                     is_fixed: fetched.is_fixed,
+                    decoded: None,
+                    verdict: None,
                 });
             }
         }
@@ -94,25 +110,39 @@ impl Stored {
         Self::decode_all(fetched)?.pop().ok_or(Reason::NoSuchRecord)
     }
 
+    /// Takes over what an earlier fetch of the same record has learned.
+    pub(super) fn reuse(&mut self, earlier: Self) {
+        if self.id == earlier.id {
+            self.decoded = earlier.decoded;
+            self.verdict = earlier.verdict;
+        }
+    }
+
     pub(super) fn to_json(&self) -> JsonRecord {
         let append_time = Some(self.append_time);
         let range = Some(self.id.range.0);
         let place = self.is_fixed.then(|| Place::in_fixed_topic(self.id));
+        let decoded = self.decoded.as_deref();
+        let view =
+            |part: &schema::Decoded| Decoded::boxed(part.id, part.format.map(Format::name), &part.json);
         JsonRecord {
             id: Some(self.id.to_string()),
             partition: place.map(|place| place.partition),
             offset: place.map(|place| place.offset.to_string()),
             append_time,
             range,
+            key_decoded: decoded.and_then(|it| it.key.as_ref()).map(view),
+            value_decoded: decoded.and_then(|it| it.value.as_ref()).map(view),
             ..JsonRecord::from(&self.record)
         }
     }
 
     /// Copies the record, so that a small match does not keep a large batch in memory.
     pub(super) fn to_match(&self) -> Match {
+        let decoded_bytes = self.decoded.as_deref().map_or(0, DecodedRecord::bytes);
         Match {
             json: self.to_json(),
-            bytes: self.record.encoded_len() + RecordId::TEXT_BYTES_MAX + size_of::<Match>(),
+            bytes: self.record.encoded_len() + decoded_bytes + RecordId::TEXT_BYTES_MAX + size_of::<Match>(),
         }
     }
 }
@@ -142,13 +172,20 @@ impl Filter {
         Self { key, field, text: text.map(|text| Box::new(Finder::new(text).into_owned())) }
     }
 
-    pub(super) fn matches(&self, record: &Record) -> bool {
-        let headers = record.headers.iter().flat_map(|header| [&header.name, &header.value]);
-        let mut fields = record.key.iter().chain([&record.value]).chain(headers);
-        (self.key.is_none() || self.key == record.key)
+    fn matches_key(&self, record: &Record) -> bool {
+        self.key.is_none() || self.key == record.key
+    }
+
+    /// Text and fields are looked for in the JSON of a part that has been decoded, instead of its bytes.
+    fn matches(&self, record: &Record, decoded: Option<&DecodedRecord>) -> bool {
+        let key = decoded.and_then(DecodedRecord::key_json).or(record.key.as_deref());
+        let value = decoded.and_then(DecodedRecord::value_json).unwrap_or(&record.value[..]);
+        let headers = record.headers.iter().flat_map(|header| [&header.name[..], &header.value[..]]);
+        let mut fields = key.into_iter().chain([value]).chain(headers);
+        self.matches_key(record)
             && self.text.as_ref().is_none_or(|text| fields.any(|field| text.find(field).is_some()))
             && self.field.as_ref().is_none_or(|(path, equals)| {
-                let found = views::record::field(&record.value, path);
+                let found = views::record::field(value, path);
                 found.is_some() && (equals.is_none() || found == *equals)
             })
     }
@@ -156,7 +193,9 @@ impl Filter {
 
 /// A page that is being filled.
 pub(super) struct PageBuilder<'a> {
-    pub(super) filter: &'a Filter,
+    filter: &'a Filter,
+    decoder: Option<Arc<Decoder>>,
+    lookups: Lookups,
     page: RecordPage,
     limit: u32,
     bytes: usize,
@@ -167,10 +206,20 @@ pub(super) struct PageBuilder<'a> {
 
 impl<'a> PageBuilder<'a> {
     /// With a `wait` above zero, the read is a long poll, which ends at the first fetch that has a match.
-    pub(super) fn new(filter: &'a Filter, limit: u32, wait: Duration) -> Self {
+    pub(super) fn new(filter: &'a Filter, decoder: Option<Arc<Decoder>>, limit: u32, wait: Duration) -> Self {
         let page = RecordPage::default();
         let started = Instant::now();
-        Self { filter, page, limit, bytes: 0, started, wait, has_progress: false }
+        Self {
+            filter,
+            decoder,
+            lookups: Lookups::default(),
+            page,
+            limit,
+            bytes: 0,
+            started,
+            wait,
+            has_progress: false,
+        }
     }
 
     /// How many more records fit.
@@ -192,10 +241,59 @@ impl<'a> PageBuilder<'a> {
 
     /// Whether another fetch may start. The first always may, so that every request makes progress.
     pub(super) fn has_budget(&self) -> bool {
-        let is_spent =
-            self.page.scanned_bytes >= SCAN_BYTES || self.started.elapsed() >= self.wait + SCAN_TIME;
         let is_answered = !self.wait.is_zero() && !self.page.records.is_empty();
-        !(self.has_progress && (is_spent || is_answered))
+        !(self.has_progress && (self.is_spent() || is_answered))
+    }
+
+    fn is_spent(&self) -> bool {
+        self.page.scanned_bytes >= SCAN_BYTES
+            || self.started.elapsed() >= self.wait + SCAN_TIME
+            || self.lookups.are_spent()
+    }
+
+    /// Decodes `records` with their schemas, if the read asks for that. Returns how many of them, from the first on,
+    /// are ready for [`matches`](Self::matches). The page's limits may keep that below all, but not below one.
+    pub(super) async fn decode(&mut self, records: &mut [Stored]) -> usize {
+        let Some(decoder) = self.decoder.clone() else { return records.len() };
+        let mut positions: Vec<usize> = Vec::new();
+        let mut pending: Vec<&Record> = Vec::new();
+        for (position, stored) in records.iter().enumerate() {
+            if stored.verdict.is_none() && self.filter.matches_key(&stored.record) {
+                positions.push(position);
+                pending.push(&stored.record);
+            }
+        }
+        let mut outcomes: Vec<(Verdict, Option<Box<DecodedRecord>>)> = Vec::new();
+        let mut match_count = 0;
+        let mut bytes = self.bytes;
+        while outcomes.len() < pending.len() {
+            let turn = Box::pin(decoder.decode_some(&pending[outcomes.len()..], &mut self.lookups)).await;
+            for decoded in turn {
+                let is_match = self.filter.matches(pending[outcomes.len()], Some(&decoded));
+                let is_undecoded = decoded.parts().any(|part| part.json.is_err());
+                if is_match {
+                    match_count += 1;
+                    bytes += decoded.bytes();
+                }
+                outcomes.push((Verdict { is_match, is_undecoded }, is_match.then(|| Box::new(decoded))));
+            }
+            if match_count > self.room() || bytes >= PAGE_BYTES || self.is_spent() {
+                break;
+            }
+        }
+        let ready = positions.get(outcomes.len()).copied().unwrap_or(records.len());
+        for (position, (verdict, decoded)) in positions.into_iter().zip(outcomes) {
+            records[position].verdict = Some(verdict);
+            records[position].decoded = decoded;
+        }
+        ready
+    }
+
+    pub(super) fn matches(&self, stored: &Stored) -> bool {
+        match stored.verdict {
+            Some(verdict) => verdict.is_match,
+            None => self.filter.matches(&stored.record, None),
+        }
     }
 
     /// How long the next fetch may wait for a record.
@@ -213,6 +311,8 @@ impl<'a> PageBuilder<'a> {
         self.page.scanned_records += records.len() as u64;
         self.page.scanned_bytes +=
             records.iter().map(|stored| stored.record.encoded_len() as u64).sum::<u64>();
+        self.page.undecoded_records +=
+            records.iter().filter(|stored| stored.verdict.is_some_and(|it| it.is_undecoded)).count() as u64;
         self.page.expired += fetched.notices.expired;
         match fetched.lost {
             wire::response::Page::LOST_UNKNOWN => self.page.lost_unknown = true,

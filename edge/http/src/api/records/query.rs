@@ -61,6 +61,8 @@ pub(super) struct RecordQuery {
     pub(super) field: Option<String>,
     /// What `field` must be: a string without its quotes, or other JSON exactly as the record has it.
     pub(super) equals: Option<String>,
+    /// Adds the JSON of the keys and values that name a schema. `contains`, `field` and `equals` then apply to it.
+    pub(super) decode: Option<bool>,
     /// Maximum number of records. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     #[schema(minimum = 1, maximum = 1000)]
@@ -91,6 +93,7 @@ pub(super) struct Read {
     cursor: Option<Bytes>,
     group: Option<Bytes>,
     filter: Filter,
+    decodes: bool,
     limit: u32,
     wait: Duration,
 }
@@ -157,6 +160,7 @@ impl TryFrom<RecordQuery> for Read {
             cursor: query.cursor.map(Bytes::from),
             group: query.group.map(Bytes::from),
             filter: Filter::new(key, query.contains.as_deref(), query.field.map(|path| (path, query.equals))),
+            decodes: query.decode.unwrap_or(false),
             limit,
             wait: Duration::from_millis(wait_ms.into()),
         })
@@ -184,11 +188,12 @@ impl Read {
             return self.run_in_time_order(&mut topic).await;
         }
         let start = self.start_in_log_order(&mut topic).await?;
-        in_log_order::read(&mut topic, start, self.page(self.wait)).await
+        let page = self.page(&topic, self.wait)?;
+        in_log_order::read(&mut topic, start, page).await
     }
 
-    pub(super) fn page(&self, wait: Duration) -> PageBuilder<'_> {
-        PageBuilder::new(&self.filter, self.limit, wait)
+    pub(super) fn page(&self, topic: &Topic, wait: Duration) -> Result<PageBuilder<'_>, ApiError> {
+        Ok(PageBuilder::new(&self.filter, topic.decoder(self.decodes)?, self.limit, wait))
     }
 
     pub(super) async fn start_in_log_order(&self, topic: &mut Topic) -> Result<Start, ApiError> {
@@ -222,7 +227,7 @@ impl Read {
         if cursor.topic != layout.topic {
             return Err(invalid_cursor());
         }
-        let mut page = self.page(Duration::ZERO);
+        let mut page = self.page(topic, Duration::ZERO)?;
         if !cursor.positions.iter().all(is_known) {
             // Only the broker can tell a removed range from an invalid one, and what was unread in it.
             self.select(&layout, &cursor, &times)?;

@@ -53,6 +53,8 @@ pub(super) struct TailQuery {
     field: Option<String>,
     /// What `field` must be: a string without its quotes, or other JSON exactly as the record has it.
     equals: Option<String>,
+    /// Adds the JSON of the keys and values that name a schema. `contains`, `field` and `equals` then apply to it.
+    decode: Option<bool>,
     /// Maximum number of records per event. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<u32>,
@@ -92,6 +94,7 @@ pub(super) async fn tail_records(
         contains,
         field,
         equals,
+        decode,
         limit,
     } = query;
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
@@ -108,6 +111,7 @@ pub(super) async fn tail_records(
         contains,
         field,
         equals,
+        decode,
         limit,
         ..RecordQuery::default()
     })?;
@@ -160,7 +164,8 @@ impl Tail {
 
     async fn poll(&mut self, wait: Duration) -> Result<Option<Event>, ApiError> {
         self.queued.resize(0);
-        let page = in_log_order::read(&mut self.topic, self.start.clone(), self.read.page(wait)).await;
+        let page = self.read.page(&self.topic, wait)?;
+        let page = in_log_order::read(&mut self.topic, self.start.clone(), page).await;
         // Check after the wait, so that no record produced after a revocation is sent.
         self.topic.caller.recheck().await?;
         self.topic.check_access().await?;

@@ -1,10 +1,12 @@
 //! The core requests that reads are made of. The core checks the caller's ACLs on each of them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker::{Fetch, FetchFormat, Fetched, Reply, Request, Scan};
 use bytes::Bytes;
 use client::partitions;
+use schema::Decoder;
 use types::cursor::{Cursor, SpanPosition};
 use types::{Offset, RangeSeq};
 use wire::scan::Layout;
@@ -32,6 +34,15 @@ impl Topic {
         let mut topic = Self { caller, name: Some(name.into()) };
         topic.check_access().await?;
         Ok(topic)
+    }
+
+    /// The node's decoder if `is_wanted`. Fails if the node has none.
+    pub(super) fn decoder(&self, is_wanted: bool) -> Result<Option<Arc<Decoder>>, ApiError> {
+        match &self.caller.shared.decoder {
+            _ if !is_wanted => Ok(None),
+            Some(decoder) => Ok(Some(decoder.clone())),
+            None => Err(ApiError::invalid("decode needs MALACHI_SCHEMA_REGISTRY_URL on this node")),
+        }
     }
 
     /// Waits for the memory in which a page is collected over several fetches.
