@@ -8,7 +8,7 @@ import { Empty, Panel, Status } from "@/components";
 import { plural } from "@/lib/format";
 import { describeScan, RecordList } from "./RecordList";
 import { addPage, keepNewest, NO_RESULTS, TAIL_ROWS } from "./results";
-import { isFiltered, type Filter } from "./view";
+import { isFiltered, useDecode, type Filter } from "./view";
 
 /** Reading sleeps this long per record, so a busy topic slows neither the browser nor the broker. */
 const MS_PER_RECORD = 0.5;
@@ -36,9 +36,13 @@ function useTail(topic: string, filter: Filter, isOn: boolean) {
   const [results, setResults] = useState(NO_RESULTS);
   const [state, setState] = useState<{ name: keyof typeof TONES; error?: unknown }>({ name: "Connecting" });
   const cursor = useRef<string>(undefined);
+  const decode = useDecode();
 
   const stream = useEffectEvent(async (signal: AbortSignal) => {
-    const params = { path: { topic }, query: { ...filter, cursor: cursor.current, limit: TAIL_ROWS } };
+    const params = {
+      path: { topic },
+      query: { ...filter, decode, cursor: cursor.current, limit: TAIL_ROWS },
+    };
     // The plain `fetch` has no timeout.
     const body = await unwrap(
       api.GET("/api/v1/topics/{topic}/records/tail", {

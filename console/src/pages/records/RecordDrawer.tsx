@@ -1,4 +1,4 @@
-import { Button, CopyButton, Drawer, Group, Stack, Text } from "@mantine/core";
+import { Button, CopyButton, Drawer, Group, Stack, Switch, Text } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { memo, useState, type ReactNode } from "react";
 import { useHref, useParams } from "react-router";
@@ -10,8 +10,10 @@ import { offsetPath, partitionPath, recordPath, topicPath, useUrlState } from "@
 import { topicQuery } from "../topics/topicQuery";
 import {
   bytesOf,
+  describeSchema,
   formatJson,
   headersOf,
+  jsonOf,
   keyOf,
   printable,
   sizeOf,
@@ -22,7 +24,7 @@ import {
 import { DeleteKey } from "./DeleteKey";
 import { parsePlace, type Place } from "./place";
 import classes from "./records.module.css";
-import { useView } from "./view";
+import { useDecode, useView } from "./view";
 
 // Laying out more than this would freeze the tab.
 const VALUE_CHARACTERS = 100_000;
@@ -44,10 +46,16 @@ export function LinkedRecord({ topic }: { topic: string }) {
   const [id, setId] = useUrlState("record");
   const [at, setAt] = useUrlState("at");
   const place = parsePlace(at);
+  const decode = useDecode();
   const query = useQuery({
-    queryKey: ["record", topic, id],
+    queryKey: ["record", topic, id, decode],
     queryFn: ({ signal }) =>
-      unwrap(api.GET("/api/v1/topics/{topic}/records/{id}", { params: { path: { topic, id } }, signal })),
+      unwrap(
+        api.GET("/api/v1/topics/{topic}/records/{id}", {
+          params: { path: { topic, id }, query: { decode } },
+          signal,
+        }),
+      ),
     enabled: id !== "",
     meta: { manual: true },
   });
@@ -72,12 +80,13 @@ export function LinkedRecord({ topic }: { topic: string }) {
 function RecordAt(path: Place & { topic: string }) {
   const { topic, partition, offset } = path;
   const isFixed = useQuery(topicQuery(topic)).data?.kind === "fixed";
+  const decode = useDecode();
   const query = useQuery({
-    queryKey: ["record", path],
+    queryKey: ["record", path, decode],
     queryFn: ({ signal }) =>
       unwrap(
         api.GET("/api/v1/topics/{topic}/partitions/{partition}/offsets/{offset}", {
-          params: { path },
+          params: { path, query: { decode } },
           signal,
         }),
       ),
@@ -132,7 +141,7 @@ function Frame({ onClose, children }: { onClose: () => void; children: ReactNode
 }
 
 const Details = memo(function Details({ record }: { record: LogRecord }) {
-  const [, setView] = useView();
+  const [{ raw }, setView] = useView();
   const { topic = "" } = useParams();
   const id = record.id ?? "";
   const [isDeleting, setDeleting] = useState(false);
@@ -141,12 +150,23 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
   // Unlike an offset, an id never names a record of a later topic with the same name.
   const path = recordPath(topic, id);
   const url = location.origin + useHref(path);
-  const [key, value, headers] = [keyOf(record), valueOf(record), headersOf(record)];
+  const [isRaw, setRaw] = useState(false);
+  const decoded: LogRecord = isRaw ? {} : record;
+  const key = jsonOf(decoded.key_decoded) ?? keyOf(record);
+  const stored = valueOf(record);
+  const value = jsonOf(decoded.value_decoded) ?? stored;
+  const headers = headersOf(record);
   const isCut = value.data.length > VALUE_CHARACTERS;
   const json = value.isBinary || isCut ? null : formatJson(value.data);
+  const kind = record.tombstone ? "tombstone" : json ? "JSON" : value.isBinary ? "binary" : "text";
   const field = (content: Content) => printable(content, FIELD_CHARACTERS);
   const showKey = () =>
-    setView({ mode: "newest", key: record.key ?? undefined, key_base64: record.key_base64 ?? undefined });
+    setView({
+      mode: "newest",
+      raw,
+      key: record.key ?? undefined,
+      key_base64: record.key_base64 ?? undefined,
+    });
   return (
     <Stack gap="lg">
       <Facts
@@ -169,7 +189,7 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
           <>
             <Copy value={id}>Copy id</Copy>
             <Copy value={url}>Copy link</Copy>
-            <Action onClick={() => setView({ mode: "oldest", ...(place ?? { from_id: id }) })}>
+            <Action onClick={() => setView({ mode: "oldest", raw, ...(place ?? { from_id: id }) })}>
               Read from here
             </Action>
           </>
@@ -177,9 +197,14 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
       >
         <Link to={path}>{id}</Link>
       </Section>
+      {(jsonOf(record.key_decoded) ?? jsonOf(record.value_decoded)) && (
+        <Switch label="Raw bytes" checked={isRaw} onChange={({ target }) => setRaw(target.checked)} />
+      )}
       {key && (
         <Section
           title="Key"
+          note={describeSchema(decoded.key_decoded)}
+          decodeError={record.key_decoded?.error}
           actions={
             <>
               <Action onClick={showKey}>All records with this key</Action>
@@ -207,10 +232,11 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
       )}
       <Section
         title="Value"
-        note={`${record.tombstone ? "tombstone" : json ? "JSON" : value.isBinary ? "binary" : "text"}, ${formatBytes(sizeOf(value))}${isCut ? ", only the start is shown" : ""}`}
+        decodeError={record.value_decoded?.error}
+        note={`${describeSchema(decoded.value_decoded) ?? kind}, ${formatBytes(sizeOf(stored))}${isCut ? ", only the start is shown" : ""}`}
         actions={
           <>
-            <Copy value={record.value_base64 ?? value.data}>
+            <Copy value={value.isBinary ? btoa(value.data) : value.data}>
               {value.isBinary ? "Copy as base64" : "Copy"}
             </Copy>
             <Action onClick={() => download(value)}>Download</Action>
@@ -231,7 +257,13 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
   );
 });
 
-function Section(props: { title: string; note?: ReactNode; actions?: ReactNode; children: ReactNode }) {
+function Section(props: {
+  title: string;
+  note?: ReactNode;
+  decodeError?: string | null;
+  actions?: ReactNode;
+  children: ReactNode;
+}) {
   return (
     <section aria-label={props.title}>
       <Group gap="xs" mb={6}>
@@ -244,6 +276,11 @@ function Section(props: { title: string; note?: ReactNode; actions?: ReactNode; 
         {props.actions}
       </Group>
       <div className={classes.block}>{props.children}</div>
+      {props.decodeError && (
+        <Text size="sm" mt={6} style={{ overflowWrap: "anywhere" }}>
+          Not decoded: {printable({ data: props.decodeError, isBinary: false }, FIELD_CHARACTERS)}
+        </Text>
+      )}
     </section>
   );
 }

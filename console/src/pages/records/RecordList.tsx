@@ -2,7 +2,7 @@ import { Mark, Table, Text, UnstyledButton } from "@mantine/core";
 import { memo, useState, type ReactNode } from "react";
 import { ErrorNotice, Notice } from "@/components";
 import { formatBytes, plural } from "@/lib/format";
-import { keyOf, printable, sizeOf, valueOf, type Content, type LogRecord } from "./content";
+import { jsonOf, keyOf, printable, sizeOf, valueOf, type Content, type LogRecord } from "./content";
 import { formatExactTime, RecordDrawer } from "./RecordDrawer";
 import classes from "./records.module.css";
 import type { Results } from "./results";
@@ -25,7 +25,7 @@ interface Props {
 /** The records of a scan or a tail, with what is missing from them. */
 export function RecordList({ results, highlight, error, onRetry, empty }: Props) {
   const [opened, setOpened] = useState<LogRecord>();
-  const { rows, expired, lost, lost_unknown } = results;
+  const { rows, expired, lost, lost_unknown, undecoded_records } = results;
   const offsetDigits = Math.max(0, ...rows.map(({ record }) => record.offset?.length ?? 0));
   const hasOffsets = offsetDigits > 0;
   return (
@@ -36,6 +36,12 @@ export function RecordList({ results, highlight, error, onRetry, empty }: Props)
           <Notice tone="bad" title="Records are missing here">
             This read passed over {lost_unknown ? "an unknown number of records" : plural(lost, "record")}{" "}
             that no replica has intact.
+          </Notice>
+        )}
+        {undecoded_records > 0 && (
+          <Notice tone="info">
+            {plural(undecoded_records, "record")} could not be decoded. Such a key or value is shown and
+            searched as raw bytes. Open its record to see why.
           </Notice>
         )}
         {expired > 0 && (
@@ -97,7 +103,7 @@ const RecordRow = memo(function RecordRow({ record, highlight, onOpen }: RowProp
         </UnstyledButton>
       </td>
       <td className={classes.content}>
-        <Preview content={keyOf(record)} highlight={highlight} />
+        <Preview content={jsonOf(record.key_decoded) ?? keyOf(record)} highlight={highlight} />
       </td>
       <td className={classes.content}>
         {record.tombstone ? (
@@ -105,7 +111,7 @@ const RecordRow = memo(function RecordRow({ record, highlight, onOpen }: RowProp
             tombstone
           </Text>
         ) : (
-          <Preview content={value} highlight={highlight} />
+          <Preview content={jsonOf(record.value_decoded) ?? value} highlight={highlight} />
         )}
       </td>
       <td align="right">{formatBytes(sizeOf(value))}</td>

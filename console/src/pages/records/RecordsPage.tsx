@@ -11,13 +11,14 @@ import { ProduceDialog } from "./ProduceDialog";
 import { LinkedRecord } from "./RecordDrawer";
 import { Scan } from "./Scan";
 import { Toolbar } from "./Toolbar";
-import { useView } from "./view";
+import { useDecode, useView } from "./view";
 import { Withheld } from "./Withheld";
 
 export function RecordsPage() {
   const { topic = "" } = useParams();
   const [view, setView] = useView();
-  const { mode, from, from_id, offset, ...filter } = view;
+  const { mode, from, from_id, offset, raw, ...filter } = view;
+  const decode = useDecode();
   // Every navigation starts a new read, even one to the same URL.
   const { key } = useLocation();
   const [isProducing, setProducing] = useState(false);
@@ -55,7 +56,7 @@ export function RecordsPage() {
       ) : mode === "live" ? (
         <LiveTail key={key} topic={topic} filter={filter} onRestart={() => setView(view)} />
       ) : (
-        <Scan key={key} topic={topic} query={{ order: mode, from, from_id, offset, ...filter }} />
+        <Scan key={key} topic={topic} query={{ order: mode, from, from_id, offset, decode, ...filter }} />
       )}
       <LinkedRecord topic={topic} />
       {isGoing && <GoToOffset topic={topic} onClose={() => setGoing(false)} />}

@@ -1,8 +1,9 @@
-import { Button, Group, SegmentedControl, TextInput } from "@mantine/core";
+import { Button, Group, SegmentedControl, Switch, TextInput } from "@mantine/core";
 import { useHotkeys } from "@mantine/hooks";
 import { Braces, KeyRound, Search } from "lucide-react";
 import { useRef, useState, type ReactNode } from "react";
 import { formatTime } from "@/lib/format";
+import { useSession } from "@/session/session";
 import { PartitionInput } from "../topics/PartitionInput";
 import { MODES, type View } from "./view";
 
@@ -15,6 +16,7 @@ interface Props {
 
 /** Applies its fields on Enter and not while typing, because a search can read the entire topic. */
 export function Toolbar({ topic, view, onChange, children }: Props) {
+  const { has_schema_registry } = useSession();
   const applied = JSON.stringify(view);
   const [edits, setEdits] = useState({ applied, view });
   if (edits.applied !== applied) setEdits({ applied, view });
@@ -66,7 +68,18 @@ export function Toolbar({ topic, view, onChange, children }: Props) {
           value={draft.partition}
           onChange={(partition) => setEdits({ applied, view: { ...draft, partition, offset: undefined } })}
         />
-        <Group ml="auto">{children}</Group>
+        <Group ml="auto">
+          {has_schema_registry && (
+            <Switch
+              label="Raw bytes"
+              checked={view.raw ?? false}
+              onChange={({ target }) =>
+                onChange({ ...draft, from: view.from, raw: target.checked || undefined })
+              }
+            />
+          )}
+          {children}
+        </Group>
       </Group>
       <Group align="end" gap="xs" mt="xs">
         <TextInput

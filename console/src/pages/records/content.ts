@@ -20,6 +20,21 @@ export function valueOf({ value, value_base64 }: LogRecord): Content {
   return value_base64 != null ? binary(value_base64) : text(value ?? "");
 }
 
+export type Decoded = Schema<"Decoded"> | null | undefined;
+
+/** The JSON that a schema has made of a key or value, if any. */
+export function jsonOf(decoded: Decoded): Content | null {
+  return decoded?.json != null ? text(decoded.json) : null;
+}
+
+const SCHEMA_TYPES: Record<string, string> = { avro: "Avro", protobuf: "Protobuf", json: "JSON" };
+
+/** "Avro, schema 7" for a key or value that was decoded. */
+export function describeSchema(decoded: Decoded): string | undefined {
+  if (decoded?.json == null) return undefined;
+  return `${SCHEMA_TYPES[decoded.schema_type ?? ""] ?? decoded.schema_type}, schema ${decoded.schema_id}`;
+}
+
 export function headersOf({ headers, headers_base64 }: LogRecord): [Content, Content][] {
   if (headers_base64) return headers_base64.map(([name, value]) => [binary(name), binary(value)]);
   return Array.isArray(headers) ? headers.map(([name, value]) => [text(name), text(value)]) : [];

@@ -1,5 +1,6 @@
 // Which records the page shows. All of it is in the URL, so that a link reproduces the view.
 import { useSearchParams } from "react-router";
+import { useSession } from "@/session/session";
 
 export const MODES = [
   { value: "newest", label: "Newest" },
@@ -25,6 +26,8 @@ export interface View extends Filter {
   from_id?: string;
   /** The offset of `partition` to start at, instead of `from`. Only for oldest first. */
   offset?: string;
+  /** Shows and searches the bytes, even if there is a schema registry. */
+  raw?: true;
 }
 
 export function useView(): [View, (view: View) => void] {
@@ -44,6 +47,7 @@ export function useView(): [View, (view: View) => void] {
       contains: get("contains"),
       field: get("field"),
       equals: get("field") && get("equals"),
+      raw: get("raw") === "true" || undefined,
     },
     (view) =>
       setParams(
@@ -51,6 +55,12 @@ export function useView(): [View, (view: View) => void] {
         { preventScrollReset: true },
       ),
   ];
+}
+
+/** The `decode` parameter of the page's reads. */
+export function useDecode(): true | undefined {
+  const [{ raw }] = useView();
+  return (useSession().has_schema_registry && !raw) || undefined;
 }
 
 export function isFiltered({ key, key_base64, contains, field }: Filter): boolean {
