@@ -196,19 +196,27 @@ impl Vnode {
         }
     }
 
-    /// Lets the offsets that were held since the reset `previous` outlast the latest one, which moved only
-    /// `reset_partition`. Otherwise their transaction would commit without them, and its input be processed twice.
+    /// Lets the held offsets outlast the next reset, which moves only `reset_partition` and begins `reset_epoch`.
+    /// Otherwise their transaction would commit without them, and its input be processed twice.
     pub(super) fn renew_pending_offsets(
         &mut self,
         topic: TopicId,
         group: &GroupName,
-        previous: ResetEpoch,
+        reset_epoch: ResetEpoch,
         reset_partition: u32,
     ) {
-        let reset_epoch = self.last_reset(topic, group);
+        let previous = self.last_reset(topic, group);
         for (key, held) in self.tables.pending_offsets.of(topic, Some(group)) {
             let mut renewed = Row { reset_epoch, ..Row::clone(&held) };
             renewed.changes.offsets.remove(&reset_partition);
+            // The reset forgets the skips that would have stopped these offsets at their commit.
+            for (_, to) in self.skips_since(topic, group, held.reset_epoch) {
+                let partition = to.range.0 as u32;
+                let pending = held.changes.offsets.get(&partition).and_then(Option::as_ref);
+                if pending.is_some_and(|it| it.offset.max(0).cast_unsigned() < to.next.0) {
+                    renewed.changes.offsets.remove(&partition);
+                }
+            }
             if held.reset_epoch >= previous && !renewed.changes.offsets.is_empty() {
                 self.tables.pending_offsets.insert(key, Arc::new(renewed));
             }

@@ -164,13 +164,13 @@ impl Vnode {
     fn reset_partition(&mut self, to: Commit, partition: u32) -> Result<Reply, Refusal> {
         let topic = to.topic;
         let group = GroupName::new(&to.group).map_err(|_| Refusal::InvalidGroup)?;
-        let previous = self.last_reset(topic, &group);
         if !self.is_partial {
             self.count_expired(to, |vnode, to| vnode.writable_tables(topic)?.commit(to))?;
         }
-        let row = self.writable_tables(topic)?.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?;
-        row.resets.record(group.clone(), false);
-        self.renew_pending_offsets(topic, &group, previous, partition);
+        self.writable_tables(topic)?;
+        let next_epoch = ResetEpoch(self.reset_epoch(topic).0.saturating_add(1));
+        self.renew_pending_offsets(topic, &group, next_epoch, partition);
+        self.tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets.record(group, false);
         Ok(Reply::GroupReset)
     }
 }

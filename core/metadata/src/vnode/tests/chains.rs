@@ -231,6 +231,35 @@ fn first_growth_restricts_every_kind_of_position_to_partition_0() {
 }
 
 #[test]
+fn reset_of_another_partition_does_not_let_a_held_offset_undo_a_skip() {
+    let group = types::GroupName::new(b"g").unwrap();
+    let commit = |positions: Vec<SpanPosition>| Commit::new(TOPIC, "g".into(), positions, WallTime(1));
+    for (held, expected) in [(3, 4), (5, 5)] {
+        let transaction = |step: OffsetsStep| {
+            let changes = OffsetChanges {
+                order: CommitOrder { coordinator_epoch: 1, sequence: 1 },
+                offsets: [(0, Some(CommittedOffset::new(held)))].into(),
+                replaces: None,
+                partitions_seen: 2,
+                transaction: Some((TransactionKey { producer: types::ProducerId(1), number: 1 }, step)),
+            };
+            Command::CommitPositions {
+                commits: vec![Commit { kafka: Some(changes.into()), ..commit(Vec::new()) }],
+            }
+        };
+        let vnode = &mut fixed(2);
+        write(vnode, ROOT, 5, 1);
+        apply(vnode, transaction(OffsetsStep::Hold("ann".into())));
+        let skip = SkipRecord::new((TOPIC, group.clone()), &[], span_position(0, 1, 4), WallTime(1));
+        apply(vnode, Command::SkipRecord(skip));
+        let other = vnode.chain(TOPIC, 1).unwrap().position_at(0);
+        apply(vnode, Command::ResetGroup(commit(vec![other])));
+        apply(vnode, transaction(OffsetsStep::Commit));
+        assert_eq!(vnode.positions(TOPIC, &group)[0], span_position(0, 1, expected));
+    }
+}
+
+#[test]
 fn fixed_topic_only_grows() {
     let vnode = &mut fixed(3);
     for command in [Command::ForceSplit { range: ROOT }, Command::MergeRanges { a: ROOT, b: id(1) }, UNMARK] {
