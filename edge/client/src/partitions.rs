@@ -47,9 +47,15 @@ pub async fn list<B: Requester>(broker: &mut B, topic: &str) -> Result<Partition
 }
 
 /// The partitions whose newest records a read may miss, because they follow the start of an open transaction.
+/// Fails if that is unknown for any partition.
 pub async fn unstable<B: Requester>(broker: &mut B, topic: &str) -> Result<Vec<u32>, B::Error> {
     let all = list(broker, topic).await?;
-    Ok(all.partitions.iter().filter(|row| row.stable_end != row.end).map(|row| row.partition).collect())
+    unstable_among(&all.partitions).ok_or_else(|| B::refusal(Reason::Unavailable))
+}
+
+fn unstable_among(rows: &[PartitionInfo]) -> Option<Vec<u32>> {
+    let unstable = rows.iter().filter(|row| row.stable_end != row.end).map(|row| row.partition);
+    rows.iter().all(|row| row.end.is_some()).then(|| unstable.collect())
 }
 
 /// Checks that a fixed topic has this partition, and that `offset` is retained or is the partition's end.
@@ -140,6 +146,23 @@ fn not_written(partition: u32, offset: u64, end: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partition_with_an_unknown_end_does_not_pass_for_stable() {
+        let unstable = |stable_end, end| {
+            unstable_among(&[PartitionInfo {
+                partition: 3,
+                start: 0,
+                end,
+                stable_end,
+                leader: None,
+                replicas: Vec::new(),
+            }])
+        };
+        assert_eq!(unstable(Some(2), Some(2)), Some(Vec::new()));
+        assert_eq!(unstable(Some(1), Some(2)), Some(vec![3]));
+        assert_eq!(unstable(None, None), None);
+    }
 
     #[test]
     fn each_side_of_each_bound_has_its_explanation() {
