@@ -96,7 +96,6 @@ fn is_missing_for_kafka(meta: &Catalog, needs: kafka::Needs<'_>) -> bool {
         || writes && (topic.is_importing() || !topic.can_be_fixed())
         || needs.id.is_some_and(|meant| meant != id)
         || needs.stable && topic.can_split()
-        || needs.confirmed
         || needs.importing.is_some_and(|source| !(topic.is_importing() && topic.comes_from(source)))
         || needs.partition.is_some_and(|partition| partition as usize >= topic.partition_count())
 }

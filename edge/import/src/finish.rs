@@ -160,7 +160,15 @@ pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Vec
     }
     expiry::check(losses, options.allow_expiry || options.dry_run, warn)?;
     for Promoted { name, import, .. } in topics.iter().filter(|_| !options.dry_run) {
-        client.import(name, &import.source).finish().await.map_err(cannot("open the topic", name))?;
+        let Err(error) = client.import(name, &import.source).finish().await else { continue };
+        // A partition that is unavailable cannot be fenced. That must not keep the other topics closed.
+        let stored = describe(client, name).await?.and_then(|stored| stored.import);
+        if !stored.is_some_and(|import| import.is_finished) {
+            return Err(cannot("open the topic", name)(error));
+        }
+        warn(format!(
+            "topic {name:?} is open, but an importer's last records may still appear in it: {error}"
+        ));
     }
     Ok(topics)
 }

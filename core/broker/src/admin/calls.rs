@@ -10,6 +10,7 @@ use super::Admin;
 use super::job::Job;
 use super::kafka::native_members::FindMembers;
 use super::overview::group_states::AskFigures;
+use super::promotion::{FenceImporter, ListFenced};
 use crate::api::event::CallId;
 use crate::context::Context;
 use crate::jobs::calls::{Call, serve};
@@ -27,6 +28,8 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
             serve::<super::transactions::FindWithheld>(job, body).await
         }
         super::trash::LacksRoom::KIND => serve::<super::trash::LacksRoom>(job, body).await,
+        FenceImporter::KIND => serve::<FenceImporter>(job, body).await,
+        ListFenced::KIND => serve::<ListFenced>(job, body).await,
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,

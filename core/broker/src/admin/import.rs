@@ -76,7 +76,8 @@ impl Admin {
                 PENDING
             }
             Op::Step(Step::Finish) => {
-                topics::propose(ctx, id, &Command::FinishImport { topic: found?.0 }, TopicChange::Configure)
+                let (topic, _) = found?;
+                self.serve(id, move |job| super::promotion::promote(job, topic))
             }
             Op::Step(Step::Grow { total }) => {
                 let command =

@@ -30,6 +30,7 @@ mod page;
 mod policies;
 mod policy_purge;
 mod preview;
+mod promotion;
 mod quotas;
 mod raft_status;
 mod ring;

@@ -291,7 +291,7 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
     }
 }
 
-fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
+pub(super) fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
     match error {
         ProposalError::Refused(Refusal::InvalidSettings) => Reason::InvalidTopicSetting,
         ProposalError::Refused(Refusal::TopicLimit) => Reason::TooManyTopics,

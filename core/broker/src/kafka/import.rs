@@ -82,12 +82,7 @@ fn start(
         }
         Op::Step(Step::Trim { starts }) if can_trim => {
             let partitions = (0..).zip(starts.iter().map(|start| Some(start.0))).collect();
-            fetches.on_request(
-                deps,
-                id,
-                session,
-                fetch::Request::DeleteRecords { topic: request.topic, partitions },
-            );
+            fetches.trim_import(deps, (id, session), topic, partitions);
         }
         Op::Step(Step::Trim { .. }) => deps.ctx.reply(id, Ok(Payload::Empty)),
         Op::Step(_) => return Err(Reason::UnknownApiKey),

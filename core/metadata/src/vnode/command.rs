@@ -40,6 +40,8 @@ pub enum Command {
         changes: types::settings::Changes,
         now: types::WallTime,
     } = 153,
+    /// Like `TrimRanges`, unless the import is finished.
+    TrimImport { topic: TopicId, starts: Vec<(RangeSeq, types::Offset)> } = 154,
     /// Changes some of a topic's own settings. With a `basis`, only while that is the topic's `limits_digest`.
     Configure { topic: TopicId, changes: types::settings::Changes, basis: Option<u64> } = 27,
     /// Makes the topic leave the location, whatever its policy says.

@@ -6,7 +6,7 @@
 use types::codec::Codec;
 use types::mirror::{Progress, Report};
 use types::settings::Changes;
-use types::{TopicId, WallTime};
+use types::{Offset, RangeSeq, TopicId, WallTime};
 
 use super::tables::Tables;
 use super::{Attribution, Life, Refusal, Reply, Topic};
@@ -58,6 +58,15 @@ impl Tables {
             return Ok(Reply::TopicAltered);
         }
         self.grow(id, total.into(), by, Vec::new())
+    }
+
+    pub(super) fn trim_import(
+        &mut self,
+        id: TopicId,
+        starts: &[(RangeSeq, Offset)],
+    ) -> Result<Reply, Refusal> {
+        self.topics.get(id).ok_or(Refusal::NoSuchTopic)?.mirror().ok_or(Refusal::NotImporting)?;
+        self.trim_ranges(id, starts)
     }
 
     pub(super) fn report_import(

@@ -289,6 +289,7 @@ impl Vnode {
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
             }
             Command::FinishImport { topic } => self.writable_tables(topic)?.finish_import(topic),
+            Command::TrimImport { topic, starts } => self.writable_tables(topic)?.trim_import(topic, &starts),
             Command::GrowImport { topic, total, by } => {
                 self.writable_tables(topic)?.grow_import(topic, total, by)
             }

@@ -65,6 +65,7 @@ impl Command {
             | Self::MakeFixed { topic, .. }
             | Self::MakeElastic { topic }
             | Self::AddPartitions { topic, .. }
+            | Self::TrimImport { topic, .. }
             | Self::TrimRanges { topic, .. }
             | Self::BeginReplay { topic, .. } => Scope::Client(*topic),
             Self::SplitRange { range } | Self::ForceSplit { range } | Self::MergeRanges { a: range, .. } => {

@@ -49,6 +49,8 @@ pub(super) struct Lookup {
 #[derive(Debug)]
 pub(super) enum Change {
     Delete(Vec<Option<u64>>),
+    /// Has no effect once the import is finished.
+    DeleteImported(Vec<Option<u64>>),
     Replay(Vec<u64>),
 }
 
@@ -240,7 +242,7 @@ impl Lookup {
             .map(|(result, (partition, _))| Some((*partition, (*result).ok()??.offset, result)));
         let command = match &self.change {
             None => None,
-            Some(Change::Delete(offsets)) => {
+            Some(Change::Delete(offsets) | Change::DeleteImported(offsets)) => {
                 let mut starts = Vec::new();
                 for (found, below) in ends.zip(offsets) {
                     let Some((partition, end, result)) = found else { continue };
@@ -249,7 +251,11 @@ impl Lookup {
                         Err(error) => *result = Err(error),
                     }
                 }
-                (!starts.is_empty()).then_some(Command::TrimRanges { topic, starts })
+                match self.change {
+                    _ if starts.is_empty() => None,
+                    Some(Change::DeleteImported(_)) => Some(Command::TrimImport { topic, starts }),
+                    _ => Some(Command::TrimRanges { topic, starts }),
+                }
             }
             Some(Change::Replay(starts)) => {
                 let partitions = Vec::from_iter(ends.zip(starts).filter_map(|(found, &start)| {
@@ -277,7 +283,7 @@ impl Lookup {
         for (result, (partition, _)) in self.results.iter_mut().zip(&self.targets) {
             if !succeeded {
                 *result = result.and(Err(Error::Unavailable));
-            } else if matches!(self.change, Some(Change::Delete(_))) {
+            } else if matches!(self.change, Some(Change::Delete(_) | Change::DeleteImported(_))) {
                 let chain = topic.chain(*partition).ok_or(Error::Unavailable);
                 *result = result.and(chain).and_then(|chain| listed(start_of(topic, chain)));
             }

@@ -131,6 +131,18 @@ impl Fetches {
         self.lookups.insert(id, Box::new(lookup));
     }
 
+    /// DeleteRecords for an importer.
+    pub(super) fn trim_import(
+        &mut self,
+        deps: &mut Deps<'_>,
+        (id, session): (RequestId, &Session),
+        topic: TopicId,
+        partitions: Vec<(u32, Option<u64>)>,
+    ) {
+        let lookup = Lookup::start_change(deps, (id, session), topic, partitions, Change::DeleteImported);
+        self.lookups.insert(id, Box::new(lookup));
+    }
+
     pub(crate) fn on_read(
         &mut self,
         deps: &mut Deps<'_>,

@@ -149,8 +149,7 @@ fn retries_and_a_failover_store_each_record_once() {
             _ => matches!(message, Message::AppendReply(_)),
         });
         let lost = cluster.nodes[node].send(append(3..9, &[&[4], &[6, 7]]));
-        // A timer releases it from its read barrier.
-        cluster.advance(Duration::from_millis(60));
+        cluster.deliver_all();
         cluster.isolate(primary);
         cluster.release();
         assert!(matches!(cluster.await_reply(node, lost), Reply::Failed(it) if it.is_retriable()));
@@ -239,20 +238,69 @@ fn retention_waits_for_the_finish_and_compaction_does_not() {
     }
 }
 
-#[test]
-fn node_that_has_missed_the_finish_takes_no_records_from_the_importer() {
+/// A mirror with one record. Returns its primary, the vnode's leader and the third node.
+fn with_three_roles() -> (Cluster, [usize; 3]) {
     let mut cluster = begin(Cluster::with_nodes(3), &[]);
-    let leader = cluster.leader(FIRST_VNODE).unwrap();
-    let stale = (leader + 1) % 3;
-    assert_eq!(cluster.call(stale, append(0..1, &[&[0]])), produced(1));
+    assert_eq!(cluster.call(0, append(0..1, &[&[0]])), produced(1));
+    let primary = forwarding::primary(&mut cluster, "t");
+    let leader = (primary + 1) % 3;
+    for group in [CLUSTER, FIRST_VNODE] {
+        super::races::make_leader(&mut cluster, group, leader);
+    }
+    (cluster, [primary, leader, (primary + 2) % 3])
+}
+
+#[test]
+fn append_that_reaches_its_primary_after_the_finish_is_refused() {
+    let (mut cluster, [_, leader, other]) = with_three_roles();
+    cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
+    let late = cluster.nodes[other].send(append(1..2, &[&[1]]));
+    cluster.deliver_all();
+    assert_eq!(cluster.call(leader, step(Step::Finish)), Reply::DONE);
+    cluster.release();
+    assert_eq!(cluster.await_reply(other, late), failed(Reason::OutOfOrder));
+    assert_eq!(end(&mut cluster, leader), 1);
+}
+
+#[test]
+fn finish_waits_for_an_append_that_is_being_replicated() {
+    let (mut cluster, [primary, leader, _]) = with_three_roles();
+    cluster.hold(|_, _, message| matches!(message, Message::Replica(_)));
+    cluster.nodes[primary].send(append(1..2, &[&[1]]));
+    cluster.deliver_all();
+    let finish = cluster.nodes[leader].send(step(Step::Finish));
+    cluster.advance(Duration::from_millis(500));
+    assert!(cluster.nodes[leader].reply(finish).is_none());
+    cluster.release();
+    assert_eq!(cluster.await_reply(leader, finish), Reply::DONE);
+    assert_eq!(end(&mut cluster, leader), 2);
+}
+
+#[test]
+fn primary_that_misses_the_finish_loses_its_segment() {
+    let (mut cluster, [primary, leader, _]) = with_three_roles();
     cluster.hold(move |_, to, message| {
-        to == stale && matches!(message, Message::Raft(_) | Message::RaftBulk(_))
+        to == primary && matches!(message, Message::Raft(_) | Message::RaftBulk(_))
     });
     assert_eq!(cluster.call(leader, step(Step::Finish)), Reply::DONE);
-    assert!(matches!(cluster.call(stale, append(1..2, &[&[1]])), Reply::Failed(_)));
+    let late = cluster.nodes[primary].send(append(1..2, &[&[1]]));
+    cluster.advance(Duration::from_millis(500));
     cluster.release();
+    assert!(matches!(cluster.await_reply(primary, late), Reply::Failed(_)));
     cluster.advance(Duration::from_secs(10));
     assert_eq!(end(&mut cluster, leader), 1);
+}
+
+#[test]
+fn trim_that_is_proposed_after_the_finish_deletes_nothing() {
+    let (mut cluster, [_, leader, other]) = with_three_roles();
+    cluster.hold(move |from, _, message| from == other && matches!(message, Message::Propose(_)));
+    let late = cluster.nodes[other].send(step(Step::Trim { starts: vec![Offset(START + 1)] }));
+    cluster.wait_until("the trim is proposed", |it| !it.held.is_empty());
+    assert_eq!(cluster.call(leader, step(Step::Finish)), Reply::DONE);
+    cluster.release();
+    cluster.await_reply(other, late);
+    assert_eq!(values(&mut cluster), ["0"]);
 }
 
 #[test]

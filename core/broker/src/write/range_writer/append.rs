@@ -123,6 +123,12 @@ impl RangeWriter {
         if set.lacks_replicas(env.ctx.rt.now, replicas_min) {
             return env.complete(&request, Err(Error::NotEnoughReplicas));
         }
+        // The importer then asks for the topic's state, and learns of the finish.
+        if request.records.import.is_some()
+            && !env.ctx.meta.stored(self.id.topic).is_some_and(|topic| topic.is_importing())
+        {
+            return env.complete(&request, Err(Error::OutOfOrder));
+        }
         // This alone makes an importer's retries, and a second importer, harmless.
         if request.records.import.as_ref().is_some_and(|it| it.base != self.state.expect_open().appended_end)
         {

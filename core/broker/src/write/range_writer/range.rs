@@ -124,6 +124,16 @@ pub(crate) struct PendingAppend {
     pub(crate) records: Records,
 }
 
+impl OpenSegment {
+    /// No imported batch follows a producer's, so the first uncommitted one tells.
+    pub(crate) fn has_committed_all_imports(&self) -> bool {
+        match self.in_flight.front() {
+            Some(first) => first.records.import.is_none() && first.batch.base <= self.committed_end,
+            None => self.committed_end == self.appended_end,
+        }
+    }
+}
+
 impl PendingAppend {
     pub(crate) fn bytes(&self) -> usize {
         self.records.uncompressed_len()

@@ -44,8 +44,6 @@ impl Request {
         Needs {
             leader: matches!(self.op, Op::Step(_)),
             importing: Some(&self.source),
-            // A node that has missed the finish would let the importer change a promoted topic.
-            confirmed: matches!(self.op, Op::Append(..) | Op::Step(Step::Trim { .. })),
             fresh: Metadata::Topic,
             ..needs
         }

@@ -128,8 +128,6 @@ pub struct Needs<'a> {
     pub stable: bool,
     /// With `existing`, does the same unless the topic is being imported from this source.
     pub importing: Option<&'a str>,
-    /// With `existing`, does the same in any case.
-    pub confirmed: bool,
     /// As in the [needs of any request](crate::api::needs::Needs). Only administrative requests wait for these two.
     pub fresh: Metadata<'a>,
     pub reported: Metadata<'a>,

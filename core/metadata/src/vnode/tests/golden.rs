@@ -222,6 +222,7 @@ fn other_commands() -> Vec<Command> {
         Report { caught_up_at: Some(WallTime(2)), checkpoint_at: Some(WallTime(1)), stop: Some(stop) };
     let mut commands = vec![
         Command::FinishImport { topic },
+        Command::TrimImport { topic, starts: vec![(types::RangeSeq(1), Offset(9))] },
         Command::GrowImport { topic, total: 5, by: by_ann() },
         Command::ReportImport { topic, report: Box::new(report), changes: [].into(), now: WallTime(4) },
         Command::Configure {

@@ -183,7 +183,8 @@ fn commands_of_an_importer_apply_only_until_the_finish() {
     let report =
         Box::new(types::mirror::Report { caught_up_at: Some(now), checkpoint_at: Some(now), stop: None });
     let report = Command::ReportImport { topic: TOPIC, report, changes: [].into(), now };
-    for command in [&grow(3), &grow(3), &report] {
+    let trim = Command::TrimImport { topic: TOPIC, starts: Vec::new() };
+    for command in [&grow(3), &grow(3), &report, &trim] {
         run(&mut vnode, command);
     }
     assert_refused(&mut vnode, &grow(u32::MAX), Refusal::InvalidPartitions);
@@ -194,6 +195,7 @@ fn commands_of_an_importer_apply_only_until_the_finish() {
     run(&mut vnode, &Command::FinishImport { topic: TOPIC });
     assert_refused(&mut vnode, &grow(4), Refusal::NotImporting);
     assert_refused(&mut vnode, &report, Refusal::NotImporting);
+    assert_refused(&mut vnode, &trim, Refusal::NotImporting);
     assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()), Ok(vnode));
 }
 

@@ -173,6 +173,7 @@ impl Model {
             | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }
             | Command::Compact { .. }
+            | Command::TrimImport { .. }
             | Command::TrimRanges { .. }
             | Command::BeginReplay { .. }
             | Command::OpenLedger { .. }

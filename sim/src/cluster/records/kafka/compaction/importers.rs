@@ -3,7 +3,7 @@
 //!
 //! - IMPORT-END: the checkpoint is never below an acknowledged append.
 //! - IMPORT-READ: the copy has exactly the source's records, at their offsets. Only a successor removes one.
-//! - IMPORT-PROMOTE: no producer appends before the promotion, and no importer's later request changes anything.
+//! - IMPORT-PROMOTE: no producer appends before the promotion, and no importer changes anything after it.
 
 use broker::{Dispatch, FetchFormat, Produce, Reply, Request};
 use bytes::BytesMut;
@@ -37,6 +37,8 @@ pub(super) struct Importers {
     sent: u64,
     is_compacted: bool,
     promotion: Promotion,
+    /// The first end that was read after the promotion.
+    final_end: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,6 +130,12 @@ impl Importers {
             }
             Some(Done(Payload::Import(Response::Offsets(ends)))) => {
                 ensure(ends[0] >= it.floor, "IMPORT-END", || format!("{it:?} gets the checkpoint {ends:?}"))?;
+                if it.is_late {
+                    let first = *self.final_end.get_or_insert(ends[0]);
+                    ensure(ends[0] == first, "IMPORT-PROMOTE", || {
+                        format!("the end {first} became {ends:?}")
+                    })?;
+                }
                 it.next = Some(ends[0]);
             }
             Some(Done(Payload::Import(Response::Batches { next, batches }))) => {

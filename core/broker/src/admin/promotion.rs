@@ -1,0 +1,123 @@
+//! Finishes an import, and acknowledges that only once no append of an importer can still take effect.
+//!
+//! A primary appends without Raft, so the committed entry alone does not stop it. One that has applied the entry
+//! refuses the importer, and it opens a later segment only after that. This leaves the segments that were active. Each
+//! is fenced once its primary knows of the finish and has committed the importer's last batch, or once it is sealed.
+//!
+//! Producers need not wait. An imported batch is stored only at its own offset, so none can follow theirs.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use metadata::vnode::Command;
+use types::collections::{SortedMap, SortedSet};
+use types::{Codec, NodeId, SegmentId, TopicId};
+use wire::{Payload, Reason};
+
+use super::job::Job;
+use super::{Admin, Deps, Outcome, ready, topics};
+use crate::api::action::SealCause;
+use crate::context::Context;
+use crate::jobs::calls::Call;
+use crate::metadata::retriable_if_stale;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::admin::TopicChange;
+
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a primary has to confirm before its segments fail over.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+pub(super) async fn promote(job: Job, topic: TopicId) -> Outcome {
+    let result = job.propose(Command::FinishImport { topic }).await;
+    result.map_err(|error| retriable_if_stale(topics::reason(&TopicChange::Configure, error)))?;
+    // The topic is open now, so no later failure may claim that nothing has changed.
+    let vnode = job.with(move |ctx| ctx.meta.owner_of(topic)).await.ok_or(Reason::Timeout)?;
+    match job.call_leader(vnode, FenceImporter { topic }, WAIT_MAX + 2 * CONFIRM_TIMEOUT).await {
+        Some((_, true)) => ready(Payload::Empty),
+        Some((_, false)) | None => Err(Reason::Timeout),
+    }
+}
+
+/// Asks the vnode's leader, which runs the failovers. It replies whether every segment is fenced.
+#[derive(Debug, Codec)]
+pub(super) struct FenceImporter {
+    topic: TopicId,
+}
+
+impl Call for FenceImporter {
+    const KIND: u8 = 160;
+    type Host = Admin;
+    type Reply = bool;
+
+    async fn serve(self, job: &Job) -> bool {
+        fence(job, self.topic).await.is_some()
+    }
+}
+
+/// `None` if the time runs out, or if this node's rows are missing or older than the finish.
+async fn fence(job: &Job, topic: TopicId) -> Option<()> {
+    let since = job.with(|ctx| ctx.rt.now).await;
+    let mut unfenced = job.with(move |ctx| active_segments(ctx, topic)).await?;
+    loop {
+        let primaries: SortedSet<NodeId> = unfenced.values().copied().collect();
+        let calls = primaries.into_iter().map(|node| job.call(node, ListFenced { topic }, CONFIRM_TIMEOUT));
+        for segment in join_all(calls).await.into_iter().flatten().flatten() {
+            unfenced.remove(&segment);
+        }
+        let active = job.with(move |ctx| active_segments(ctx, topic)).await?;
+        unfenced.retain(|segment, _| active.contains_key(segment));
+        if unfenced.is_empty() {
+            return Some(());
+        }
+        let waited = job.with(move |ctx| ctx.rt.now.since(since)).await;
+        if waited >= WAIT_MAX {
+            return None;
+        }
+        if waited >= CONFIRM_TIMEOUT {
+            let segments = Vec::from_iter(unfenced.keys().copied());
+            job.with(move |ctx| fail_over(ctx, topic, &segments)).await;
+        }
+        job.sleep(RETRY_PAUSE.max(waited / 8)).await;
+    }
+}
+
+/// Each with its primary. `None` unless this node knows that the import is finished.
+fn active_segments(ctx: &Context, topic: TopicId) -> Option<SortedMap<SegmentId, NodeId>> {
+    if !ctx.serves_topic(topic) || ctx.meta.stored(topic)?.is_importing() {
+        return None;
+    }
+    let active = ctx.meta.state_for(topic).active_segments_of(topic);
+    Some(active.map(|(id, segment)| (id, segment.replicas[0])).collect())
+}
+
+fn fail_over(ctx: &mut Context, topic: TopicId, segments: &[SegmentId]) {
+    if ctx.raft.topic_leadership(&ctx.meta, topic).is_some() {
+        for segment in segments {
+            ctx.emit(InternalEvent::FailoverNeeded(*segment, SealCause::PrimaryLost));
+        }
+    }
+}
+
+/// Asks a primary for those of its open segments that an importer can no longer change.
+#[derive(Debug, Codec)]
+pub(super) struct ListFenced {
+    topic: TopicId,
+}
+
+impl Call for ListFenced {
+    const KIND: u8 = 161;
+    type Host = Admin;
+    type Reply = Vec<SegmentId>;
+
+    async fn serve(self, job: &Job) -> Vec<SegmentId> {
+        let topic = self.topic;
+        job.with_env(move |env| fenced_segments(&env.deps, topic)).await
+    }
+}
+
+fn fenced_segments(deps: &Deps<'_>, topic: TopicId) -> Vec<SegmentId> {
+    let active = active_segments(deps.ctx, topic).unwrap_or_default();
+    let open = active.keys().filter_map(|segment| deps.writer.range(segment.range)?.open());
+    open.filter(|open| open.has_committed_all_imports()).map(|open| open.segment).collect()
+}
