@@ -200,7 +200,7 @@ impl Evidence<'_> {
              `malachi transaction abort`",
             self.view.ctx.meta.topic_display_name(self.key.topic)
         );
-        Cause::waiting("blocked", text, next).since(blocked_ms.map(Duration::from_millis))
+        Cause::waiting("blocked", text + &self.forecast(), next).since(blocked_ms.map(Duration::from_millis))
     }
 
     fn rebalance(&self, facts: &mut Facts) -> Option<Cause> {

@@ -35,8 +35,8 @@ use crate::groups::skip::overlap;
 use crate::metadata::{Catalog, retention_rules};
 use crate::native::positions;
 use crate::payload;
-use crate::read::Stable;
 use crate::read::high_watermark::locate::Location;
+use crate::read::{Stable, Withheld};
 use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::groups::{
@@ -620,6 +620,8 @@ impl Measurement {
             let trend = movement.troubled.get(&row.backlog.range).copied();
             let withheld = row.backlog.withheld;
             let waiting_since = withheld.filter(|_| row.records() == 0).map(|withheld| withheld.by.since);
+            let held_for = self.seen.held_up.get(&row.backlog.range);
+            let is_blocked = held_for.is_some_and(|age| *age >= ctx.rt.config.lag.stall_after);
             RangeLag {
                 range: row.backlog.range.0,
                 records: row.records() + row.backlog.withheld_offsets(),
@@ -627,7 +629,7 @@ impl Measurement {
                     && withheld.is_none()
                     && (!self.is_sparse || row.backlog.full_records() == 0),
                 oldest_ms: row.oldest.or(waiting_since).map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
-                retention_headroom_ms: (row.records() > 0)
+                retention_headroom_ms: (row.records() > 0 || is_blocked)
                     .then(|| self.headroom(ctx, row, share, trend))
                     .flatten(),
             }
@@ -655,7 +657,13 @@ impl Measurement {
         let id = RangeId { topic: self.key.topic, seq: row.backlog.range };
         let topic = self.key.topic;
         let commit_rate = trend.map(|rates| rates.commit).or(share);
-        let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
+        let consumer = match row.backlog.withheld.filter(|_| row.records() == 0) {
+            // Retention does not wait for an open transaction.
+            Some(Withheld { from, offsets, .. }) => {
+                Consumer { next: from, end: from.plus(offsets), commit_rate: None }
+            }
+            None => Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate },
+        };
         let bounds = retention_rules::retention_bounds(&ctx.meta, topic);
         let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.range_bytes() };
         let vnode = ctx.meta.resolve(topic).ok()?.vnode();

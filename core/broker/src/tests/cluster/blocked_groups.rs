@@ -121,3 +121,21 @@ fn group_that_reads_uncommitted_records_has_an_ordinary_lag() {
     let progress = progress(&mut cluster, 0);
     assert_eq!((progress.lag, progress.withheld), (2, 0));
 }
+
+#[test]
+fn withheld_records_have_a_retention_forecast_once_they_block_the_group() {
+    let (mut cluster, _) = held_up();
+    let limit = crate::tests::settings::set(wire::request::ConfigScope::Cluster, "retention.ms", "3600000");
+    assert!(matches!(cluster.call(0, limit), Reply::Ok(_)));
+    for (seconds, state, has_forecast) in [(20, GroupState::CaughtUp, false), (25, GroupState::Blocked, true)]
+    {
+        cluster.advance(Duration::from_secs(seconds));
+        let leader = cluster.leader(FIRST_VNODE).unwrap();
+        let swept = cluster.nodes[leader].node.group_lags().groups[0].clone();
+        assert_eq!(swept.progress.state, state);
+        // The metric takes the first, and `doctor` the second.
+        for headroom in [swept.lag.retention_headroom_ms, swept.progress.retention_headroom_ms] {
+            assert_eq!(headroom.is_some(), has_forecast, "{swept:?}");
+        }
+    }
+}
