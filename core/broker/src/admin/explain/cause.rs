@@ -56,9 +56,8 @@ impl Cause {
         Self { next_step, ..self }
     }
 
-    /// Reports the same cause as one that does not resolve by itself.
-    pub(super) fn lasting(self) -> Self {
-        Self { verdict: Verdict::Stalled, ..self }
+    pub(super) fn with_verdict(self, verdict: Verdict) -> Self {
+        Self { verdict, ..self }
     }
 
     pub(super) fn text(&self) -> &str {

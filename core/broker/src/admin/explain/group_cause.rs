@@ -1,13 +1,13 @@
 //! The verdict and cause of `explain group`.
 //!
 //! The verdict is the group's measured state. Members, streams and protocols only tell why a group is stalled or
-//! cannot be judged yet. The exceptions are faults that no rate shows, such as records that are read twice.
+//! cannot be judged yet. A group has no state only if it does not exist, or if no coordinator can measure it.
 
 use std::time::Duration;
 
 use types::cursor::SpanPosition;
 use types::{RangeId, VnodeId};
-use wire::response::{GroupProgress, GroupState};
+use wire::response::{GroupProgress, GroupState, Verdict};
 
 use super::cause::{Cause, Facts, join_names};
 use super::gaps::cause_of_stopped_reads;
@@ -33,10 +33,12 @@ pub(super) struct Evidence<'a> {
 
 impl Evidence<'_> {
     pub(super) fn cause(&self, facts: &mut Facts) -> Cause {
-        if let Some(cause) = self.cause_of_no_coordinator() {
+        if let Some(cause) = self.cause_of_no_coordinator().or_else(|| self.cause_of_no_group()) {
+            facts.retain(|(name, _)| *name != "state");
             return cause;
         }
-        let cause = self.fault().unwrap_or_else(|| match self.measured.assessment.movement {
+        let fault = self.stopped_reads(facts).or_else(|| self.fault());
+        let cause = fault.unwrap_or_else(|| match self.measured.assessment.movement {
             GroupState::CaughtUp => self.rebalance(facts).unwrap_or_else(|| {
                 Cause::progressing("caught_up", "the group has committed all available records", NO_ACTION)
             }),
@@ -44,13 +46,13 @@ impl Evidence<'_> {
             GroupState::FallingBehind => self.falling_behind(),
             GroupState::Blocked => self.blocked(),
             GroupState::Stalled | GroupState::LostRecords => {
-                let cause = self.obstacle(facts).map_or_else(|| self.consumer_stall(), Cause::lasting);
+                let cause = self.obstacle(facts).unwrap_or_else(|| self.consumer_stall());
                 cause.since(self.progress().stalled_ms.map(Duration::from_millis))
             }
             GroupState::Unknown => self.obstacle(facts).unwrap_or_else(|| self.unmeasured()),
         });
         let loss = self.loss(&cause);
-        cause.outranked_by(loss, facts)
+        cause.outranked_by(loss, facts).with_verdict(verdict_of(self.progress().state))
     }
 
     fn progress(&self) -> &GroupProgress {
@@ -106,14 +108,31 @@ impl Evidence<'_> {
         }
     }
 
-    /// What is wrong whatever the rates are.
-    fn fault(&self) -> Option<Cause> {
+    fn cause_of_no_group(&self) -> Option<Cause> {
+        if self.has_members() || !self.positions().is_empty() || self.kafka.is_err() {
+            return None;
+        }
+        let local = self.view.local_name();
+        let text = format!("the group has no active consumers known to {local} and has never committed");
+        let next = "check the group name, or query the broker that its consumers are connected to";
+        Some(Cause::stalled("unknown_group", text, next))
+    }
+
+    /// Unreadable records after a position. They are only a fact while the group is not seen to stop at them.
+    fn stopped_reads(&self, facts: &mut Facts) -> Option<Cause> {
         let id = |at: &SpanPosition| RangeId { topic: self.key.topic, seq: at.range };
-        if let Some(gap) =
-            self.positions().iter().find_map(|at| cause_of_stopped_reads(self.view, id(at), at.next))
-        {
-            Some(gap)
-        } else if let Some(SpanPosition { range, next, .. }) = self.measured.past_end {
+        let gap =
+            self.positions().iter().find_map(|at| cause_of_stopped_reads(self.view, id(at), at.next))?;
+        if matches!(self.measured.assessment.movement, GroupState::Stalled | GroupState::Unknown) {
+            return Some(gap);
+        }
+        facts.push(("ahead", format!("{}; {}", gap.text(), gap.next_step())));
+        None
+    }
+
+    /// What stalls a group whatever the rates are.
+    fn fault(&self) -> Option<Cause> {
+        if let Some(SpanPosition { range, next, .. }) = self.measured.past_end {
             let text = format!(
                 "the committed offset {} is beyond the end of range {}, so the group skips the records below it",
                 next.0, range.0
@@ -126,11 +145,6 @@ impl Evidence<'_> {
                  overwrite each other's commits";
             let next = "stop the consumers of one protocol, or rename their group";
             Some(Cause::stalled("mixed_protocols", text, next))
-        } else if !self.has_members() && self.positions().is_empty() && self.kafka.is_ok() {
-            let local = self.view.local_name();
-            let text = format!("the group has no active consumers known to {local} and has never committed");
-            let next = "check the group name, or query the broker that its consumers are connected to";
-            Some(Cause::stalled("unknown_group", text, next))
         } else {
             None
         }
@@ -325,6 +339,14 @@ impl Evidence<'_> {
         };
         let text = format!("the group has unread records in {} and commits none: {why}", self.ranges());
         Cause::stalled(code, text + &self.forecast(), next)
+    }
+}
+
+fn verdict_of(state: GroupState) -> Verdict {
+    match state {
+        GroupState::CaughtUp | GroupState::Progressing => Verdict::Progressing,
+        GroupState::Unknown | GroupState::FallingBehind | GroupState::Blocked => Verdict::Waiting,
+        GroupState::Stalled | GroupState::LostRecords => Verdict::Stalled,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use peer::Message;
 use wire::request::ResetGroup;
+use wire::response::Verdict;
 
 use super::explain::{as_explanation, explain_group};
 use super::member_progress::join;
@@ -112,4 +113,30 @@ fn member_that_has_yet_to_commit_is_stalled_only_once_it_is_blocked() {
         member.report(&mut cluster, None, 20_000);
         assert_eq!(cluster.cause_after(5), "not_committing");
     }
+}
+
+#[test]
+fn verdict_follows_the_state_of_a_group_that_stops_at_an_unreachable_segment() {
+    let mut cluster = Cluster::with_nodes(3);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.segment_replicas = 1;
+    }
+    assert_eq!(cluster.call(2, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(2, produce("t", &["a", "b"])), produced(2));
+    let holder = super::repair::node_index(cluster.segments(2, "t")[0].1.replicas[0]);
+    let other = (holder + 1) % 3;
+    cluster.restart(holder);
+    cluster.wait_until("the segment is sealed", |cluster| !cluster.segments(other, "t")[0].1.is_active());
+    cluster.advance(Duration::from_secs(5));
+    consume(&mut cluster, other, 1);
+    cluster.isolate(holder);
+    for (seconds, verdict, state) in [(15, Verdict::Waiting, "unknown"), (45, Verdict::Stalled, "stalled")] {
+        cluster.advance(Duration::from_secs(seconds));
+        let explanation = as_explanation(cluster.call(other, explain_group("g")));
+        assert_eq!(explanation.cause, "no_replica");
+        assert_eq!(explanation.verdict, verdict);
+        assert!(explanation.facts.iter().any(|(name, value)| name == "state" && value == state));
+    }
+    let absent = as_explanation(cluster.call(other, explain_group("absent")));
+    assert!(absent.facts.iter().all(|(name, _)| name != "state"), "{absent:?}");
 }
