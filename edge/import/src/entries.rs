@@ -17,7 +17,7 @@ pub(crate) enum Status {
     Attached,
     /// The target has recorded why. Checkpoints leave it out.
     Stopped,
-    /// Accepts producers, and is never touched again.
+    /// Accepts producers, and is never changed again.
     Finished,
 }
 

@@ -1,4 +1,7 @@
 //! Promotes mirrors: after a comparison with their idle source, or by force.
+//!
+//! The target opens a topic and then fences its importers, which can time out. It does not record whether the fence
+//! held, so both ways repeat the step for the topics that are open already, and succeed only if all are fenced.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -7,9 +10,9 @@ use client::{Client, ImportInfo};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep_until};
 
-use crate::attach::{describe, describe_mirror};
+use crate::attach::describe;
 use crate::compare::Pair;
-use crate::entries::Status;
+use crate::entries::{Entry, Status};
 use crate::topic::partitions;
 use crate::{Error, Importer, Mode, Progress, Result, Selection, cannot, expiry};
 
@@ -43,9 +46,14 @@ impl Importer<'_> {
         }
         // Records have aged during the comparison.
         self.check_expiry().await?;
+        let opened_earlier = self.entries_where(|entry| entry.status == Status::Finished);
         for topic in &topics {
             topic.at(client).finish().await.map_err(cannot("open", topic))?;
             self.change_entry(&topic.name, |entry| entry.status = Status::Finished);
+        }
+        for Entry { original, .. } in &opened_earlier {
+            let target = client.import(&original.name, &original.identity);
+            target.finish().await.map_err(cannot("fence the importers of", &original.name))?;
         }
         Ok(true)
     }
@@ -54,8 +62,8 @@ impl Importer<'_> {
     pub(crate) async fn unlisted_mirrors(&self, client: &Client) -> Result<Vec<String>> {
         let is_unlisted =
             |name: &str| self.options.topics.contains(name) && !self.entries.borrow().contains_key(name);
-        let mut found = mirrors(client, &is_unlisted).await?;
-        found.retain(|_, import| self.source.has_issued(&import.source));
+        let mut found = imports(client, &is_unlisted).await?;
+        found.retain(|_, import| !import.is_finished && self.source.has_issued(&import.source));
         Ok(found.into_keys().collect())
     }
 
@@ -123,6 +131,14 @@ pub struct ForceOptions {
     pub on_warning: fn(&str),
 }
 
+/// What [`force_finish`] has done.
+#[derive(Debug)]
+pub struct Promotion {
+    pub topics: Vec<Promoted>,
+    /// The open topics in which an importer's last records may still appear. Another call tries them again.
+    pub unfenced: Vec<String>,
+}
+
 /// A topic just before [`force_finish`] opens it.
 #[derive(Debug)]
 pub struct Promoted {
@@ -133,12 +149,17 @@ pub struct Promoted {
 }
 
 /// Opens the selected topics as they are, without their source.
-pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Vec<Promoted>> {
+pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Promotion> {
     let warn = |text: String| (options.on_warning)(&text);
     let is_selected = |name: &str| options.topics.contains(name);
     let mut topics = Vec::new();
     let mut losses = Vec::new();
-    for (name, import) in mirrors(client, &is_selected).await? {
+    let mut opened_earlier = BTreeMap::new();
+    for (name, import) in imports(client, &is_selected).await? {
+        if import.is_finished {
+            opened_earlier.insert(name, import);
+            continue;
+        }
         losses.extend(expiry::by_retention(client, &name).await?);
         // The source may have been lost before the first checkpoint.
         if client.groups(&name).await.map_err(cannot("list the groups of", &name))?.is_empty() {
@@ -159,7 +180,11 @@ pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Vec
         topics.push(Promoted { name, import, ends: ends.ok() });
     }
     expiry::check(losses, options.allow_expiry || options.dry_run, warn)?;
-    for Promoted { name, import, .. } in topics.iter().filter(|_| !options.dry_run) {
+    let mut unfenced = Vec::new();
+    if options.dry_run {
+        return Ok(Promotion { topics, unfenced });
+    }
+    for (name, import) in topics.iter().map(|topic| (&topic.name, &topic.import)).chain(&opened_earlier) {
         let Err(error) = client.import(name, &import.source).finish().await else { continue };
         // A partition that is unavailable cannot be fenced. That must not keep the other topics closed.
         let stored = describe(client, name).await?.and_then(|stored| stored.import);
@@ -169,12 +194,13 @@ pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Vec
         warn(format!(
             "topic {name:?} is open, but an importer's last records may still appear in it: {error}"
         ));
+        unfenced.push(name.clone());
     }
-    Ok(topics)
+    Ok(Promotion { topics, unfenced })
 }
 
-/// The target's selected topics that are being imported.
-async fn mirrors(
+/// The target's selected topics that are or were imported.
+async fn imports(
     client: &Client,
     is_selected: &dyn Fn(&str) -> bool,
 ) -> Result<BTreeMap<String, ImportInfo>> {
@@ -182,7 +208,7 @@ async fn mirrors(
     for topic in client.topics("").await.map_err(cannot("list", "the topics"))? {
         let name = String::from_utf8_lossy(&topic.name).into_owned();
         if is_selected(&name) {
-            let import = describe_mirror(client, &name).await?;
+            let import = describe(client, &name).await?.and_then(|stored| stored.import);
             found.extend(import.map(|import| (name, import)));
         }
     }

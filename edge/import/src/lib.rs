@@ -38,7 +38,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use client::{Reason, Retry};
-pub use finish::{ForceOptions, Promoted, force_finish};
+pub use finish::{ForceOptions, Promoted, Promotion, force_finish};
 use futures_util::{StreamExt, TryStreamExt, stream};
 pub use importer::Importer;
 pub use kafka::Pattern;

@@ -27,16 +27,27 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a primary has to confirm before its segments fail over.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const LEADER_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn promote(job: Job, topic: TopicId) -> Outcome {
     let result = job.propose(Command::FinishImport { topic }).await;
     result.map_err(|error| retriable_if_stale(topics::reason(&TopicChange::Configure, error)))?;
     // The topic is open now, so no later failure may claim that nothing has changed.
-    let vnode = job.with(move |ctx| ctx.meta.owner_of(topic)).await.ok_or(Reason::Timeout)?;
-    match job.call_leader(vnode, FenceImporter { topic }, WAIT_MAX + 2 * CONFIRM_TIMEOUT).await {
-        Some((_, true)) => ready(Payload::Empty),
-        Some((_, false)) | None => Err(Reason::Timeout),
+    let since = job.with(|ctx| ctx.rt.now).await;
+    // The vnode may change its leader, and the topic its vnode.
+    while !ask_leader_to_fence(&job, topic).await {
+        if job.with(move |ctx| ctx.rt.now.since(since)).await >= WAIT_MAX {
+            return Err(Reason::Timeout);
+        }
+        job.sleep(LEADER_PAUSE).await;
     }
+    ready(Payload::Empty)
+}
+
+async fn ask_leader_to_fence(job: &Job, topic: TopicId) -> bool {
+    let Some(vnode) = job.with(move |ctx| ctx.meta.owner_of(topic)).await else { return false };
+    let reply = job.call_leader(vnode, FenceImporter { topic }, WAIT_MAX + 2 * CONFIRM_TIMEOUT).await;
+    reply.is_some_and(|(_, is_fenced)| is_fenced)
 }
 
 /// Asks the vnode's leader, which runs the failovers. It replies whether every segment is fenced.

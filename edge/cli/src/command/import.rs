@@ -298,11 +298,22 @@ async fn force_finish(args: &Common) -> anyhow::Result<()> {
         on_warning: warn,
     };
     let client = args.connect.open(connect::ADMIN).await?;
-    let topics = import::force_finish(&client, &options).await.map_err(classify)?;
+    let promotion = import::force_finish(&client, &options).await.map_err(classify)?;
+    // Also before a failure, because a second run no longer shows these end offsets.
+    print_promoted(args, &promotion.topics)?;
+    if promotion.unfenced.is_empty() {
+        return Ok(());
+    }
+    let count = promotion.unfenced.len();
+    let problem = format!("all topics are open, but {count} of them are not fenced; repeat this command");
+    Err(failure::error(client::Reason::Timeout, problem))
+}
+
+fn print_promoted(args: &Common, topics: &[import::Promoted]) -> anyhow::Result<()> {
     if args.json {
         let names = Vec::from_iter(topics.iter().map(|topic| &topic.name));
         let mut mirrors = serde_json::Map::new();
-        for topic in &topics {
+        for topic in topics {
             let mut mirror = serde_json::to_value(Mirror::from(&topic.import))?;
             mirror["end_offsets"] = json!(topic.ends);
             mirrors.insert(topic.name.clone(), mirror);
@@ -310,7 +321,7 @@ async fn force_finish(args: &Common) -> anyhow::Result<()> {
         return Ok(print::json(&json!({ "topics": names, "mirrors": mirrors, "dry_run": args.dry_run }))?);
     }
     let mut table = Table::new(&["TOPIC", "AGE", "RECORDS_AGE", "STOPPED", "END_OFFSETS"]);
-    for topic in &topics {
+    for topic in topics {
         let mirror = Mirror::from(&topic.import);
         let ends = topic.ends.as_ref().map(|ends| Vec::from_iter(ends.iter().map(u64::to_string)).join(","));
         table.row(vec![

@@ -292,6 +292,33 @@ fn primary_that_misses_the_finish_loses_its_segment() {
 }
 
 #[test]
+fn finish_asks_again_if_its_call_to_the_leader_fails() {
+    let (mut cluster, [.., other]) = with_three_roles();
+    cluster.hold(move |from, _, message| from == other && matches!(message, Message::Job { .. }));
+    let finish = cluster.nodes[other].send(step(Step::Finish));
+    cluster.time_out_held();
+    cluster.hold = None;
+    assert_eq!(cluster.await_reply(other, finish), Reply::DONE);
+}
+
+#[test]
+fn repeated_finish_fences_the_topic_that_an_earlier_one_has_only_opened() {
+    let (mut cluster, [_, leader, other]) = with_three_roles();
+    cluster.hold(move |from, _, message| from == other && matches!(message, Message::Job { .. }));
+    let first = cluster.nodes[other].send(step(Step::Finish));
+    cluster.advance(Duration::from_secs(11));
+    cluster.time_out_held();
+    assert_eq!(cluster.await_reply(other, first), failed(Reason::Timeout));
+    assert_eq!(cluster.call(leader, append(1..2, &[&[1]])), failed(Reason::NotImporting));
+
+    let second = cluster.nodes[other].send(step(Step::Finish));
+    cluster.advance(Duration::from_secs(1));
+    assert!(cluster.nodes[other].reply(second).is_none());
+    cluster.release();
+    assert_eq!(cluster.await_reply(other, second), Reply::DONE);
+}
+
+#[test]
 fn trim_that_is_proposed_after_the_finish_deletes_nothing() {
     let (mut cluster, [_, leader, other]) = with_three_roles();
     cluster.hold(move |from, _, message| from == other && matches!(message, Message::Propose(_)));
