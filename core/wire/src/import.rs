@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use types::acl::Rule;
 use types::codec::Codec;
-use types::{Offset, limits};
+use types::{Offset, TopicName, limits};
 
 use crate::request::SettingChanges;
 
@@ -12,6 +13,8 @@ use crate::request::SettingChanges;
 pub const SOURCE_BYTES_MAX: usize = 255;
 /// Batches in one [`Append`].
 pub const BATCHES_MAX: usize = 4096;
+/// Topics in one [`Guard`].
+pub const GUARD_TOPICS_MAX: usize = 64;
 
 /// The topic that is imported.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -31,6 +34,7 @@ pub enum Step {
         starts: Vec<Offset>,
         settings: SettingChanges,
         dry_run: bool,
+        guard: Guard,
     } = 0,
     /// Lists the high watermarks. Fails with `data_loss` if a seal has skipped offsets.
     Ends = 1,
@@ -53,6 +57,17 @@ pub enum Step {
     Grow { total: u32 } = 6,
     /// Records how far the copy is, and changes the topic's settings.
     Report { report: Box<types::mirror::Report>, settings: SettingChanges } = 7,
+    /// Like `add_rules`, while the topic is being imported.
+    AddRules { rules: Vec<Rule>, guard: Guard } = 8,
+    /// Like `remove_rules`, while the topic is being imported.
+    RemoveRules { rules: Vec<Rule>, guard: Guard } = 9,
+}
+
+/// Makes a step fail with `not_importing` if the import of one of these topics is finished.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Guard {
+    #[codec(len = ..=GUARD_TOPICS_MAX)]
+    pub topics: Vec<TopicName>,
 }
 
 /// What a consumer group has committed for one partition of the source.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use client::TopicImport;
 use kafka::messages::DescribeAclsRequest;
 use kafka::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
 use types::acl::{Effect, Filter, Operation, PatternType, ResourceType, Rule};
@@ -68,16 +69,15 @@ impl Importer<'_> {
         }
         let are_equal = missing.is_empty() && extra.is_empty();
         if !are_equal && self.options.mode != Mode::DryRun {
-            if !self.is_standby().await? {
+            let Some(mirror) = self.mirror_of_standby().await? else {
                 self.remind(
                     "ACLs are copied only while a selected topic is a mirror, and none is promoted"
                         .to_owned(),
                 );
                 return Ok(());
-            }
-            // In this order, nothing is ever allowed that neither the old rules nor the new ones allow.
-            client.add_rules(&Vec::from_iter(missing)).await.map_err(cannot("add", "ACLs"))?;
-            client.remove_rules(&extra).await.map_err(cannot("remove", "ACLs"))?;
+            };
+            let missing = Vec::from_iter(missing);
+            self.guarded(mirror).change_rules(&missing, &extra).await.map_err(cannot("change", "ACLs"))?;
         }
         self.acls.set(Some(AclReport {
             copied: theirs.iter().map(Rule::to_string).collect(),
@@ -86,18 +86,22 @@ impl Importer<'_> {
         Ok(())
     }
 
+    /// One of the selected mirrors, unless a selected topic is promoted.
+    ///
     /// After a promotion, the operator takes access away in the source. That must not arrive here.
-    async fn is_standby(&self) -> Result<bool> {
-        let mut has_mirror = false;
+    async fn mirror_of_standby(&self) -> Result<Option<TopicImport>> {
+        let mut mirror = None;
         for entry in self.entries_where(|_| true) {
             let stored = describe(&self.checkpoint_client, &entry.original.name).await?;
             match stored.and_then(|stored| stored.import) {
-                Some(import) if import.is_finished => return Ok(false),
-                Some(import) => has_mirror |= self.source.has_issued(&import.source),
-                None => {}
+                Some(import) if import.is_finished => return Ok(None),
+                Some(import) if self.source.has_issued(&import.source) => {
+                    mirror = Some(self.checkpoint_client.import(&entry.original.name, &import.source));
+                }
+                Some(_) | None => {}
             }
         }
-        Ok(has_mirror)
+        Ok(mirror)
     }
 }
 

@@ -142,15 +142,29 @@ impl Importer<'_> {
         let settings = self.read_settings(&original.name).await?;
         let mut topic = Topic::new(original, &settings);
         self.check_routing(&topic, &settings)?;
-        topic.create(client, true).await?;
+        topic.check_creation(client).await?;
         topic.check_name(client, &self.options).await?;
         if let Some(warning) = topic.adopt_factor(&self.source, client, original.replication_factor).await? {
             self.warn(warning);
         }
         if self.options.mode == Mode::Follow {
-            topic.create(client, false).await?;
+            self.create(&topic).await?;
         }
         Ok(topic)
+    }
+
+    pub(crate) async fn create(&self, topic: &Topic) -> Result<()> {
+        let client = &self.attach_client;
+        let target = self.guarded(topic.at(client));
+        let result = target.create(&topic.copied(), &topic.settings, false).await;
+        if result.as_ref().is_err_and(|error| error.reason() == Some(Reason::NotImporting)) {
+            return Err(Error::Refused(format!(
+                "{topic} gets no mirror, because a selected topic is promoted (leave those out with --exclude-topics)"
+            )));
+        }
+        result.map_err(cannot("create", topic))?;
+        topic.is_created.set(true);
+        topic.report_beginning(client).await
     }
 
     async fn resume(&self, original: &Original, stored: &Stored, import: &ImportInfo) -> Result<Topic> {
@@ -275,7 +289,7 @@ impl Topic {
         }
         self.settings
             .push((settings::REPLICAS.to_owned(), factor.clamp(1, settings::REPLICAS_MAX).to_string()));
-        match self.create(client, true).await {
+        match self.check_creation(client).await {
             Err(Error::Target(_, client::Error::Refused(Reason::InvalidReplicationFactor))) => {
                 self.settings.pop();
                 Ok(Some(format!(

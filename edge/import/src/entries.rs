@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use client::TopicImport;
 use tokio::time::Instant;
 
 use crate::moment::Moment;
@@ -53,6 +54,10 @@ impl Entry {
         matches!(self.status, Status::Waiting | Status::Attached)
     }
 
+    fn is_created(&self) -> bool {
+        self.copy.as_ref().is_some_and(|topic| topic.is_created.get())
+    }
+
     pub(crate) fn detach(&mut self) {
         if self.status == Status::Attached {
             self.status = Status::Waiting;
@@ -73,9 +78,7 @@ impl Entry {
             name: self.original.name.to_string(),
             partitions: self.original.logs.len(),
             state: match self.status {
-                Status::Attached if self.copy.as_ref().is_some_and(|topic| topic.is_created.get()) => {
-                    "importing"
-                }
+                Status::Attached if self.is_created() => "importing",
                 Status::Attached => "new",
                 Status::Waiting => "waiting",
                 Status::Stopped => "stopped",
@@ -130,6 +133,20 @@ impl Importer<'_> {
             entries.retain(|_, entry| entry.missing_since.is_none());
         }
         Ok(())
+    }
+
+    /// Has the target refuse a new mirror or a change of ACLs once a selected topic is promoted.
+    ///
+    /// It checks only some topics. So those known to be promoted come first, and then the mirrors by name, in which
+    /// order a promotion opens them. Only a follower minds the former: an operator may repeat a copy to add topics.
+    pub(crate) fn guarded(&self, target: TopicImport) -> TopicImport {
+        let entries = self.entries.borrow();
+        let is_follower = self.options.mode == Mode::Follow;
+        let promoted = entries.values().filter(|entry| is_follower && entry.status == Status::Finished);
+        let others = || entries.values().filter(|entry| entry.status != Status::Finished);
+        let mirrors = others().filter(|entry| entry.is_created());
+        let unknown = others().filter(|entry| !entry.is_created());
+        target.unless_promoted(promoted.chain(mirrors).chain(unknown).map(|entry| &*entry.original.name))
     }
 
     pub(crate) fn entries_where(&self, test: impl Fn(&Entry) -> bool) -> Vec<Entry> {

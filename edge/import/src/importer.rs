@@ -200,7 +200,7 @@ impl<'a> Importer<'a> {
         };
         for topic in self.attached() {
             if !topic.is_created.get() && self.options.mode != Mode::DryRun {
-                topic.create(&self.attach_client, false).await?;
+                self.create(&topic).await?;
             }
         }
         Ok(listed_at)

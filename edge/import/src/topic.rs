@@ -99,14 +99,9 @@ impl Topic {
         client.import(&self.name, &self.identity)
     }
 
-    pub(crate) async fn create(&self, client: &Client, dry_run: bool) -> Result<()> {
+    pub(crate) async fn check_creation(&self, client: &Client) -> Result<()> {
         let starts = self.copied();
-        self.at(client).create(&starts, &self.settings, dry_run).await.map_err(cannot("create", self))?;
-        if dry_run {
-            return Ok(());
-        }
-        self.is_created.set(true);
-        self.report_beginning(client).await
+        self.at(client).create(&starts, &self.settings, true).await.map_err(cannot("create", self))
     }
 
     /// Lets a later process know for how long it can have missed tombstones, if this one never catches up.

@@ -287,6 +287,8 @@ impl Change {
             Step::Report { report, .. } => {
                 change(Kind::TopicAltered).with("stopped", report.stop.as_ref()?.cause.name())
             }
+            Step::AddRules { rules, .. } => Self::for_rules(Kind::AclGranted, rules),
+            Step::RemoveRules { rules, .. } => Self::for_rules(Kind::AclRevoked, rules),
             Step::Create { .. } | Step::Ends | Step::Read { .. } => return None,
         })
     }

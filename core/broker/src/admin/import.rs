@@ -3,6 +3,7 @@
 //! Offsets bypass the group's Kafka coordinator, which would make the importer the group's user. The coordinator is
 //! only asked for members. If one joins right afterwards, its first commit still fences the importer.
 
+use metadata::cluster::Command as ClusterCommand;
 use metadata::vnode::{Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
@@ -15,8 +16,10 @@ use wire::request::SettingChanges;
 use wire::response::KafkaGroup;
 use wire::{Payload, Reason};
 
+use super::census::Barriers;
+use super::promotion::FindPromoted;
 use super::topics::{self, Setup};
-use super::{Admin, Outcome, PENDING, ready, text};
+use super::{Admin, Outcome, PENDING, acls, ready, text};
 use crate::api::event::RequestId;
 use crate::api::kafka::import::{Op, Request};
 use crate::api::session::Session;
@@ -35,10 +38,33 @@ impl Admin {
         session: &Session,
         request: Request,
     ) -> Outcome {
+        let question = match &request.op {
+            Op::Step(
+                Step::Create { guard, .. } | Step::AddRules { guard, .. } | Step::RemoveRules { guard, .. },
+            ) if !guard.topics.is_empty() => FindPromoted { among: guard.topics.clone() },
+            _ => return self.run_import_step(ctx, id, session, request),
+        };
+        // The importer may have been paused for any time since its own check.
+        let session = session.clone();
+        self.after_census(id, question, Barriers::All, None, move |admin, deps, answers| {
+            if !answers.complete()?.is_empty() {
+                return Err(Reason::NotImporting);
+            }
+            admin.run_import_step(deps.ctx, id, &session, request)
+        })
+    }
+
+    fn run_import_step(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) -> Outcome {
         let found = resolve(&ctx.meta, &request).map(|(topic, row)| (topic, row.partition_count()));
         let Request { topic: name, source, op } = request;
         match op {
-            Op::Step(Step::Create { starts, settings: changes, dry_run })
+            Op::Step(Step::Create { starts, settings: changes, dry_run, .. })
                 if starts.iter().all(Offset::is_bounded) =>
             {
                 // This cluster's defaults must not delete what the source keeps.
@@ -87,6 +113,14 @@ impl Admin {
             Op::Step(Step::Report { report, settings }) => {
                 let command = report_command(ctx, found?.0, report, &settings)?;
                 topics::propose(ctx, id, &command, TopicChange::Configure)
+            }
+            Op::Step(Step::AddRules { rules, .. }) => {
+                found?;
+                acls::change(ctx, id, ClusterCommand::AddRules, rules)
+            }
+            Op::Step(Step::RemoveRules { rules, .. }) => {
+                found?;
+                acls::change(ctx, id, ClusterCommand::RemoveRules, rules)
             }
             _ => Err(Reason::MalformedRequest),
         }

@@ -11,9 +11,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use metadata::vnode::Command;
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, NodeId, SegmentId, TopicId};
+use types::{Codec, NodeId, SegmentId, TopicId, TopicName, VnodeId};
 use wire::{Payload, Reason};
 
+use super::census::Question;
 use super::job::Job;
 use super::{Admin, Deps, Outcome, ready, topics};
 use crate::api::action::SealCause;
@@ -131,4 +132,33 @@ fn fenced_segments(deps: &Deps<'_>, topic: TopicId) -> Vec<SegmentId> {
     let active = active_segments(deps.ctx, topic).unwrap_or_default();
     let open = active.keys().filter_map(|segment| deps.writer.range(segment.range)?.open());
     open.filter(|open| open.has_committed_all_imports()).map(|open| open.segment).collect()
+}
+
+/// The topics whose import is finished.
+#[derive(Debug, Codec)]
+pub(super) struct FindPromoted {
+    pub(super) among: Vec<TopicName>,
+}
+
+impl Question for FindPromoted {
+    const KIND: u8 = 160;
+    type Answer = SortedSet<TopicName>;
+    type Progress = ();
+
+    fn step(
+        &self,
+        ctx: &Context,
+        vnode: VnodeId,
+        _progress: &mut Self::Progress,
+        _budget: &mut usize,
+        found: &mut Self::Answer,
+    ) -> bool {
+        let state = ctx.meta.vnode_state(vnode);
+        for (_, topic) in self.among.iter().filter_map(|name| state.topic_by_name(name)) {
+            if topic.origin.is_some() && !topic.is_importing() {
+                found.insert(topic.name.clone());
+            }
+        }
+        true
+    }
 }

@@ -142,6 +142,10 @@ async fn two_followers_survive_kills_and_change_nothing_after_the_promotion() {
     shell::signal(&first.child, "-CONT");
     first.wait_for_warning("already finished");
     first.wait_for_warning("none is promoted");
+    source.run("topic create new --partitions 1").unwrap();
+    first.wait_for_warning("gets no mirror");
+    regions.follow("").wait_for_warning("gets no mirror");
+    assert_eq!(regions.describe("new"), Value::Null);
     assert_eq!(regions.values("t --group g"), "b c");
     assert_eq!(regions.describe("t")["settings"]["max.message.bytes"], "5000");
     assert_eq!(parse(target.run("acl list --json")), json!([]));

@@ -3,15 +3,17 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use types::Offset;
+use types::acl::{Effect, Rule};
 use types::mirror::Report;
 use types::settings::Changes;
+use types::{Offset, TopicName};
 pub use wire::import::ImportedOffset;
-use wire::import::{Append, BATCHES_MAX, Response, Step, Target};
+use wire::import::{Append, BATCHES_MAX, GUARD_TOPICS_MAX, Guard, Response, Step, Target};
 use wire::request::SettingChanges;
 use wire::{Payload, Request, backup};
 
 use super::Client;
+use super::rules::parts;
 use crate::Error;
 use crate::link::unexpected_payload;
 
@@ -23,6 +25,7 @@ const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub struct TopicImport {
     client: Client,
     target: Target,
+    guard: Guard,
 }
 
 impl Client {
@@ -32,11 +35,20 @@ impl Client {
         TopicImport {
             client: self.clone(),
             target: Target { topic: topic.to_owned().into(), source: source.to_owned() },
+            guard: Guard::default(),
         }
     }
 }
 
 impl TopicImport {
+    /// Makes [`create`](Self::create) and [`change_rules`](Self::change_rules) fail with `not_importing` if the
+    /// import of one of the first 64 `topics` is finished.
+    #[must_use]
+    pub fn unless_promoted<'a>(self, topics: impl Iterator<Item = &'a str>) -> Self {
+        let names = topics.filter_map(|name| TopicName::new(name.as_bytes()).ok());
+        Self { guard: Guard { topics: names.take(GUARD_TOPICS_MAX).collect() }, ..self }
+    }
+
     /// Finds a running Kafka consumer that has an offset in an earlier topic of this name.
     pub async fn earlier_reader(&self) -> Result<Option<backup::KafkaReader>, Error> {
         let search = backup::Request::FindKafkaReader { topic: self.target.topic.clone() };
@@ -56,7 +68,7 @@ impl TopicImport {
         let settings = settings.iter().cloned().map(|(name, value)| (name.into(), Some(value.into())));
         let starts = starts.iter().copied().map(Offset).collect();
         let settings = SettingChanges(settings.collect());
-        self.step(Step::Create { starts, settings, dry_run }).await.map(drop)
+        self.step(Step::Create { starts, settings, dry_run, guard: self.guard.clone() }).await.map(drop)
     }
 
     /// The offset at which each partition continues. Fails with `data_loss` if the cluster has lost earlier ones.
@@ -118,6 +130,18 @@ impl TopicImport {
     /// Records how far the copy is, and changes the topic's settings. Does both or neither.
     pub async fn report(&self, report: Report, settings: Changes) -> Result<(), Error> {
         self.step(Step::Report { report: Box::new(report), settings: settings.into() }).await.map(drop)
+    }
+
+    /// Changes ACLs while the topic is being imported. Nothing is ever allowed that neither the old rules nor the
+    /// new ones allow.
+    pub async fn change_rules(&self, added: &[Rule], removed: &[Rule]) -> Result<(), Error> {
+        for rules in parts(Effect::Deny, added) {
+            self.step(Step::AddRules { rules, guard: self.guard.clone() }).await?;
+        }
+        for rules in parts(Effect::Allow, removed) {
+            self.step(Step::RemoveRules { rules, guard: self.guard.clone() }).await?;
+        }
+        Ok(())
     }
 
     /// Opens the topic to producers and retention.

@@ -38,19 +38,24 @@ impl Client {
 
     /// Adds the rules that are missing. Deny rules go first, so a call that fails halfway allows nothing extra.
     pub async fn add_rules(&self, rules: &[Rule]) -> Result<(), Error> {
-        for part in starting_with(Effect::Deny, rules).chunks(per_request(rules)) {
-            self.call_empty(Request::AddRules { rules: part.to_vec() }).await?;
+        for part in parts(Effect::Deny, rules) {
+            self.call_empty(Request::AddRules { rules: part }).await?;
         }
         Ok(())
     }
 
     /// Removes exactly these rules, as [`Client::rules`] returns them. Deny rules go last.
     pub async fn remove_rules(&self, rules: &[Rule]) -> Result<(), Error> {
-        for part in starting_with(Effect::Allow, rules).chunks(per_request(rules)) {
-            self.call_empty(Request::RemoveRules { rules: part.to_vec() }).await?;
+        for part in parts(Effect::Allow, rules) {
+            self.call_empty(Request::RemoveRules { rules: part }).await?;
         }
         Ok(())
     }
+}
+
+/// The rules of each request, starting with those of the effect `first`.
+pub(super) fn parts(first: Effect, rules: &[Rule]) -> Vec<Vec<Rule>> {
+    starting_with(first, rules).chunks(per_request(rules)).map(<[Rule]>::to_vec).collect()
 }
 
 fn per_request(rules: &[Rule]) -> usize {

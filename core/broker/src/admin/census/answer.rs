@@ -9,7 +9,7 @@ use types::{Codec, FenceToken, RaftIndex, TokenRange, VnodeId};
 use super::{Question, topics, usage};
 use crate::admin::job::Job;
 use crate::admin::kafka::{directory, reassignments, topic_ids};
-use crate::admin::{Admin, group_offsets, overview, trash};
+use crate::admin::{Admin, group_offsets, overview, promotion, trash};
 use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::metadata::{CLUSTER, Catalog};
@@ -35,6 +35,7 @@ fn decode(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>> {
         group_offsets::GroupsOf::KIND => begin::<group_offsets::GroupsOf>(body),
         overview::Query::KIND => begin::<overview::Query>(body),
         overview::group_states::ListKeys::KIND => begin::<overview::group_states::ListKeys>(body),
+        promotion::FindPromoted::KIND => begin::<promotion::FindPromoted>(body),
         trash::Query::KIND => begin::<trash::Query>(body),
         _ => None,
     }

@@ -5,8 +5,9 @@ use std::ops::Range;
 use ::kafka::batch::{self, Builder};
 use peer::Message;
 use types::Offset;
+use types::acl::{Operation, Resource, Rule};
 use types::mirror::{BEHIND_AFTER_MS, Report as MirrorReport, Stop as MirrorStop, StopCause};
-use wire::import::{Append, ImportedOffset, Response, Step, Target};
+use wire::import::{Append, Guard, ImportedOffset, Response, Step, Target};
 use wire::request::SettingChanges;
 
 use super::explain::{as_explanation, explain_range};
@@ -63,7 +64,15 @@ fn append(offsets: Range<u64>, batches: &[&[u64]]) -> Request {
 fn begin(mut cluster: Cluster, settings: &[(&'static str, &'static str)]) -> Cluster {
     let settings = SettingChanges(settings.iter().map(|it| (it.0.into(), name(it.1))).collect());
     assert_eq!(
-        cluster.call(0, step(Step::Create { starts: vec![Offset(START)], settings, dry_run: false })),
+        cluster.call(
+            0,
+            step(Step::Create {
+                starts: vec![Offset(START)],
+                settings,
+                dry_run: false,
+                guard: Guard::default()
+            })
+        ),
         Reply::DONE
     );
     cluster
@@ -316,6 +325,30 @@ fn repeated_finish_fences_the_topic_that_an_earlier_one_has_only_opened() {
     assert!(cluster.nodes[other].reply(second).is_none());
     cluster.release();
     assert_eq!(cluster.await_reply(other, second), Reply::DONE);
+}
+
+#[test]
+fn guarded_steps_change_nothing_after_the_promotion_of_another_topic() {
+    let mut cluster = begin(Cluster::with_nodes(3), &[]);
+    let guard = || Guard { topics: vec![types::TopicName::new(b"t").unwrap()] };
+    let on = |topic: &'static str, step: Step| {
+        dispatch(wire::Request::Import { target: Target { topic: topic.into(), ..target() }, step })
+    };
+    let create_mirror = |topic: &'static str| {
+        let settings = SettingChanges(Vec::new());
+        on(topic, Step::Create { starts: vec![Offset(0)], settings, dry_run: false, guard: guard() })
+    };
+    let rule = |user: &str| Rule::deny(user, Operation::Read, Resource::Topic(b"t"));
+    let add = |user: &str| on("u", Step::AddRules { rules: vec![rule(user)], guard: guard() });
+    let remove = |user: &str| on("u", Step::RemoveRules { rules: vec![rule(user)], guard: guard() });
+    for request in [create_mirror("u"), add("ann"), add("bob"), remove("bob"), step(Step::Finish)] {
+        assert_eq!(cluster.call(0, request), Reply::DONE);
+    }
+    for request in [create_mirror("v"), add("bob"), remove("ann")] {
+        assert_eq!(cluster.call(1, request), failed(Reason::NotImporting));
+    }
+    let rules = cluster.nodes[0].node.ctx.meta.cluster().rules().all();
+    assert!(rules.contains(&rule("ann")) && !rules.contains(&rule("bob")));
 }
 
 #[test]

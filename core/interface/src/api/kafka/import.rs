@@ -59,6 +59,8 @@ impl Request {
                     | Step::Finish
                     | Step::Grow { .. }
                     | Step::Report { .. }
+                    | Step::AddRules { .. }
+                    | Step::RemoveRules { .. }
             )
         )
     }

@@ -490,7 +490,15 @@ impl World {
             },
             Shape::Imported => {
                 let starts = vec![Offset(0), Offset(70)];
-                import_request(index, import::Step::Create { starts, settings, dry_run: false })
+                import_request(
+                    index,
+                    import::Step::Create {
+                        starts,
+                        settings,
+                        dry_run: false,
+                        guard: import::Guard::default(),
+                    },
+                )
             }
         };
         self.issue(to, request)
