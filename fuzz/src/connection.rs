@@ -208,6 +208,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let golden = include_str!("../../core/wire/tests/golden.txt")
         .lines()
         .filter_map(|line| Some(BytesMut::from(&crate::from_hex(line.split_once(' ')?.1)?[..])));
-    let hello = encode(&[Request::Hello { client: text("fuzz"), features: u64::MAX }]);
+    let hello =
+        encode(&[Request::Hello { client: text("fuzz"), features: u64::MAX, software: String::new() }]);
     sessions.into_iter().chain(golden).map(|frames| [&[1], &hello[..], &frames[..]].concat()).collect()
 }

@@ -13,7 +13,7 @@ pub(crate) type Connection = connection::Connection<Unlimited>;
 pub(crate) fn open(id: ConnectionId, session: Session, frame_bytes_max: usize, features: u64) -> Connection {
     let mut link = Link::new(limits::FRAME_BYTES_MAX);
     link.send(&Request::Auth { username: Some(session.user.to_string().into()), password: None }, ());
-    link.send(&Request::Hello { client: None, features }, ());
+    link.send(&Request::Hello { client: None, features, software: String::new() }, ());
     let mut handshake = Handshake::new(Settings {
         frame_bytes_max,
         batch_bytes_max: limits::KAFKA_BATCH_BYTES_MAX,

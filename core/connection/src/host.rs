@@ -70,7 +70,7 @@ pub trait Host {
 
     fn audit(&mut self, _: &Self::Change, _user: &str, _: ApiKey, _: &Reply) {}
 
-    fn on_hello(&mut self, _client_id: &Arc<str>) {}
+    fn on_hello(&mut self, _client_id: &Arc<str>, _software: &str) {}
 
     fn on_request(&mut self, _: ApiKey) {}
 

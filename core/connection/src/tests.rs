@@ -209,7 +209,7 @@ fn unconfirmed_denial_skips_validation_and_is_retriable_for_every_client() {
     let cases = [(wire::features::STALE_PERMISSIONS, Reason::StalePermissions), (0, Reason::Unavailable)];
     for (features, expected) in cases {
         let mut client = Client::new();
-        let hello = Request::Hello { client: None, features };
+        let hello = Request::Hello { client: None, features, software: String::new() };
         client.send(&hello);
         client.response(ApiKey::Hello);
         for count in [1, 100_000] {
@@ -252,7 +252,7 @@ fn read_stops_at_loss_unless_its_response_can_report_it() {
     ] {
         for features in [0, wire::features::LOSS_REPORTING] {
             let mut client = Client::new();
-            client.send(&Request::Hello { client: None, features });
+            client.send(&Request::Hello { client: None, features, software: String::new() });
             client.response(ApiKey::Hello);
             client.send(&request);
             let stops = match client.reply(Reply::Failed(Reason::DataLoss)) {
@@ -296,7 +296,7 @@ fn exclusive_stream_accepts_only_acks() {
 #[test]
 fn hello_returns_broker_features_and_limits() {
     let mut client = Client::new();
-    client.send(&Request::Hello { client: Some("test".into()), features: 0 });
+    client.send(&Request::Hello { client: Some("test".into()), features: 0, software: String::new() });
     let (_, Response::Ok(Payload::Hello(hello))) = client.response(ApiKey::Hello) else { panic!("refused") };
     assert_eq!(
         (hello.frame_bytes_max, hello.features),
@@ -325,7 +325,7 @@ fn older_client_sees_a_deleting_topic_as_sealed() {
     for (features, state) in [(wire::features::TOPIC_DELETING, TopicState::Deleting), (0, TopicState::Sealed)]
     {
         let mut client = Client::new();
-        client.send(&Request::Hello { client: None, features });
+        client.send(&Request::Hello { client: None, features, software: String::new() });
         client.response(ApiKey::Hello);
         client.send(&Request::ListTopics { prefix: None, after: None, max: 0 });
         client.reply(Reply::Ok(page(TopicState::Deleting)));
@@ -345,7 +345,7 @@ fn older_client_gets_no_layout_in_which_it_would_miss_a_key() {
         (0, Response::Error(Reason::Unsupported)),
     ] {
         let mut client = Client::new();
-        client.send(&Request::Hello { client: None, features });
+        client.send(&Request::Hello { client: None, features, software: String::new() });
         client.response(ApiKey::Hello);
         client.send(&Request::DescribeLayout { topic: None });
         client.reply(Reply::Ok(layout.clone()));

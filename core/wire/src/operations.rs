@@ -128,10 +128,13 @@ operations! {
     16 "list_acls" ListAcls { username: Str } -> Grants, ADMIN;
     /// Exchanges versions, feature bits and broker limits.
     31 "hello" Hello {
-        /// Name and version, for logs.
+        /// The client id, for quotas and the list of clients.
         client: Str,
         /// The client's [`crate::features`] bits. Unknown bits are ignored.
         features: u64,
+        /// The library and its version. Empty if `client` says the same.
+        #[codec(trailing)]
+        software: String,
     } -> Hello;
     /// Sets a user's operator role.
     32 "set_role" SetRole {

@@ -132,7 +132,9 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::AddRules => Request::AddRules { rules: vec![rule()] },
         ApiKey::RemoveRules => Request::RemoveRules { rules: vec![rule()] },
         ApiKey::ListAcls => Request::ListAcls { username: a },
-        ApiKey::Hello => Request::Hello { client: a, features: x },
+        ApiKey::Hello => {
+            Request::Hello { client: a, features: x, software: "v".repeat(usize::from(n % 2 == 0)) }
+        }
         ApiKey::SetPermissions => Request::SetPermissions { username: a, permissions: vec![b, c] },
         ApiKey::ChangeOwnPassword => Request::ChangeOwnPassword { current_password: a, new_password: b },
         ApiKey::CreateUserWithRole => {

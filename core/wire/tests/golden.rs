@@ -225,7 +225,7 @@ fn policies() {
 #[test]
 fn extension_requests() {
     let topic = || s("orders");
-    check_request("H1", 1, Request::Hello { client: s("rust/0.1"), features: 3 });
+    check_request("H1", 1, Request::Hello { client: s("rust/0.1"), features: 3, software: String::new() });
     check_request("H3", 2, Request::SetRole { username: s("alice"), role: s("viewer") });
     check_request("H4", 3, Request::SetRole { username: s("alice"), role: None });
     check_request("H5", 4, Request::ListUsersV2);

@@ -85,7 +85,7 @@ def connect(
         tls: `True` trusts the system's CA certificates.
         compression: The codec for produced batches.
         cluster_id: Refuse any other cluster. By default, the first broker decides.
-        client_name: Identifies this client in the broker's logs.
+        client_name: Identifies this client in quotas and in `malachi client list`.
         direct_routing: Turn it off if the addresses that the brokers advertise are unreachable.
         connect_timeout: Seconds for connecting and logging in.
         request_timeout: Seconds for one response.

@@ -69,6 +69,7 @@ impl Settings {
             cluster_id: self.cluster_id.map(ClusterId),
             tls: tls.as_ref().map(Tls::open).transpose().map_err(|error| Failure::new("tls", error))?,
             client_name: self.client_name,
+            software: concat!("malachi-python/", env!("CARGO_PKG_VERSION")).to_owned(),
             compression: match self.compression.as_str() {
                 "none" => Compression::None,
                 "lz4" => Compression::Lz4,

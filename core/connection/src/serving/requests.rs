@@ -236,7 +236,9 @@ impl<H: Host> Connection<H> {
             Err(reason) => return self.refusal(&slot, reason),
             Ok(Dispatch::Core(Request::Produce(produce))) => return self.measure_produce(slot, produce),
             Ok(Dispatch::Core(request)) => return self.prepare(slot, request),
-            Ok(Dispatch::Hello { client, features }) => return self.greet(&slot, client, features),
+            Ok(Dispatch::Hello { client, features, software }) => {
+                return self.greet(&slot, client, features, &software);
+            }
             Ok(Dispatch::OwnPassword { current, new }) => {
                 let change = NewPassword::Own { username: self.session.user.to_string().into() };
                 slot.change = self.host.describe_password(&change);
@@ -338,7 +340,13 @@ impl<H: Host> Connection<H> {
         Next::Submit(slot, request)
     }
 
-    fn greet(&mut self, slot: &Slot<H::Change>, client: Str, requested: u64) -> Next<H::Change> {
+    fn greet(
+        &mut self,
+        slot: &Slot<H::Change>,
+        client: Str,
+        requested: u64,
+        software: &str,
+    ) -> Next<H::Change> {
         self.features = requested;
         let mut hello = hello::full(self.settings.frame_bytes_max);
         hello.cluster_id = self.has_feature(features::CLUSTER_ID).then_some(self.settings.cluster_id);
@@ -346,7 +354,7 @@ impl<H: Host> Connection<H> {
             hello.brokers = self.host.other_brokers();
         }
         self.session.client_id = types::quota::client_id(&client.unwrap_or_default()).into();
-        self.host.on_hello(&self.session.client_id);
+        self.host.on_hello(&self.session.client_id, software);
         self.host.on_request(slot.operation);
         self.host.on_reply(slot.operation, &Reply::DONE, Duration::ZERO, None);
         Next::Respond(slot.correlation_id, Response::Ok(Payload::Hello(hello)))

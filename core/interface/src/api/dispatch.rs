@@ -36,7 +36,7 @@ pub enum Dispatch {
     /// Respond with this error if [`Request::CheckAdmin`] succeeds, and with the node's error otherwise.
     Refuse(Reason),
     /// Respond without the node.
-    Hello { client: Str, features: u64 },
+    Hello { client: Str, features: u64, software: String },
 }
 
 impl Dispatch {
@@ -85,7 +85,9 @@ impl Dispatch {
             }
             Wire::RewindStream { stream, cursor } => Request::RewindStream { stream: stream.into(), cursor },
             Wire::CloseStream { stream } => Request::CloseStream { stream: stream.into() },
-            Wire::Hello { client, features } => return Ok(Self::Hello { client, features }),
+            Wire::Hello { client, features, software } => {
+                return Ok(Self::Hello { client, features, software });
+            }
             Wire::CreateUser { username, password, permissions } => {
                 let permissions = parse_permissions(&permissions)?;
                 let change = NewPassword::Create { username: username.unwrap_or_default(), permissions };

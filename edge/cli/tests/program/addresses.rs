@@ -177,7 +177,7 @@ fn only_clients_that_ask_get_the_cluster_id_and_keepalives() {
     let _broker = start_alone(&node, &runtime);
     for features in [0, features::CLUSTER_ID | features::KEEPALIVE] {
         let mut raw = RawClient::logged_in(&node.fixture, "admin");
-        raw.request(2, &Request::Hello { client: None, features });
+        raw.request(2, &Request::Hello { client: None, features, software: String::new() });
         let Ok(Response::Ok(Payload::Hello(hello))) = raw.reply().decode(ApiKey::Hello) else {
             panic!("expected a hello response")
         };

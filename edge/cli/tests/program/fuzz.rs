@@ -44,7 +44,7 @@ fn frames() -> Vec<BytesMut> {
         Request::ChangePassword { username: text("u"), new_password: None },
         Request::ListUsers,
         Request::ListAcls { username: None },
-        Request::Hello { client: None, features: u64::MAX },
+        Request::Hello { client: None, features: u64::MAX, software: String::new() },
         Request::ListTopics { prefix: None, after: text("t"), max: u32::MAX },
         Request::DescribeTopic { topic: text("t"), from_range: u64::MAX, max: 0 },
         Request::SplitRange { topic: text("t"), range: u64::MAX },

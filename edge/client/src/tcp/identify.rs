@@ -36,7 +36,14 @@ impl Transport {
     async fn early_hello(&mut self, options: &Options) -> Result<Response, Error> {
         let mut link = Link::new(limits::FRAME_BYTES_UNAUTHENTICATED_MAX);
         let features = features::EARLY_HELLO | features::CLUSTER_ID;
-        link.send(&Request::Hello { client: string(options.client_name.as_bytes()), features }, ());
+        link.send(
+            &Request::Hello {
+                client: string(options.client_name.as_bytes()),
+                features,
+                software: String::new(),
+            },
+            (),
+        );
         loop {
             let (outgoing, incoming) = link.buffers();
             let read =

@@ -53,6 +53,8 @@ use wire::{Payload, Reason, Response, features};
 use crate::link::{into_payload, unexpected_payload};
 use crate::{ClusterId, ClusterMismatch, Error};
 
+const SOFTWARE: &str = concat!("malachi-rust/", env!("CARGO_PKG_VERSION"));
+
 /// Connection settings and credentials. Start from [`Options::new`].
 #[derive(Clone)]
 pub struct Options {
@@ -70,8 +72,10 @@ pub struct Options {
     /// TLS configuration. The default, `None`, connects in plaintext.
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
-    /// Identifies this client in the broker's logs. Default: `malachi-rust/<version>`.
+    /// Identifies this client in quotas and in `malachi client list`. Default: `malachi-rust/<version>`.
     pub client_name: String,
+    /// The library and its version, for that list. Set it only in a library that wraps this one.
+    pub software: String,
     /// Timeout for connecting and authenticating. Default: 10 s.
     pub connect_timeout: Duration,
     /// Timeout for a response, in addition to a fetch's long-poll wait. Default: 30 s.
@@ -125,7 +129,8 @@ impl Options {
             credentials,
             #[cfg(feature = "tls")]
             tls: None,
-            client_name: concat!("malachi-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
+            client_name: SOFTWARE.to_owned(),
+            software: SOFTWARE.to_owned(),
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             reconnect_timeout: Duration::from_secs(30),

@@ -120,8 +120,13 @@ impl Socket {
     }
 
     pub(super) fn send_hello(&mut self, options: &Options) {
-        let hello =
-            Request::Hello { client: string(&options.client_name), features: requested_features(options) };
+        let is_renamed = options.client_name != options.software;
+        let software = if is_renamed { options.software.clone() } else { String::new() };
+        let hello = Request::Hello {
+            client: string(&options.client_name),
+            features: requested_features(options),
+            software,
+        };
         self.link.send(&hello, Ticket::Hello);
     }
 

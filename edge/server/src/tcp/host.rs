@@ -74,13 +74,10 @@ impl Host for ServerHost<'_> {
         change.log_reply(user, self.client, operation.name(), reply);
     }
 
-    fn on_hello(&mut self, client_id: &Arc<str>) {
+    fn on_hello(&mut self, client_id: &Arc<str>, software: &str) {
         self.budget.quotas.set_client_id(client_id);
         self.budget.activity.set_client_id(client_id);
-        // A `hello` has only one name, which is the library's with its version unless the application sets another.
-        if client_id.starts_with("malachi-") {
-            self.budget.activity.set_software(client_id);
-        }
+        self.budget.activity.set_software(if software.is_empty() { client_id } else { software });
         tracing::debug!(client = crate::telemetry::to_bounded_string(client_id.as_bytes()), "hello");
     }
 

@@ -43,7 +43,8 @@ impl<T> RawConnection<T> {
             return Err(Error::Refused(reason));
         }
         let features = features::CLUSTER_ID | features::STORAGE_FULL;
-        let hello = Request::Hello { client: string(&options.client_name), features };
+        let hello =
+            Request::Hello { client: string(&options.client_name), features, software: String::new() };
         options.check_hello(connection.handshake_step(&hello).await?)?;
         Ok(connection)
     }

@@ -23,7 +23,7 @@ fn call(client: &mut RawClient, request: &Request) {
 }
 
 fn hello(id: &str) -> Request {
-    Request::Hello { client: text(id), features: 0 }
+    Request::Hello { client: text(id), features: 0, software: "till/2.0".to_owned() }
 }
 
 #[test]
@@ -117,6 +117,7 @@ fn any_node_sums_the_clients_of_all_and_names_a_silent_one() {
     }
     let fixture = &nodes[0].fixture;
     wait_for("one row for two nodes", || list(fixture, "spread")["items"][0]["connections"] == 2);
+    assert_eq!(list(fixture, "spread")["items"][0]["software"], "till/2.0");
     wait_for("one row for the user", || {
         list(fixture, "--by-user --for-user app")["items"][0]["connections"] == 3
     });

@@ -159,7 +159,10 @@ fn parallel_guesses_stop_at_the_limit_and_only_new_clients_get_the_delay() {
     let checked = outcomes.iter().filter(|outcome| **outcome == Err(Reason::InvalidCredentials)).count();
     assert_eq!(checked, 3, "{outcomes:?}");
     for features in [0, features::LOGIN_RETRY] {
-        let frames = [frame(1, &auth("app", "app123")), frame(2, &Request::Hello { client: None, features })];
+        let frames = [
+            frame(1, &auth("app", "app123")),
+            frame(2, &Request::Hello { client: None, features, software: String::new() }),
+        ];
         let refusal = LoginRefusal::decode(&send_from(1, fixture.port, &frames.concat()).reply()).unwrap();
         assert_eq!(refusal.reason, Reason::RateLimitExceeded);
         assert_eq!(refusal.retry_after.map(|delay| delay.as_secs() / 3600), (features != 0).then_some(3));

@@ -171,7 +171,7 @@ fn no_password_reaches_a_broker_that_it_is_not_meant_for() {
     fixture = fixture.with("MALACHI_PASS", PASSWORD);
     fixture.run("user list").unwrap();
 
-    let hello = |features| Request::Hello { client: Some("test".into()), features };
+    let hello = |features| Request::Hello { client: Some("test".into()), features, software: String::new() };
     assert_eq!(log_in(&fixture, &hello(0)).err(), Some(Reason::AuthRequired));
     let mut raw = RawClient::open(&fixture);
     raw.request(1, &hello(u64::MAX));
