@@ -21,10 +21,12 @@ use server::audit::{self, Kind};
 use server::core_client::CoreClient;
 use server::http_ports::Handles;
 use server::identity::{LoginAttempt, LoginLimit, Proof, TokenError, log_in};
+use server::metrics::Activity;
 use server::tcp::conn_limits::ConnectionSlot;
 use server::telemetry::{to_bounded_string, truncate};
 use tokio::time::Instant;
 use wire::Reason;
+use wire::clients::Protocol;
 
 use super::Shared;
 use super::cookie::{self, Scope};
@@ -110,7 +112,21 @@ impl Visitor {
         if let (Ok(_), Some(connection)) = (&result, &self.connection) {
             connection.set_authenticated_if_room();
         }
-        result.inspect_err(|error| self.audit_access("", Some(error)))
+        if let Err(error) = &result {
+            self.audit_access("", Some(error));
+            self.count_request(Arc::default()).on_http_error(error.name);
+        }
+        result
+    }
+
+    /// Adds this request to the list of clients. `user` is empty if the login has failed.
+    pub(super) fn count_request(&self, user: Arc<str>) -> Activity {
+        let activity = Activity::open(&self.shared.metrics.clients, Protocol::Http, self.address, user);
+        // The first product in the header, such as `curl/8.5.0`.
+        let product = self.agent.split(|byte| *byte == b' ').next().unwrap_or_default();
+        activity.set_software(&String::from_utf8_lossy(product));
+        activity.on_request();
+        activity
     }
 
     /// Verifies a password and returns the token of a new session.
@@ -120,6 +136,9 @@ impl Visitor {
         let result = self.verify_password(attempt).await;
         let kind = if result.is_ok() { Kind::DashboardLoginSuccess } else { Kind::DashboardAuthFailure };
         self.audit(kind, &actor, "login", result.as_ref().err().map(|error| error.name));
+        if let Err(error) = &result {
+            self.count_request(Arc::default()).on_http_error(error.name);
+        }
         Ok(self.open_session(result?)?)
     }
 

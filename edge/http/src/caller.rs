@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
-use axum::http::header::USER_AGENT;
 use axum::http::request::Parts;
 use broker::api::overview::{self, Report};
 use broker::api::session::Resource;
@@ -19,7 +18,6 @@ use server::core_client::CoreClient;
 use server::identity::{LoginLimit, PasswordChange, TokenError, hash_new_password, importable_hash};
 use server::metrics::{Activity, stored_bytes};
 use tokio::time::Instant;
-use wire::clients::Protocol;
 use wire::{ApiKey, Payload, Reason, Response};
 
 use super::auth::Visitor;
@@ -60,7 +58,6 @@ macro_rules! extractor {
                 if let Some(connection) = parts.extensions.get::<ConnectionBudget>() {
                     connection.set_user(caller.budget.clone());
                 }
-                caller.activity.set_software(software_of(parts).unwrap_or_default());
                 Ok($wrap(caller))
             }
         }
@@ -77,9 +74,10 @@ impl Caller {
         let session = Session { address: Some(visitor.address), ..visitor.authenticate().await? };
         let user = authorize(&visitor.shared, session.clone(), role_min).await;
         visitor.audit_access(&session.user, user.as_ref().err());
-        let clients = &visitor.shared.metrics.clients;
-        let activity = Activity::open(clients, Protocol::Http, visitor.address, session.user.clone());
-        activity.on_request();
+        let activity = visitor.count_request(session.user.clone());
+        if let Err(error) = &user {
+            activity.on_http_error(error.name);
+        }
         Ok(Self {
             activity,
             shared: visitor.shared.clone(),
@@ -308,11 +306,6 @@ impl Caller {
         self.activity.on_refused(reason);
         reason.into()
     }
-}
-
-/// The first product in the `User-Agent` header, such as `curl/8.5.0`.
-fn software_of(parts: &Parts) -> Option<&str> {
-    parts.headers.get(USER_AGENT)?.to_str().ok()?.split(' ').next()
 }
 
 async fn call(client: &mut CoreClient, session: Session, request: Request) -> Reply {

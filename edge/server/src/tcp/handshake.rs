@@ -10,14 +10,17 @@ use connection::{Credential, Handshake, IN_FLIGHT_MAX, LoginStep};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use wire::clients::Protocol;
 use wire::{ApiKey, Reason};
 
 use super::conn_limits::ConnectionSlot;
 use super::socket::{self, Socket};
 use super::{Shared, stopped};
 use crate::audit::{self, Kind};
+use crate::budget::ANONYMOUS;
 use crate::core_client::CoreClient;
 use crate::identity::{LoginAttempt, LoginError, LoginLimit, Proof, Verified, log_in, resume};
+use crate::metrics::Activity;
 
 /// A verified login and its session token.
 type Login = (CoreClient, Verified, Bytes);
@@ -63,6 +66,9 @@ pub(super) async fn authenticate(
     let limit = LoginLimit { limiter: shared.auth.login_limiter.as_ref() };
     let (correlation_id, refusal) = handshake.refusal(reason, limit.retry_delay(client, reason));
     tracing::info!(%client, reason = refusal.reason.as_str(), "authentication failed");
+    let activity = Activity::open(&shared.metrics.clients, Protocol::Native, client, ANONYMOUS.into());
+    activity.on_request();
+    activity.on_refused(refusal.reason);
     socket::refuse(socket, correlation_id, refusal, shared.limits.send_timeout).await;
     None
 }

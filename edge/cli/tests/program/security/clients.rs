@@ -10,7 +10,7 @@ use super::quotas::kafka_produce;
 use crate::http::client::{Http, with_console};
 use crate::process::hostile::metric;
 use crate::process::node::{start_cluster, three_nodes};
-use crate::process::raw::{RawClient, fetch, produce, text};
+use crate::process::raw::{RawClient, auth, fetch, produce, text};
 use crate::process::{Fixture, wait_for};
 
 fn list(fixture: &Fixture, arguments: &str) -> Value {
@@ -78,6 +78,24 @@ fn native_producers_and_consumers_show_their_throttling() {
     for user in ["consumer", "producer"] {
         wait_for(user, || list(&fixture, &format!("--for-user {user}"))["items"][0]["throttled"] == true);
     }
+}
+
+#[test]
+fn failed_logins_are_listed_by_address_and_blame_no_user() {
+    let (fixture, api) = with_console(Fixture::new());
+    let mut broker = fixture.start();
+    broker.allow_log(" WARN ");
+    let admin = api.login("admin", "admin123");
+    wait_for("a failing client of each protocol", || {
+        call(&mut RawClient::open(&fixture), &auth("app", "wrong"));
+        assert_ne!(api.try_login("app", "wrong").status, 200);
+        let found = admin.get("/api/v1/clients?sort=errors").ok();
+        let items = found["items"].as_array().unwrap();
+        assert!(items.iter().all(|item| item["user"] != "app"), "{found}");
+        let has_failed = |item: &&Value| item["user"] == "" && item["last_error"].is_string();
+        let protocols = Vec::from_iter(items.iter().filter(has_failed).map(|item| item["protocol"].as_str()));
+        protocols.contains(&Some("native")) && protocols.contains(&Some("http"))
+    });
 }
 
 #[test]

@@ -99,6 +99,11 @@ impl Activity {
         state.tally.is_throttled |= reason == Reason::RateLimited;
     }
 
+    /// Counts a request that fails before it reaches the node.
+    pub fn on_http_error(&self, name: &'static str) {
+        self.state().tally.count_error(Failure::Http(name));
+    }
+
     pub(crate) fn on_kafka_response(&self, errors: &[ErrorCode]) {
         let mut state = self.state();
         state.tally.traffic.requests += 1;

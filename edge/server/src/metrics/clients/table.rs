@@ -60,6 +60,7 @@ struct Topic {
 pub(super) enum Failure {
     Native(Reason),
     Kafka(ErrorCode),
+    Http(&'static str),
 }
 
 /// The result of a sweep.
@@ -221,6 +222,7 @@ impl Failure {
     fn name(self) -> Arc<str> {
         match self {
             Self::Native(reason) => reason.as_str().into(),
+            Self::Http(name) => name.into(),
             Self::Kafka(error) => crate::metrics::kafka::error_name(error).into(),
         }
     }
