@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use types::codec::Codec;
+use types::quota::Client;
 
 /// A row names this many of its client's topics.
 pub const TOPICS_MAX: usize = 8;
@@ -90,7 +91,7 @@ pub struct Row {
     pub topics: Vec<Arc<str>>,
     /// The name of a recent error, in the client's protocol.
     pub last_error: Option<Arc<str>>,
-    /// The live quota that applies, per second and node.
+    /// The quota that applies, per second and node.
     pub producer_byte_rate: Option<u64>,
     pub consumer_byte_rate: Option<u64>,
 }
@@ -102,6 +103,15 @@ pub struct Identity {
     pub user: Arc<str>,
     /// `None` in a sum over several clients.
     pub origin: Option<Origin>,
+}
+
+impl Identity {
+    /// Whom its quotas are looked up for.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        let id = self.origin.as_ref().map(|origin| origin.client_id.clone());
+        Client { user: self.user.clone(), id: id.unwrap_or_default() }
+    }
 }
 
 /// The client chooses its id and its software, and either may be empty.

@@ -167,7 +167,7 @@ async fn serve(config: Arc<Config>, options: &Options, http: &dyn HttpPorts) -> 
     let key_refresher = tokio::spawn(auth.external.clone().run());
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
     let sampler = tokio::spawn(history::record(metrics.clone(), queues.weak()));
-    let client_sampler = tokio::spawn(metrics.clients.clone().measure(queues.weak()));
+    let client_sampler = tokio::spawn(metrics.clients.clone().measure(queues.weak(), config.clone()));
     let limits = config.connections;
     let clients = ClientPort {
         limiter: ConnectionLimiter::new(limits.per_address_max, limits.total_max, fd_limit::SHARES.clients),

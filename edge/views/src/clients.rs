@@ -45,10 +45,10 @@ pub struct ClientTraffic {
     pub last_error: Option<String>,
     /// Whether a quota is delaying it.
     pub throttled: bool,
-    /// The live quota on produced bytes that applies to it, per second and node.
+    /// The quota on produced bytes that applies to it, per second and node.
     #[schema(required)]
     pub producer_byte_rate: Option<u64>,
-    /// The live quota on consumed bytes that applies to it, per second and node.
+    /// The quota on consumed bytes that applies to it, per second and node.
     #[schema(required)]
     pub consumer_byte_rate: Option<u64>,
 }

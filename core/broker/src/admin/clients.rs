@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use types::Codec;
 use types::collections::{SharedSort, SortedMap};
-use types::quota::{self, Client, Kind};
+use types::quota::{self, Kind};
 use wire::clients::{Identity, List, Origin, Query, Row, TOPICS_MAX};
 use wire::{Payload, Reason};
 
@@ -83,20 +83,19 @@ async fn gather(job: Job, session: Session, query: Query) -> Outcome {
     .await
 }
 
+/// A live quota replaces the rate from the environment, which the client's node has reported.
 fn add_quotas(ctx: &Context, session: &Session, row: &mut Row) {
     let may_see = row.identity.user == session.user
         || auth::authorize(ctx, session, Operation::DescribeConfigs, Resource::Cluster);
     if may_see && !row.identity.user.is_empty() {
-        let client = client_of(&row.identity);
+        let client = row.identity.client();
         let rate = |kind| ctx.meta.cluster().quotas().limit(&client, kind).map(|limit| limit.rate as u64);
-        row.producer_byte_rate = rate(Kind::ProducedBytes);
-        row.consumer_byte_rate = rate(Kind::ConsumedBytes);
+        row.producer_byte_rate = rate(Kind::ProducedBytes).or(row.producer_byte_rate);
+        row.consumer_byte_rate = rate(Kind::ConsumedBytes).or(row.consumer_byte_rate);
+    } else {
+        row.producer_byte_rate = None;
+        row.consumer_byte_rate = None;
     }
-}
-
-fn client_of(identity: &Identity) -> Client {
-    let id = identity.origin.as_ref().map(|origin| origin.client_id.clone());
-    Client { user: identity.user.clone(), id: id.unwrap_or_default() }
 }
 
 fn shorten(list: &mut List, rows_max: usize, bytes_max: usize) {
@@ -144,7 +143,7 @@ struct Selection {
 async fn select(job: &Job, rows: Arc<Vec<Row>>, query: Query) -> Vec<Row> {
     let order = query.order;
     let selection = Selection { rows, next: 0, query, sums: SortedMap::new() };
-    let selection = job.scan(selection, |selection, env| selection.step(&env.deps)).await;
+    let selection = job.scan(selection, |selection, _| selection.step()).await;
     let mut rows = Vec::from_iter(selection.sums.into_values());
     rows.shared_sort_by_key(|row| Reverse((order.measure(&row.rates, row.connections), row.rates.load())));
     rows
@@ -152,7 +151,7 @@ async fn select(job: &Job, rows: Arc<Vec<Row>>, query: Query) -> Vec<Row> {
 
 impl Selection {
     /// Returns whether it has finished.
-    fn step(&mut self, deps: &super::Deps<'_>) -> bool {
+    fn step(&mut self) -> bool {
         let end = self.rows.len().min(self.next + ROWS_PER_STEP);
         for row in &self.rows[self.next..end] {
             if !selects(&self.query, row) {
@@ -164,10 +163,6 @@ impl Selection {
             }
             let sum = self.sums.entry(identity.clone()).or_insert_with(|| Row { identity, ..Row::default() });
             include(sum, row);
-            // Native and HTTP readers wait for their quota inside the node, where the driver cannot see it.
-            if row.rates.records_out > 0 {
-                sum.is_throttled |= !deps.reader.throttle(deps.ctx, &client_of(&row.identity)).is_zero();
-            }
         }
         self.next = end;
         end == self.rows.len()
@@ -206,4 +201,6 @@ fn include(sum: &mut Row, row: &Row) {
     sum.connections = sum.connections.saturating_add(row.connections);
     sum.rates.include(&row.rates);
     sum.is_throttled |= row.is_throttled;
+    sum.producer_byte_rate = sum.producer_byte_rate.max(row.producer_byte_rate);
+    sum.consumer_byte_rate = sum.consumer_byte_rate.max(row.consumer_byte_rate);
 }

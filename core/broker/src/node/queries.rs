@@ -205,6 +205,11 @@ impl Node {
         self.admin.record_clients(rows)
     }
 
+    /// The client of each read that waits for a consume quota, which the driver cannot tell from a long poll.
+    pub fn throttled_readers(&self) -> Vec<types::quota::Client> {
+        self.reader.throttled_clients(&self.ctx)
+    }
+
     /// Append outcomes since startup. Takes constant time.
     pub fn quorum_totals(&self) -> QuorumStats {
         self.writer.quorum_totals()

@@ -46,9 +46,15 @@ pub(crate) struct ReadBudget {
 #[derive(Debug, Default)]
 struct Queue {
     /// Suspended readers, oldest first. Some may have been dropped since.
-    readers: VecDeque<ReadTag>,
+    readers: VecDeque<QueuedReader>,
     /// Set while memory, and not the quota, holds up the queue.
     waiting: Option<Waiting>,
+}
+
+#[derive(Debug)]
+struct QueuedReader {
+    tag: ReadTag,
+    client_id: Arc<str>,
 }
 
 /// A reader's standing with the budget.
@@ -227,7 +233,8 @@ impl ReadBudget {
         }
         self.throttled += u64::from(is_throttled);
         allowance.was_queued = true;
-        self.queues.entry(allowance.queue()).or_default().readers.push_back(tag);
+        let reader = QueuedReader { tag, client_id: allowance.client.id.clone() };
+        self.queues.entry(allowance.queue()).or_default().readers.push_back(reader);
         false
     }
 
@@ -256,6 +263,18 @@ impl Reader {
     /// How long the client's consume quota delays the next read.
     pub(crate) fn throttle(&self, ctx: &Context, client: &Client) -> Duration {
         self.ranges.budget.delay(ctx, client)
+    }
+
+    pub(crate) fn throttled_clients(&self, ctx: &Context) -> Vec<Client> {
+        let mut clients = Vec::new();
+        for (key, queue) in
+            self.ranges.budget.queues.iter().filter(|(key, _)| !self.throttle(ctx, key).is_zero())
+        {
+            for reader in &queue.readers {
+                clients.push(Client { user: key.user.clone(), id: reader.client_id.clone() });
+            }
+        }
+        clients
     }
 }
 
@@ -290,10 +309,10 @@ impl RangeReader {
     fn pop_admitted(&mut self, ctx: &Context, client: &Client) -> Option<ReadTag> {
         let budget = &mut self.budget;
         let readers = &mut budget.queues.get_mut(client)?.readers;
-        while !self.suspended.contains_key(readers.front()?) {
+        while !self.suspended.contains_key(&readers.front()?.tag) {
             readers.pop_front();
         }
-        let (at, _) = &self.suspended[readers.front()?];
+        let (at, _) = &self.suspended[&readers.front()?.tag];
         let account = budget.pool.account(&client.user);
         let has_room = account.can_take(budget.read_size(at.range.topic, limits::READ_WINDOW_BYTES));
         let is_throttled = !budget.delay(ctx, client).is_zero();
@@ -302,7 +321,7 @@ impl RangeReader {
         if !has_room || is_throttled {
             return None;
         }
-        queue.readers.pop_front()
+        queue.readers.pop_front().map(|reader| reader.tag)
     }
 
     /// Expires cached reads, and the queue entries of dropped readers.
@@ -310,7 +329,7 @@ impl RangeReader {
         self.readahead.tick();
         self.shared_reads.tick();
         self.budget.queues.retain(|_, queue| {
-            queue.readers.retain(|tag| self.suspended.contains_key(tag));
+            queue.readers.retain(|reader| self.suspended.contains_key(&reader.tag));
             !queue.readers.is_empty()
         });
     }

@@ -65,18 +65,26 @@ fn flooding_kafka_client_is_first_among_a_thousand_and_shows_its_throttling() {
 
 #[test]
 fn native_producers_and_consumers_show_their_throttling() {
-    let fixture = Fixture::new();
+    let fixture = Fixture::new()
+        .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")
+        .with("MALACHI_CONSUME_BYTE_RATE", "10");
     let _broker = fixture.start();
     fixture.run("topic create t").unwrap();
-    fixture.run("quota set --default-user producer_byte_rate=10 consumer_byte_rate=10").unwrap();
+    fixture.run("quota set --default-user producer_byte_rate=10").unwrap();
     let mut producer = RawClient::logged_in(&fixture, "producer");
     let mut consumer = RawClient::logged_in(&fixture, "consumer");
     let large = produce("t", &[&"v".repeat(10_000)]);
     call(&mut producer, &large);
     producer.request(2, &large);
     call(&mut consumer, &fetch("t", 0));
+    consumer.request(2, &fetch("t", 30_000));
     for user in ["consumer", "producer"] {
         wait_for(user, || list(&fixture, &format!("--for-user {user}"))["items"][0]["throttled"] == true);
+        assert_eq!(
+            list(&fixture, &format!("--for-user {user}"))["items"][0][format!("{user}_byte_rate")],
+            10
+        );
+        assert!(metric(&fixture, &format!("malachi_user_throttled_seconds_total{{user=\"{user}\"}}")) > 0);
     }
 }
 

@@ -17,6 +17,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use broker::Node;
+use types::collections::SortedSet;
+use types::quota::Client;
 use wire::clients::Row;
 
 pub use self::activity::Activity;
@@ -24,6 +27,7 @@ use self::activity::Connection;
 use self::table::Table;
 use self::users::UserSeries;
 use super::Registrar;
+use crate::config::Config;
 use crate::driver::WeakCoreHandle;
 use crate::telemetry::to_bounded_string;
 
@@ -52,17 +56,24 @@ impl Clients {
     }
 
     /// Never returns while the runtime runs.
-    pub(crate) async fn measure(self: Arc<Self>, core: WeakCoreHandle) {
+    pub(crate) async fn measure(self: Arc<Self>, core: WeakCoreHandle, config: Arc<Config>) {
         let mut swept_at = Instant::now();
         let mut next_log_at = swept_at;
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
+            let throttled_readers = core.inspect(Node::throttled_readers).await.unwrap_or_default();
             let now = Instant::now();
             let elapsed = now - swept_at;
             swept_at = now;
             let clients = self.clone();
+            let config = config.clone();
+            let sweep = move || {
+                let mut rows = clients.sweep(elapsed, throttled_readers);
+                add_environment_quotas(&mut rows, &config);
+                rows
+            };
             // Thousands of connections take milliseconds, for which no request should wait.
-            let Ok(rows) = tokio::task::spawn_blocking(move || clients.sweep(elapsed)).await else { return };
+            let Ok(rows) = tokio::task::spawn_blocking(sweep).await else { return };
             if now >= next_log_at
                 && let Some(busiest) = rows.iter().max_by_key(|row| row.rates.load())
                 && busiest.rates.load() / 1000 >= LOGGED_LOAD_MIN
@@ -75,14 +86,28 @@ impl Clients {
     }
 
     /// `elapsed` is the time since the previous sweep.
-    fn sweep(&self, elapsed: Duration) -> Vec<Row> {
+    fn sweep(&self, elapsed: Duration, throttled_readers: Vec<Client>) -> Vec<Row> {
         let open = Vec::from_iter(lock(&self.open).values().filter_map(Weak::upgrade));
         for connection in open {
             connection.report(1);
         }
-        let interval = lock(&self.table).finish_interval(elapsed);
-        lock(&self.users).record(interval.by_user);
+        let mut interval = lock(&self.table).finish_interval(elapsed);
+        let throttled_readers = SortedSet::from_iter(throttled_readers);
+        for row in &mut interval.rows {
+            row.is_throttled |= throttled_readers.contains(&row.identity.client());
+        }
+        let mut users = lock(&self.users);
+        users.record(interval.by_user);
+        users.record_throttling(&interval.rows, elapsed);
         interval.rows
+    }
+}
+
+fn add_environment_quotas(rows: &mut [Row], config: &Config) {
+    for row in rows {
+        let client = row.identity.client();
+        row.producer_byte_rate = config.produce_rates.limit(&client).map(|limit| limit.rate as u64);
+        row.consumer_byte_rate = config.consume_rates.limit(&client).map(|limit| limit.rate as u64);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use types::quota::Client;
 use wire::Reason;
 use wire::clients::{Protocol, Row, TOPICS_MAX};
 
@@ -18,7 +19,7 @@ fn connect(metrics: &Metrics, user: &str, id: &str) -> Activity {
 }
 
 fn sweep(metrics: &Metrics) -> Vec<Row> {
-    metrics.clients.sweep(Duration::from_secs(1))
+    metrics.clients.sweep(Duration::from_secs(1), Vec::new())
 }
 
 fn find<'a>(rows: &'a [Row], id: &str) -> &'a Row {
@@ -54,6 +55,21 @@ fn client_is_throttled_for_as_long_as_its_pause_lasts() {
     let rows = sweep(&metrics);
     assert!(find(&rows, "long").is_throttled);
     assert!(!find(&rows, "short").is_throttled);
+}
+
+#[test]
+fn waiting_reader_stays_throttled_without_traffic_and_counts_for_its_user() {
+    let metrics = Metrics::default();
+    let open = [connect(&metrics, "ann", "reader"), connect(&metrics, "ann", "writer")];
+    open[0].on_request();
+    for _ in 0..20 {
+        let waiting = vec![Client { user: "ann".into(), id: "reader".into() }];
+        let rows = metrics.clients.sweep(Duration::from_secs(2), waiting);
+        assert!(find(&rows, "reader").is_throttled);
+        assert!(!find(&rows, "writer").is_throttled);
+    }
+    assert!(!find(&sweep(&metrics), "reader").is_throttled);
+    assert!(metrics.render(None, &[], 0).contains("malachi_user_throttled_seconds_total{user=\"ann\"} 40\n"));
 }
 
 #[test]

@@ -4,12 +4,13 @@
 //! series end.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus::IntCounterVec;
 use types::collections::SharedSort;
-use wire::clients::Traffic;
+use wire::clients::{Row, Traffic};
 
 use crate::metrics::Registrar;
 use crate::metrics::topics::OTHER;
@@ -31,6 +32,7 @@ const COUNTERS: [(&str, &str, Accessor); 6] = [
 #[derive(Debug)]
 pub(super) struct UserSeries {
     counters: [IntCounterVec; COUNTERS.len()],
+    throttled_seconds: IntCounterVec,
     /// Each named user's highest load in one interval. It halves in about three minutes.
     peaks: HashMap<Arc<str>, u64>,
 }
@@ -38,7 +40,13 @@ pub(super) struct UserSeries {
 impl UserSeries {
     pub(super) fn new(registrar: &Registrar<'_>) -> Self {
         let counters = COUNTERS.map(|(name, help, _)| registrar.fixed_counters(name, help, "user", &[OTHER]));
-        Self { counters, peaks: HashMap::new() }
+        let throttled_seconds = registrar.fixed_counters(
+            "malachi_user_throttled_seconds_total",
+            "Time in which a quota delayed any of the user's clients, sampled every 2 seconds",
+            "user",
+            &[OTHER],
+        );
+        Self { counters, throttled_seconds, peaks: HashMap::new() }
     }
 
     pub(super) fn record(&mut self, by_user: HashMap<Arc<str>, Traffic>) {
@@ -56,6 +64,19 @@ impl UserSeries {
         }
     }
 
+    pub(super) fn record_throttling(&self, rows: &[Row], elapsed: Duration) {
+        let mut labels = HashSet::new();
+        for row in rows.iter().filter(|row| row.is_throttled) {
+            let user = &*row.identity.user;
+            labels.insert(if self.peaks.contains_key(user) { user } else { OTHER });
+        }
+        // A series must start at zero, or `rate` misses its first rise.
+        for label in self.peaks.keys().map(|user| &**user).chain([OTHER]) {
+            let seconds = if labels.contains(label) { elapsed.as_secs() } else { 0 };
+            self.throttled_seconds.with_label_values(&[label]).inc_by(seconds);
+        }
+    }
+
     /// Returns whether the user has a label now.
     fn try_name(&mut self, user: &Arc<str>, load: u64) -> bool {
         if self.peaks.contains_key(user) {
@@ -70,7 +91,7 @@ impl UserSeries {
             let quietest = quiet.min_by_key(|(_, peak)| **peak).map(|(name, _)| name.clone());
             let Some(quietest) = quietest else { return false };
             self.peaks.remove(&quietest);
-            for counter in &self.counters {
+            for counter in self.counters.iter().chain([&self.throttled_seconds]) {
                 // It fails only if the series is absent already.
                 _ = counter.remove_label_values(&[&*quietest]);
             }
