@@ -39,6 +39,7 @@ pub enum Error {
 type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Shortens `problem`, because it may quote a schema, and is repeated for every record.
+#[cold]
 fn invalid(problem: impl std::fmt::Display) -> Error {
     Error::Invalid(problem.to_string().chars().take(limits::ERROR_CHARS_MAX).collect())
 }

@@ -22,8 +22,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn zigzag(&mut self) -> Result<i64> {
-        let encoded = self.varint()?;
-        Ok((encoded >> 1).cast_signed() ^ -(encoded & 1).cast_signed())
+        self.varint().map(unzigzag)
     }
 
     pub(crate) fn finish(self) -> Result<()> {
@@ -32,4 +31,8 @@ impl<'a> Reader<'a> {
             count => Err(invalid(format!("{count} byte(s) are left over"))),
         }
     }
+}
+
+pub(crate) fn unzigzag(encoded: u64) -> i64 {
+    (encoded >> 1).cast_signed() ^ -(encoded & 1).cast_signed()
 }

@@ -76,7 +76,7 @@ impl Schema {
 
     /// Returns one line of JSON. Fails unless the schema accounts for every byte.
     pub fn decode(&self, frame: &Frame) -> Result<String> {
-        let mut out = Output::default();
+        let mut out = Output::for_record();
         match &self.compiled {
             Compiled::Avro(schema) => avro::decode(schema, &frame.data, &mut out)?,
             Compiled::Protobuf(schema) => protobuf::decode(schema, frame, &mut out)?,

@@ -8,10 +8,6 @@
 mod compile;
 mod logical;
 
-use base64::display::Base64Display;
-use base64::engine::general_purpose::STANDARD;
-use serde::Serialize;
-
 pub(crate) use self::compile::compile;
 use self::logical::{Binary, Time};
 use crate::json::Output;
@@ -82,8 +78,8 @@ impl Transcoder<'_> {
                 write_integer(number.into(), *time, out)
             }
             Type::Long(time) => write_integer(reader.zigzag()?, *time, out),
-            Type::Float => write_float(f32::from_le_bytes(reader.array()?), out),
-            Type::Double => write_float(f64::from_le_bytes(reader.array()?), out),
+            Type::Float => out.float(f32::from_le_bytes(reader.array()?)),
+            Type::Double => out.float(f64::from_le_bytes(reader.array()?)),
             Type::String => out.value(read_string(reader)?),
             Type::Bytes(meaning) => write_bytes(read_bytes(reader)?, *meaning, out),
             Type::Fixed(size, meaning) => write_bytes(reader.take(*size)?, *meaning, out),
@@ -110,7 +106,6 @@ impl Transcoder<'_> {
     /// An array or map is a series of blocks, which ends with an empty one.
     fn collection(&mut self, item: TypeIndex, is_map: bool, depth: usize) -> Result<()> {
         self.out.raw(if is_map { b"{" } else { b"[" })?;
-        let mut separator: &[u8] = b"";
         loop {
             let count = self.reader.zigzag()?;
             if count == 0 {
@@ -121,8 +116,7 @@ impl Transcoder<'_> {
                 self.reader.zigzag()?;
             }
             for _ in 0..count.unsigned_abs() {
-                self.out.raw(separator)?;
-                separator = b",";
+                self.out.separate()?;
                 if is_map {
                     self.out.value(read_string(&mut self.reader)?)?;
                     self.out.raw(b":")?;
@@ -155,19 +149,9 @@ fn write_integer(number: i64, time: Option<Time>, out: &mut Output) -> Result<()
     }
 }
 
-/// JSON has only finite numbers. The others get the names that Protobuf's mapping gives them.
-fn write_float(number: impl Into<f64> + Serialize + Copy, out: &mut Output) -> Result<()> {
-    match number.into() {
-        f64::INFINITY => out.value("Infinity"),
-        f64::NEG_INFINITY => out.value("-Infinity"),
-        wide if wide.is_nan() => out.value("NaN"),
-        _ => out.value(number),
-    }
-}
-
 fn write_bytes(bytes: &[u8], meaning: Option<Binary>, out: &mut Output) -> Result<()> {
     match meaning {
         Some(meaning) => out.value(meaning.format(bytes)?),
-        None => out.value(format_args!("{}", Base64Display::new(bytes, &STANDARD))),
+        None => out.base64(bytes),
     }
 }

@@ -8,7 +8,7 @@ use prost_reflect::prost::Message as _;
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{DescriptorPool, ReflectMessage as _};
 
-use super::{Schema, descriptor, measure, text};
+use super::{Schema, descriptor, text};
 use crate::limits::Memory;
 use crate::{Result, Source, invalid};
 
@@ -29,9 +29,9 @@ pub(crate) fn compile(source: &Source, memory: &mut Memory) -> Result<Schema> {
     linker.link(root)?;
     let root_index = linker.pool.files().len() - 1;
     linker.add_contents_of_any()?;
-    descriptor::check_special_messages(&linker.pool)?;
+    descriptor::check_map_entries(&linker.pool)?;
     let root = linker.pool.files().nth(root_index).expect("a pool only grows");
-    Ok(Schema(root))
+    Ok(Schema::of(&root))
 }
 
 /// Where an import comes from. Several names may lead to one reference.
@@ -131,9 +131,11 @@ fn parse(schema: &str, memory: &mut Memory) -> Result<FileDescriptorProto> {
         if reduced.starts_with("edition") {
             return Err(invalid(EDITIONS));
         }
-        return protox_parse::parse("schema", &reduced).map_err(invalid);
+        let mut file = protox_parse::parse("schema", &reduced).map_err(invalid)?;
+        descriptor::put_implied_entries_last(&mut file.message_type);
+        return Ok(file);
     };
-    measure::descriptor(&FileDescriptorProto::default().descriptor(), &encoded, memory)?;
+    descriptor::measure(&FileDescriptorProto::default().descriptor(), &encoded, 0, memory)?;
     let mut file = FileDescriptorProto::decode(encoded.as_slice()).map_err(invalid)?;
     match file.syntax() {
         "" => file.syntax = None,

@@ -1,4 +1,4 @@
-//! Reduces a file's descriptor to what decoding needs, and estimates its size in a pool.
+//! Reduces a file's descriptor to what decoding needs, and estimates its size when it is decoded and in a pool.
 
 use prost_reflect::prost_types::{
     DescriptorProto, EnumDescriptorProto, EnumOptions, FieldDescriptorProto, FileDescriptorProto,
@@ -6,7 +6,9 @@ use prost_reflect::prost_types::{
 };
 use prost_reflect::{Cardinality, DescriptorPool, Kind, MessageDescriptor};
 
-use crate::limits::{Memory, check_name};
+use super::wire::{self, Raw};
+use crate::limits::{Memory, check_name, descend};
+use crate::reader::Reader;
 use crate::{Result, invalid};
 
 /// The pool's memory for a message, field or other definition, and how often it copies the name of one.
@@ -14,8 +16,43 @@ const DEFINITION_BYTES: usize = 1024;
 const NAME_COPIES: usize = 8;
 /// Its memory for an import or an error.
 const ENTRY_BYTES: usize = 256;
-/// `prost-reflect` decodes these again with its own definitions, which `measure` must therefore have used too.
-const DECODED_AGAIN: [&str; 6] = ["Any", "FieldMask", "ListValue", "Struct", "Struct.FieldsEntry", "Value"];
+/// The memory for a decoded message and for any field, in lists that may be half empty.
+const MESSAGE_BYTES: usize = 560;
+const FIELD_BYTES: usize = 112;
+/// A byte of a packed list can become a number of 32 bits.
+const PACKED_GROWTH: usize = 2 * size_of::<i32>();
+
+/// Charges for an encoded descriptor before it is decoded, because two bytes of it can cost hundreds.
+pub(super) fn measure(
+    message: &MessageDescriptor,
+    data: &[u8],
+    depth: usize,
+    memory: &mut Memory,
+) -> Result<()> {
+    let depth = descend(depth)?;
+    memory.charge(MESSAGE_BYTES)?;
+    let mut reader = Reader(data);
+    while !reader.0.is_empty() {
+        memory.charge(FIELD_BYTES)?;
+        let (number, Raw::Bytes(bytes)) = wire::read_field(&mut reader, depth, memory)? else { continue };
+        // Custom options are unknown fields.
+        match message.get_field(number as u32).map(|field| field.kind()) {
+            Some(Kind::Message(inner)) => measure(&inner, bytes, depth, memory)?,
+            Some(Kind::String | Kind::Bytes) | None => memory.charge(bytes.len())?,
+            Some(_) => memory.charge(PACKED_GROWTH * bytes.len())?,
+        }
+    }
+    Ok(())
+}
+
+/// For a schema that came as text. Java's serializer numbers only the messages that are written in it, so the
+/// entries that the parser has made for `map<K, V>` must not displace them.
+pub(super) fn put_implied_entries_last(messages: &mut [DescriptorProto]) {
+    messages.sort_by_key(|message| message.options.as_ref().is_some_and(MessageOptions::map_entry));
+    for message in messages {
+        put_implied_entries_last(&mut message.nested_type);
+    }
+}
 
 pub(super) fn reduce(file: &mut FileDescriptorProto, memory: &mut Memory) -> Result<()> {
     file.options = None;
@@ -101,23 +138,11 @@ fn reduce_enums(enums: &mut [EnumDescriptorProto], scope: usize, memory: &mut Me
     Ok(())
 }
 
-/// Checks the messages whose fields `prost-reflect` takes for granted.
-pub(super) fn check_special_messages(pool: &DescriptorPool) -> Result<()> {
-    if let Some(entry) =
-        pool.all_messages().find(|message| message.is_map_entry() && !is_valid_entry(message))
-    {
-        return Err(invalid(format!("{} is not a valid map entry", entry.full_name())));
+pub(super) fn check_map_entries(pool: &DescriptorPool) -> Result<()> {
+    match pool.all_messages().find(|message| message.is_map_entry() && !is_valid_entry(message)) {
+        Some(entry) => Err(invalid(format!("{} is not a valid map entry", entry.full_name()))),
+        None => Ok(()),
     }
-    for name in DECODED_AGAIN {
-        let name = format!("google.protobuf.{name}");
-        if let Some(own) = pool.get_message_by_name(&name)
-            && let Some(standard) = DescriptorPool::global().get_message_by_name(&name)
-            && (own.extensions().len() > 0 || !shape(&own).eq(shape(&standard)))
-        {
-            return Err(invalid(format!("{name} differs from its standard definition")));
-        }
-    }
-    Ok(())
 }
 
 fn is_valid_entry(entry: &MessageDescriptor) -> bool {
@@ -126,9 +151,4 @@ fn is_valid_entry(entry: &MessageDescriptor) -> bool {
     entry.fields().map(|field| field.number()).eq([1, 2])
         && entry.fields().all(|field| field.cardinality() != Cardinality::Repeated)
         && is_key(entry.map_entry_key_field().kind())
-}
-
-/// The number, cardinality and type name of each field. Kinds from different pools never compare equal.
-fn shape(message: &MessageDescriptor) -> impl Iterator<Item = (u32, Cardinality, String)> {
-    message.fields().map(|field| (field.number(), field.cardinality(), format!("{:?}", field.kind())))
 }

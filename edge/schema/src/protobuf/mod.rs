@@ -1,48 +1,42 @@
-//! Writes Protobuf in its JSON mapping, with `protox-parse` and `prost-reflect`.
+//! Writes Protobuf in its JSON mapping.
 //!
-//! Those crates trust their input to be of a reasonable shape, and neither a stack overflow nor a lack of memory
-//! can be caught. So `text` and `descriptor` reduce a schema first, and `measure` checks a message.
+//! `protox-parse` and `prost-reflect` parse and link a schema. They trust their input to be of a reasonable shape, and
+//! neither a stack overflow nor a lack of memory can be caught. So `text` and `descriptor` check and reduce it first.
+//! Records never reach those crates: `transcode` reads them with the tables that `tables` makes of the linked schema.
 
 mod compile;
 mod descriptor;
-mod measure;
+mod tables;
 mod text;
-
-use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions};
+mod transcode;
+mod well_known;
+mod wire;
 
 pub(crate) use self::compile::compile;
+use self::tables::MessageIndex;
+pub(crate) use self::tables::Schema;
 use crate::json::Output;
 use crate::reader::Reader;
 use crate::{Frame, Result, invalid};
 
-/// Default values are written, so that a search finds a count of 0 or an enum's first value.
-const OPTIONS: SerializeOptions =
-    SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
-
-#[derive(Debug)]
-pub(crate) struct Schema(FileDescriptor);
-
 pub(crate) fn decode(schema: &Schema, frame: &Frame, out: &mut Output) -> Result<()> {
     let mut data = Reader(&frame.data);
-    let descriptor = match &frame.header_rest {
-        Some(indexes) => find_message(&schema.0, &mut Reader(indexes))?,
-        None => find_message(&schema.0, &mut data)?,
+    let message = match &frame.header_rest {
+        Some(indexes) => find_message(schema, &mut Reader(indexes))?,
+        None => find_message(schema, &mut data)?,
     };
-    measure::record(&descriptor, data.0)?;
-    let message = DynamicMessage::decode(descriptor, data.0).map_err(invalid)?;
-    message.serialize_with_options(&mut serde_json::Serializer::new(out), &OPTIONS).map_err(invalid)
+    transcode::record(schema, message, data.0, out)
 }
 
 /// Reads a count and that many indexes, from the outermost message inwards. No index means the first message.
-fn find_message(file: &FileDescriptor, indexes: &mut Reader<'_>) -> Result<MessageDescriptor> {
+fn find_message(schema: &Schema, indexes: &mut Reader<'_>) -> Result<MessageIndex> {
     let absent = || invalid("the schema has no message at the record's indexes");
     let mut next = || usize::try_from(indexes.zigzag()?).map_err(|_| absent());
     let count = next()?;
     let first = if count == 0 { 0 } else { next()? };
-    let mut message = file.messages().nth(first).ok_or_else(absent)?;
+    let mut message = *schema.outermost.get(first).ok_or_else(absent)?;
     for _ in 1..count {
-        let child = message.child_messages().nth(next()?);
-        message = child.filter(|child| !child.is_map_entry()).ok_or_else(absent)?;
+        message = schema.message(message).nested.get(next()?).copied().flatten().ok_or_else(absent)?;
     }
     Ok(message)
 }

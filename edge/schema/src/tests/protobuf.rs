@@ -78,7 +78,8 @@ fn an_any_may_hold_a_well_known_type_that_is_not_imported() {
     let holding = |name: &[u8]| first_message(&schema, &field(1, &field(1, name)));
     let expected = r#"{"a":{"@type":"/google.protobuf.BoolValue","value":false}}"#;
     assert_eq!(holding(b"/google.protobuf.BoolValue").unwrap(), expected);
-    assert_refused(holding(b"/Other"), "does not import");
+    let other = field(1, &[field(1, b"/Other"), field(2, b"\xff")].concat());
+    assert_eq!(first_message(&schema, &other).unwrap(), r#"{"a":{"@type":"/Other","value":"/w=="}}"#);
 }
 
 #[test]
@@ -97,11 +98,9 @@ fn a_small_record_cannot_cost_much() {
     assert!(first_message(&schema, &(0..49).fold(Vec::new(), wrap)).is_ok());
     let deep = (0..60).fold(Vec::new(), wrap);
     assert_refused(first_message(&schema, &deep), "100 levels");
-    // As an `Any`, the content is harmless. The second occurrence would change its type.
-    let harmless = field(1, &[field(1, b"/google.protobuf.Any"), field(2, &field(1, b"/M"))].concat());
-    assert_refused(first_message(&schema, &[harmless, field(1, &field(1, b"/M"))].concat()), "occurs twice");
-    assert_refused(first_message(&schema, &field(2, b"\x18\x01").repeat(50_000)), "16 MiB");
-    assert_refused(first_message(&schema, &field(3, &vec![1; 500_000])), "16 MiB");
+    assert_refused(first_message(&schema, &[0x13; 1000]), "100 levels");
+    assert_refused(first_message(&schema, &field(1, b"").repeat(250_000)), "16 MiB");
+    assert_refused(first_message(&schema, &field(3, &vec![0; 800_000])), "4 MiB");
 }
 
 #[test]
@@ -114,5 +113,49 @@ fn a_small_schema_cannot_cost_much() {
     assert_refused(proto3(&format!("extend {}a {{}}", "a.".repeat(1000))), "longer than");
     proto3(&format!("option (x) = {}{};", "{a".repeat(10_000), "}".repeat(10_000))).unwrap();
     assert_refused(proto3("message E { option map_entry = true; }"), "not a valid map entry");
-    assert_refused(proto3("package google.protobuf; message ListValue { repeated bytes v = 1; }"), "differs");
+    let endless = proto3("package google.protobuf; message ListValue { ListValue v = 1; }").unwrap();
+    assert_refused(first_message(&endless, b""), "100 levels");
+}
+
+#[test]
+fn repeated_occurrences_extend_merge_or_replace() {
+    let text = "message M { int32 n = 1; repeated int32 list = 2; map<int32, bool> pairs = 3;
+        oneof choice { P point = 4; bool flag = 5; } } message P { int32 x = 1; int32 y = 2; }";
+    let schema = proto3(text).unwrap();
+    let shuffled = b"\x1a\x02\x08\x02\x10\x01\x08\x01\x22\x02\x08\x07\x1a\x02\x08\x01\
+        \x08\x02\x12\x02\x02\x03\x1a\x04\x10\x01\x08\x02\x22\x02\x10\x08";
+    let expected = r#"{"n":2,"list":[1,2,3],"pairs":{"1":false,"2":true},"point":{"x":7,"y":8}}"#;
+    assert_eq!(first_message(&schema, shuffled).unwrap(), expected);
+    assert_refused(first_message(&schema, b"\x2a\0\x22\0"), "wrong wire type");
+    let cleared = first_message(&schema, b"\x22\x02\x08\x07\x28\x01\x22\x02\x10\x08");
+    assert_eq!(cleared.unwrap(), r#"{"n":0,"list":[],"pairs":{},"point":{"x":0,"y":8}}"#);
+}
+
+#[test]
+fn an_impossible_time_is_shown_as_its_fields() {
+    let schema =
+        proto3("import 'google/protobuf/duration.proto'; message M { google.protobuf.Duration d = 1; }")
+            .unwrap();
+    let with_nanos = |nanos: i64| {
+        let mut duration = vec![0x08, 10];
+        encoding::int64::encode(2, &nanos, &mut duration);
+        first_message(&schema, &field(1, &duration)).unwrap()
+    };
+    assert_eq!(with_nanos(0), r#"{"d":"10s"}"#);
+    assert_eq!(with_nanos(1 << 32), with_nanos(0));
+    assert_eq!(with_nanos(500_000_000), r#"{"d":"10.500s"}"#);
+    assert_eq!(with_nanos(-1), r#"{"d":{"seconds":"10","nanos":-1}}"#);
+}
+
+#[test]
+fn a_map_entry_has_an_index_only_where_the_schema_spells_it_out() {
+    let implied = "syntax = 'proto3'; message M { map<bool, bool> m = 1; message N { int32 n = 1; } }";
+    let descriptor = STANDARD.encode(protox_parse::parse("m.proto", implied).unwrap().encode_to_vec());
+    let written = "syntax = 'proto3'; message M { repeated MEntry m = 1;
+        message MEntry { option map_entry = true; bool key = 1; bool value = 2; } message N { int32 n = 1; } }";
+    for (text, index) in [(implied, 0), (descriptor.as_str(), 1), (written, 1)] {
+        let schema = compile(Format::Protobuf, text, &[]).unwrap();
+        assert_eq!(decode(&schema, &[4, 0, 2 * index]).unwrap(), r#"{"n":0}"#);
+        assert_refused(decode(&schema, &[4, 0, 2 * (1 - index)]), "no message");
+    }
 }
