@@ -9,6 +9,7 @@ const fields = [
   { name: "city", type: ["null", "string"] },
 ];
 const SCHEMAS: Record<string, object> = {
+  "/subjects": [],
   "/schemas/ids/1": { schema: JSON.stringify({ type: "record", name: "Order", fields }) },
   "/schemas/ids/2": { schemaType: "PROTOBUF", schema: 'syntax = "proto3"; message M { string city = 1; }' },
   "/schemas/ids/3": { schema: '"string"' },

@@ -17,6 +17,9 @@ use crate::limits::{
 };
 use crate::{Error, Format, Result, SchemaId, Source, invalid};
 
+/// The registry's own error codes add two digits to the HTTP status.
+const SPECIFIC_CODE_MIN: u32 = 40_000;
+
 /// How to reach a registry.
 #[derive(Clone, Copy, Default)]
 pub struct Settings<'a> {
@@ -99,6 +102,21 @@ impl Registry {
         timeout(LOOKUP_TIMEOUT, fetch.run(id)).await.map_err(too_slow)?
     }
 
+    /// A wrong URL, or a proxy without its backend, also answers 404. That must not pass for an unknown schema,
+    /// or a group would commit every record undecoded.
+    async fn confirm_absence(&self, mut refusal: Response) -> Result<()> {
+        let body = refusal.chunk().await.map_err(unavailable)?.unwrap_or_default();
+        drop(refusal);
+        if serde_json::from_slice::<Refusal>(&body).is_ok_and(|it| it.error_code >= SPECIFIC_CODE_MIN) {
+            return Ok(());
+        }
+        match self.get(self.url_of(&["subjects"])).await?.status() {
+            // A login may be allowed to read schemas, but not to list subjects.
+            StatusCode::OK | StatusCode::FORBIDDEN => Ok(()),
+            status => Err(unexpected(status)),
+        }
+    }
+
     /// Escapes each segment, because a subject may contain a slash.
     fn url_of(&self, segments: &[&str]) -> Url {
         let mut url = self.url.clone();
@@ -147,6 +165,11 @@ fn unavailable(error: reqwest::Error) -> Error {
     Error::Unavailable(cause.to_string())
 }
 
+#[derive(Deserialize)]
+struct Refusal {
+    error_code: u32,
+}
+
 /// A response of the registry.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -180,6 +203,10 @@ struct Open {
 
 impl Fetch<'_> {
     async fn run(mut self, id: SchemaId) -> Result<Source> {
+        // Binary data can look like a negative id, at which a registry may fail as if it were down.
+        if matches!(id, SchemaId::Number(number) if number.cast_signed() < 0) {
+            return Err(invalid(format!("no registry has a schema {id}")));
+        }
         let collection = if matches!(id, SchemaId::Guid(_)) { "guids" } else { "ids" };
         let url = self.registry.url_of(&["schemas", collection, &id.to_string()]);
         let mut root = self.document(url, &format!("schema {id}")).await?;
@@ -233,6 +260,7 @@ impl Fetch<'_> {
         match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => {
+                self.registry.confirm_absence(response).await?;
                 return Err(invalid(format!("the registry has no {what}")));
             }
             status => return Err(unexpected(status)),

@@ -74,7 +74,7 @@ async fn an_outage_is_told_apart_from_a_bad_schema() {
         [subject, ..] if subject.starts_with("large") => {
             referring(&" ".repeat(SCHEMA_BYTES_MAX / 16), &[&format!("{subject}x")])
         }
-        ["ids", status] => (status.parse().unwrap(), Value::Null),
+        ["ids", status] => (status.parse().unwrap(), json!({ "error_code": 40403 })),
         ref endless => referring("", &[&format!("{}x", endless[0])]),
     });
     let decoder = decoder(&registry.url);
@@ -92,6 +92,21 @@ async fn an_outage_is_told_apart_from_a_bad_schema() {
 }
 
 #[tokio::test]
+async fn a_wrong_url_does_not_pass_for_an_unknown_schema() {
+    let registry = FakeRegistry::start(|path| match path {
+        "/api/subjects" => (200, json!([])),
+        _ => (404, json!({ "error_code": 404 })),
+    });
+    assert_refused(
+        value(&decoder(&format!("{}/api", registry.url)), record(1, &[])).await,
+        "has no schema 1",
+    );
+    let wrong = decoder(&registry.url);
+    assert_refused(value(&wrong, record(1, &[])).await, "unavailable: it answered 404");
+    assert_refused(value(&wrong, record(u32::MAX, &[])).await, "no registry has");
+}
+
+#[tokio::test]
 async fn a_silent_registry_ends_the_page_after_one_lookup() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let decoder = decoder(&format!("http://{}", listener.local_addr().unwrap()));
@@ -102,7 +117,7 @@ async fn a_silent_registry_ends_the_page_after_one_lookup() {
 
 #[tokio::test]
 async fn unknown_ids_end_a_page_but_never_stall_it() {
-    let registry = FakeRegistry::start(|_| (404, Value::Null));
+    let registry = FakeRegistry::start(|_| (404, json!({ "error_code": 40403 })));
     let decoder = decoder(&registry.url);
     let records: Vec<Record> = (0..50).map(|id| record(id, &[])).collect();
     let records: Vec<&Record> = records.iter().collect();
