@@ -260,6 +260,24 @@ fn reset_of_another_partition_does_not_let_a_held_offset_undo_a_skip() {
 }
 
 #[test]
+fn reset_of_one_partition_keeps_the_count_of_records_lost_in_another() {
+    let group = types::GroupName::new(b"g").unwrap();
+    let vnode = &mut fixed(2);
+    let reset = |vnode: &mut Vnode, partitions: &[u32]| {
+        let starts =
+            partitions.iter().map(|partition| vnode.chain(TOPIC, *partition).unwrap().position_at(0));
+        let to = Commit::new(TOPIC, "g".into(), starts.collect(), WallTime(1));
+        apply(vnode, Command::ResetGroup(to));
+        vnode.lost_records(TOPIC, &group, WallTime(1))
+    };
+    write(vnode, ROOT, 5, 1);
+    reset(vnode, &[0, 1]);
+    expire(vnode, |_| true);
+    assert_eq!(reset(vnode, &[1]), 5);
+    assert_eq!(reset(vnode, &[0, 1]), 0);
+}
+
+#[test]
 fn fixed_topic_only_grows() {
     let vnode = &mut fixed(3);
     for command in [Command::ForceSplit { range: ROOT }, Command::MergeRanges { a: ROOT, b: id(1) }, UNMARK] {

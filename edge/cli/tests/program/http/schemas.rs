@@ -116,6 +116,46 @@ fn pages_that_end_early_lose_and_repeat_nothing() {
 }
 
 #[test]
+fn pages_that_end_early_keep_the_order_of_each_partition() {
+    let rig = start();
+    rig.cli("topic alter t --partitions 3 --yes");
+    for partition in 0..3_u8 {
+        let unknown = (0..50).map(|n| json!({ "value_base64": framed(100 + 50 * partition + n, &[]) }));
+        let large = vec![json!({ "value_base64": framed(LARGE, &[0]) }); 4];
+        let all: Value = unknown.chain(large).collect();
+        rig.admin.post(RECORDS, json!({ "partition": partition, "records": all })).ok();
+    }
+    let by_partition = |query: String| {
+        let mut all = raw_fields(&read(&rig.admin, &query));
+        all.sort_by_key(|record| record["partition"].as_u64());
+        all
+    };
+    for order in ORDERS {
+        let decoded = by_partition(format!("order={order}&limit=1000&decode=true"));
+        assert_eq!(decoded.len(), 162);
+        assert_eq!(decoded, by_partition(format!("order={order}")));
+    }
+}
+
+#[test]
+fn a_signal_during_a_lookup_commits_no_unprinted_record() {
+    let rig = start();
+    produce(&rig.admin, [number(6)]);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let line = format!("consume t --decode -g g --schema-registry http://{}", silent.local_addr().unwrap());
+    let mut child = command(&rig.fixture, &line).stdout(std::process::Stdio::null()).spawn().unwrap();
+    let mut lookup = None;
+    wait_for("the lookup", || {
+        lookup = silent.accept().ok();
+        lookup.is_some()
+    });
+    crate::shell::signal(&child, "-INT");
+    child.wait().unwrap();
+    assert_eq!(ok(&rig.fixture, "consume t --decode -g g"), "{\"n\":6}\n");
+}
+
+#[test]
 fn consume_prints_json_and_commits_no_record_whose_schema_is_unavailable() {
     let rig = start();
     let fixture = &rig.fixture;
