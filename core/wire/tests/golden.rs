@@ -617,8 +617,7 @@ fn group_reset_delete_and_lag() {
     check_request("H58", 27, Request::DeleteGroup { topic: s("orders"), group: s("workers"), force: true });
     let lag = Request::GroupLag { topic: s("orders"), group: s("workers"), from_range: 2, max: 100 };
     check_request("H61", 28, lag);
-    let range =
-        RangeLag { range: 2, records: 7, exact: true, oldest_ms: Some(1500), retention_headroom_ms: None };
+    let range = RangeLag { range: 2, records: 7, exact: true, oldest_ms: Some(1500), ..RangeLag::default() };
     let lag = GroupLag {
         records: 9,
         exact: false,

@@ -156,6 +156,15 @@ pub struct Member {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RangeLag {
     pub range: u64,
+    /// Null in an elastic topic, like both offsets.
+    #[schema(required)]
+    pub partition: Option<u32>,
+    /// The next offset to read. Null if the group has not committed in this partition.
+    #[schema(required)]
+    pub committed_offset: Option<String>,
+    /// The offset of the partition's next record. Null if it could not be confirmed.
+    #[schema(required)]
+    pub end_offset: Option<String>,
     pub lag: u64,
     pub lag_exact: bool,
     #[schema(required)]
@@ -215,6 +224,12 @@ impl Group {
         let assigned: usize = info.members.iter().map(|member| member.ranges as usize).sum();
         let range = |range: &response::RangeLag| RangeLag {
             range: range.range,
+            partition: range.offsets.map(|_| range.range as u32),
+            committed_offset: range
+                .offsets
+                .and_then(|offsets| offsets.committed)
+                .map(|offset| offset.to_string()),
+            end_offset: range.offsets.and_then(|offsets| offsets.end).map(|offset| offset.to_string()),
             lag: range.records,
             lag_exact: range.exact,
             oldest_age_ms: range.oldest_ms,

@@ -70,8 +70,7 @@ fn lag_reports_the_age_of_the_oldest_unread_record() {
         (lag.records, lag.exact, lag.oldest_ms, lag.retention_headroom_ms),
         (3, true, Some(3000), None)
     );
-    let range =
-        RangeLag { range: 0, records: 3, exact: true, oldest_ms: Some(3000), retention_headroom_ms: None };
+    let range = RangeLag { range: 0, records: 3, exact: true, oldest_ms: Some(3000), ..RangeLag::default() };
     assert_eq!((lag.ranges, lag.more), (vec![range], false));
     assert_eq!(broker.fetch_and_commit("g", None, 2), 2);
     let lag = broker.group_lag("g");

@@ -145,6 +145,17 @@ pub struct RangeLag {
     pub oldest_ms: Option<u64>,
     /// See [`GroupLag::retention_headroom_ms`].
     pub retention_headroom_ms: Option<u64>,
+    /// Only in a fixed topic, where the range is the partition of the same number.
+    pub offsets: Option<LagOffsets>,
+}
+
+/// Where a consumer group is in a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub struct LagOffsets {
+    /// The next offset to read. `None` if the group has not committed in this partition.
+    pub committed: Option<u64>,
+    /// The high watermark. `None` if it could not be confirmed.
+    pub end: Option<u64>,
 }
 
 /// What the coordinator has measured of a consumer group's progress. Rates are in thousandths of a record per

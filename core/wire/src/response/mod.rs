@@ -33,7 +33,7 @@ pub use cluster::{
 };
 pub use groups::{
     GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupRows, GroupState, KafkaGroup, KafkaMember,
-    MemberClient, MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
+    LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
 };
 pub use hello::Hello;
 pub use inspect::{Explanation, RemoteInfo, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};

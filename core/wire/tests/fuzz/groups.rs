@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use wire::response::{
     Assignment, Batch, BatchPage, GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup,
-    KafkaMember, MemberInfo, Notices, RangeLag,
+    KafkaMember, LagOffsets, MemberInfo, Notices, RangeLag,
 };
 
 use super::{batch, bytes};
@@ -62,6 +62,7 @@ pub(crate) fn lag() -> impl Strategy<Value = GroupLag> {
             exact,
             oldest_ms,
             retention_headroom_ms,
+            offsets: exact.then_some(LagOffsets { committed: oldest_ms, end: retention_headroom_ms }),
         },
     );
     let numbers = (any::<u64>(), any::<[bool; 2]>(), any::<[Option<u64>; 3]>());

@@ -311,6 +311,9 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
     print_members(&group.members)?;
     print::empty_placeholder("")?;
 
+    if group.ranges.iter().any(|range| range.partition.is_some()) {
+        return Ok(print_partitions(&group.ranges)?);
+    }
     let mut table = Table::new(&["RANGE", "LAG", "OLDEST UNREAD", "RETENTION HEADROOM"]);
     for range in group.ranges.iter().filter(|range| range.lag > 0) {
         table.row(vec![
@@ -321,6 +324,22 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
         ]);
     }
     Ok(table.print("(no unread records)")?)
+}
+
+fn print_partitions(partitions: &[views::group::RangeLag]) -> std::io::Result<()> {
+    let mut table =
+        Table::new(&["PARTITION", "COMMITTED", "END", "LAG", "OLDEST UNREAD", "RETENTION HEADROOM"]);
+    for partition in partitions {
+        table.row(vec![
+            partition.range.to_string(),
+            or_dash(partition.committed_offset.clone()),
+            or_dash(partition.end_offset.clone()),
+            lag_cell(partition.lag, partition.lag_exact),
+            or_dash(partition.oldest_age_ms.map(units::duration_cell)),
+            or_dash(partition.retention_headroom_ms.map(units::duration_cell)),
+        ]);
+    }
+    table.print("")
 }
 
 fn print_members(members: &[Member]) -> std::io::Result<()> {

@@ -14,7 +14,7 @@ use storage::store;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
-use wire::response::{GroupLag, RangeLag};
+use wire::response::{GroupLag, LagOffsets, RangeLag};
 use wire::{Payload, Reason};
 
 use super::backlog::RangeBacklog;
@@ -632,6 +632,7 @@ impl Measurement {
                 retention_headroom_ms: (row.records() > 0 || is_blocked)
                     .then(|| self.headroom(ctx, row, share, trend))
                     .flatten(),
+                offsets: self.offsets(&ctx.meta, &row.backlog),
             }
         };
         let ranges: Vec<RangeLag> = self.rows.iter().map(range_lag).collect();
@@ -644,6 +645,17 @@ impl Measurement {
             ranges,
             more: false,
         }
+    }
+
+    fn offsets(&self, meta: &Catalog, backlog: &RangeBacklog) -> Option<LagOffsets> {
+        let topic = meta.resolve(self.key.topic).ok().filter(|topic| topic.row().is_fixed())?;
+        let has_position =
+            !positions::overlapping(&self.positions, topic.range(backlog.range)?.span).is_empty();
+        let knows_end = !self.timed_out && !self.unknown_watermarks.contains(&topic.range_id(backlog.range));
+        Some(LagOffsets {
+            committed: has_position.then_some(backlog.position.0),
+            end: knows_end.then_some(backlog.full.end.plus(backlog.withheld_offsets()).0),
+        })
     }
 
     /// `trend` has the rates of a range that is stalled or falling behind.

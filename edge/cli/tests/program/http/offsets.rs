@@ -121,6 +121,14 @@ fn a_reset_of_one_partition_leaves_the_others() {
     let mut unread = numbers(&read(&api, "group=g"));
     unread.sort_unstable();
     assert_eq!(unread, [4, 33, 34]);
+
+    let group = api.get("/api/v1/topics/t/groups/g").ok();
+    assert_eq!(group["ranges"][0]["partition"], 0);
+    assert_eq!(group["ranges"][0]["committed_offset"], "4");
+    assert_eq!(group["ranges"][0]["end_offset"], "5");
+    let described = fixture.run("group describe t g").unwrap();
+    let is_last = |line: &str| line.split_whitespace().take(4).eq(["3", "3", "5", "2"]);
+    assert!(described.lines().any(is_last), "{described}");
 }
 
 /// Returns the partitions that got a tombstone.

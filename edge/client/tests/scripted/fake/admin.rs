@@ -159,7 +159,7 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
             let records = state.topics[&group.0].len().saturating_sub(offset) as u64;
             let age = (records > 0).then_some(1500);
             let range_lag =
-                |range| RangeLag { range, records, exact: true, oldest_ms: age, retention_headroom_ms: None };
+                |range| RangeLag { range, records, exact: true, oldest_ms: age, ..RangeLag::default() };
             // Two ranges, one per page.
             let ranges = vec![range_lag(from_range)];
             let commit_rate = Some(2500);
