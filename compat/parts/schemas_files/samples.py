@@ -100,6 +100,8 @@ def fill(message, depth: int = 3):
     match message.DESCRIPTOR.full_name:
         case "google.protobuf.Timestamp" | "google.protobuf.Duration":
             message.FromNanoseconds(random.getrandbits(60) - 2**59)
+        case "google.protobuf.FieldMask":
+            message.paths.extend(["user.display_name", "id"])
         case "google.protobuf.Struct":
             message.update({"list": [1.5, None, True], "text": random.choice(TEXTS)})
         case "google.protobuf.Any":
@@ -155,7 +157,37 @@ def user_of_bundled_types() -> type:
     return message_factory.GetMessageClass(added.message_types_by_name["Bundled"])
 
 
+def user_of_every_type(syntax: str) -> type:
+    """A message with each scalar and well-known type: alone, in a list and in a oneof."""
+    file = descriptor_pb2.FileDescriptorProto(name=f"{syntax}.proto", package=syntax, syntax=syntax)
+    named = (FieldDescriptor.TYPE_GROUP, FieldDescriptor.TYPE_MESSAGE, FieldDescriptor.TYPE_ENUM)
+    kinds = [{"type": number} for number in range(1, FieldDescriptor.MAX_TYPE + 1) if number not in named]
+    for module in ("duration", "empty", "field_mask", "timestamp", "wrappers"):
+        imported = importlib.import_module(f"google.protobuf.{module}_pb2").DESCRIPTOR
+        file.dependency.append(imported.name)
+        kinds += [{"type_name": f".{kind.full_name}"} for kind in imported.message_types_by_name.values()]
+    fields = file.message_type.add(name="Every", oneof_decl=[{"name": "choice"}]).field
+    for shape in ({"label": 1}, {"label": 3}, {"label": 1, "oneof_index": 0}):
+        for kind in kinds:
+            fields.add(name=f"f{len(fields)}", number=len(fields) + 1, **kind, **shape)
+    added = imported.pool.AddSerializedFile(file.SerializeToString())
+    return message_factory.GetMessageClass(added.message_types_by_name["Every"])
+
+
+def merging(sample: Sample) -> Sample:
+    """Appends a second message to each record, which a reader merges into the first."""
+
+    def serialize(value, context) -> bytes:
+        return sample.serialize(value, context) + random.choice(sample.values).SerializeToString()
+
+    return sample._replace(serialize=serialize)
+
+
 def protobuf() -> Iterator[Sample]:
+    for syntax in ("proto2", "proto3"):
+        sample = protobuf_sample(user_of_every_type(syntax))
+        yield from (sample, merging(sample))
+    yield merging(protobuf_sample(attribute_context_pb2.AttributeContext))
     yield protobuf_sample(user_of_bundled_types())
     yield protobuf_sample(attribute_context_pb2.AttributeContext)
     yield protobuf_sample(distribution_pb2.Distribution)
