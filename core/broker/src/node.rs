@@ -594,7 +594,6 @@ impl Node {
                 }
                 Barrier::Retention | Barrier::OrphanGc => self.maintenance.on_barrier(ctx, tag, confirmed),
                 Barrier::Job(tag) | Barrier::Census(tag) => self.complete_job(tag, confirmed),
-                Barrier::Growth(node, call) => admin::growth::on_barrier(ctx, node, call, confirmed),
                 Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),
             },
         }

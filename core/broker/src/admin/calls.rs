@@ -7,6 +7,8 @@ use peer::Message;
 use types::NodeId;
 
 use super::Admin;
+use super::capacity::TurnRequest;
+use super::growth::LearnGrowth;
 use super::job::Job;
 use super::kafka::native_members::FindMembers;
 use super::overview::group_states::AskFigures;
@@ -33,15 +35,21 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,
+        LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
+        TurnRequest::KIND => serve::<TurnRequest>(job, body).await,
         _ => None,
     }
 }
 
 impl Admin {
     pub(crate) fn on_job_request(&mut self, ctx: &mut Context, node: NodeId, call: CallId, message: Message) {
-        // A group can have members while its coordinator is still recovering its replicas.
-        let is_about_members = matches!(message, Message::Job { kind, .. } if kind == FindMembers::KIND);
-        let is_ready = if is_about_members { ctx.rt.can_coordinate() } else { ctx.rt.is_serving() };
+        let Message::Job { kind, .. } = message else { return };
+        // A node can lead a Raft group, and coordinate members, while it is still recovering its replicas.
+        let is_ready = match kind {
+            TurnRequest::KIND => true,
+            FindMembers::KIND => ctx.rt.can_coordinate(),
+            _ => ctx.rt.is_serving(),
+        };
         self.jobs.on_request(ctx, node, call, message, is_ready, answer);
     }
 }

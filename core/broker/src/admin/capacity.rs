@@ -3,11 +3,7 @@
 //! The last quarter of both limits is rationed, except to operators, so that no user can take everything.
 //!
 //! A vnode knows only its own topics. Nodes that add to different vnodes at once could together exceed the limits, so
-//! they take turns, which the leader of the cluster Raft group hands out:
-//!
-//! ```text
-//! Idle ─▶ Asking ─▶ Counting ─▶ Proposing ─▶ Releasing ─▶ Idle
-//! ```
+//! they take turns, which the leader of the cluster Raft group hands out.
 //!
 //! In its turn, a node counts all vnodes behind read barriers, and proposes every request that it has queued. Small
 //! requests in a half-empty cluster need no turn. A node that cannot ask the leader may use only its share of the room
@@ -16,29 +12,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use metadata::vnode::{Command, Footprint, Refusal, Scope};
-use peer::Message;
-use peer::message::ForwardReply;
 use types::{Codec, Incarnation, Instant, NodeId, limits};
 use wire::Reason;
 
 use super::census::Barriers;
 use super::census::topics::Summarize;
-use super::{Admin, Outcome, PENDING, finish, forward, respond, response_body, topics};
-use crate::api::event::{CallId, RequestId};
+use super::job::{Job, NODE_TIMEOUT};
+use super::{Admin, Outcome, PENDING, finish, topics};
+use crate::api::event::RequestId;
 use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::budget::{Reserve, Table};
 use crate::context::Context;
-use crate::jobs::Jobs;
-use crate::metadata::leader_calls::{Retry, Target};
+use crate::jobs::calls::Call;
+use crate::metadata::leader_calls::Retry;
 use crate::metadata::{CLUSTER, admission};
-use crate::runtime::CallResult;
-use crate::runtime::tags::admin::{AdminCall, AdminTimer, TopicChange};
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::admin::TopicChange;
 
-/// First byte of the forwarded body.
-pub(super) const TAG: u8 = 0x9c;
 /// After this long, the leader assumes that the node whose turn it is has failed, although it is connected. This
 /// outlasts a count and a proposal that both time out.
 const TURN_MAX: Duration = Duration::from_secs(30);
@@ -51,23 +43,12 @@ const UNCOORDINATED_SHARE: u64 = 64;
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
     pub(super) mutations: super::quotas::Mutations,
-    stage: Stage,
-    /// Whether the leader has granted the turn in which this node counts and proposes.
-    has_turn: bool,
+    /// Whether [`take_turns`] is running.
+    is_taking_turns: bool,
     queue: Vec<Queued>,
     reserve: Reserve<String>,
     /// On the leader, the turn that it has handed out.
     turn: Option<Turn>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
-    #[default]
-    Idle,
-    Asking,
-    Counting,
-    Proposing,
-    Releasing,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,11 +59,23 @@ struct Turn {
     until: Instant,
 }
 
-/// A request to the leader, which answers whether it is the sender's turn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
-enum TurnRequest {
-    Take = 0,
-    Release = 1,
+/// Takes the turn for `node`, or releases it.
+#[derive(Clone, Copy, Debug, Codec)]
+pub(super) struct TurnRequest {
+    node: NodeId,
+    releases: bool,
+}
+
+impl Call for TurnRequest {
+    const KIND: u8 = 191;
+    const RETRY: Retry = Retry::Idempotent;
+    type Host = Admin;
+    /// Whether it is that node's turn.
+    type Reply = bool;
+
+    async fn serve(self, job: &Job) -> bool {
+        job.with_env(move |env| env.admin.capacity.hand_out(env.deps.ctx, self)).await
+    }
 }
 
 #[derive(Debug)]
@@ -107,16 +100,16 @@ impl Capacity {
         let is_operator = auth::has_role(&ctx.meta, session, Role::Operator);
         let deadline = ctx.rt.now.plus(WAIT_MAX);
         let request = Queued { id, user: session.user.clone(), is_operator, command, change, deadline };
-        if self.stage == Stage::Idle && !needs_turn(ctx, &request.command) {
+        if !self.is_taking_turns && !needs_turn(ctx, &request.command) {
             return self.submit(ctx, request);
         }
         if self.queue.len() >= limits::RAFT_PROPOSALS_MAX {
             return Err(Reason::Overloaded);
         }
         self.queue.push(request);
-        if self.stage == Stage::Idle {
-            self.stage = Stage::Asking;
-            call_leader(ctx, TurnRequest::Take);
+        if !self.is_taking_turns {
+            self.is_taking_turns = true;
+            ctx.emit(InternalEvent::TurnWanted);
         }
         PENDING
     }
@@ -152,68 +145,27 @@ impl Capacity {
         if self.reserve.take_several(&request.user, &key, count, ctx.rt.now) { Ok(()) } else { unrationed }
     }
 
-    pub(super) fn on_call(&mut self, ctx: &mut Context, jobs: &mut Jobs<Admin>, result: CallResult) {
-        let body = result.ok().and_then(|(_, response)| response_body(response).ok());
-        let is_granted = body.and_then(|body| bool::from_bytes(body).ok());
-        if self.stage == Stage::Asking && is_granted != Some(false) {
-            self.has_turn = is_granted.is_some();
-            self.stage = Stage::Counting;
-            let vnodes = ctx.meta.all_vnodes();
-            return jobs.spawn(move |job| async move {
-                job.ask_vnodes(Summarize {}, Barriers::All, Some(vnodes)).await;
-                job.with_env(|env| env.admin.capacity.on_counted(env.deps.ctx)).await;
-            });
+    fn submit_queue(&mut self, ctx: &mut Context, has_turn: bool) {
+        for request in std::mem::take(&mut self.queue) {
+            let id = request.id;
+            let must_retry = !has_turn && exceeds_share(ctx, &request.command);
+            let outcome = if must_retry { Err(Reason::Unavailable) } else { self.submit(ctx, request) };
+            finish(ctx, id, outcome);
         }
+    }
+
+    /// Fails the requests that have waited too long. Returns whether any are left for another round.
+    fn end_round(&mut self, ctx: &mut Context) -> bool {
         let now = ctx.rt.now;
         for request in self.queue.extract_if(.., |request| request.deadline <= now) {
             finish(ctx, request.id, Err(Reason::Overloaded));
         }
-        // A node that has just had its turn lets the others ask first.
-        let pause = if self.stage == Stage::Releasing { 2 * POLL_INTERVAL } else { POLL_INTERVAL };
-        if self.queue.is_empty() {
-            self.stage = Stage::Idle;
-        } else {
-            self.stage = Stage::Asking;
-            ctx.rt.after(pause, AdminTimer::Capacity);
-        }
-    }
-
-    /// A vnode that did not answer counts as it was last seen.
-    fn on_counted(&mut self, ctx: &mut Context) {
-        self.stage = Stage::Proposing;
-        for request in std::mem::take(&mut self.queue) {
-            let id = request.id;
-            let must_retry = !self.has_turn && exceeds_share(ctx, &request.command);
-            let outcome = if must_retry { Err(Reason::Unavailable) } else { self.submit(ctx, request) };
-            finish(ctx, id, outcome);
-        }
-        self.on_timer(ctx);
-    }
-
-    pub(super) fn on_timer(&mut self, ctx: &mut Context) {
-        if self.stage == Stage::Asking {
-            call_leader(ctx, TurnRequest::Take);
-        } else if ctx.proposals.expected_growth() == Footprint::default() {
-            self.stage = Stage::Releasing;
-            call_leader(ctx, TurnRequest::Release);
-        } else {
-            ctx.rt.after(POLL_INTERVAL, AdminTimer::Capacity);
-        }
+        self.is_taking_turns = !self.queue.is_empty();
+        self.is_taking_turns
     }
 
     /// The leader's side.
-    pub(super) fn answer(&mut self, ctx: &mut Context, node: NodeId, call: CallId, body: Bytes) {
-        let leader = ctx.raft.leader(CLUSTER);
-        if leader != Some(ctx.rt.config.node) {
-            return ctx.rt.respond(
-                node,
-                call,
-                Message::ForwardReply(ForwardReply::NotServed { hint: leader }),
-            );
-        }
-        let Ok((_, request)) = <(u8, TurnRequest)>::from_bytes(body) else {
-            return respond(ctx, node, call, None);
-        };
+    fn hand_out(&mut self, ctx: &Context, TurnRequest { node, releases }: TurnRequest) -> bool {
         let incarnation_of = |node: NodeId| ctx.meta.cluster().node(node).map(|row| row.incarnation);
         let has_ended = |turn: Turn| {
             turn.until <= ctx.rt.now
@@ -222,13 +174,41 @@ impl Capacity {
         };
         let is_its_turn = self.turn.is_none_or(|turn| turn.node == node || has_ended(turn));
         if is_its_turn {
-            self.turn = (request == TurnRequest::Take).then_some(Turn {
+            self.turn = (!releases).then_some(Turn {
                 node,
                 incarnation: incarnation_of(node),
                 until: ctx.rt.now.plus(TURN_MAX),
             });
         }
-        respond(ctx, node, call, Some(is_its_turn.to_bytes()));
+        is_its_turn
+    }
+}
+
+/// Runs until the queue is empty.
+pub(super) async fn take_turns(job: Job) {
+    let node = job.with(|ctx| ctx.rt.config.node).await;
+    loop {
+        let answer = job.call_leader(CLUSTER, TurnRequest { node, releases: false }, NODE_TIMEOUT).await;
+        let is_refused = matches!(answer, Some((_, false)));
+        if !is_refused {
+            count_and_propose(&job, answer.is_some()).await;
+            job.call_leader(CLUSTER, TurnRequest { node, releases: true }, NODE_TIMEOUT).await;
+        }
+        if !job.with_env(|env| env.admin.capacity.end_round(env.deps.ctx)).await {
+            return;
+        }
+        // A node that has just had its turn lets the others ask first.
+        job.sleep(if is_refused { POLL_INTERVAL } else { 2 * POLL_INTERVAL }).await;
+    }
+}
+
+/// Returns once the proposals have ended. A vnode that does not answer counts as it was last seen.
+async fn count_and_propose(job: &Job, has_turn: bool) {
+    let vnodes = job.with(|ctx| ctx.meta.all_vnodes()).await;
+    job.ask_vnodes(Summarize {}, Barriers::All, Some(vnodes)).await;
+    job.with_env(move |env| env.admin.capacity.submit_queue(env.deps.ctx, has_turn)).await;
+    while job.with(|ctx| ctx.proposals.expected_growth() != Footprint::default()).await {
+        job.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -252,13 +232,4 @@ fn exceeds_share(ctx: &Context, command: &Command) -> bool {
     let room = admission::limit(&ctx.rt.config).minus(ctx.summaries.cluster_footprint(&ctx.meta));
     let in_flight = ctx.proposals.expected_growth();
     in_flight.admit(growth, room).is_ok() && in_flight.admit(growth, room.divided_by(nodes)).is_err()
-}
-
-fn call_leader(ctx: &mut Context, request: TurnRequest) {
-    ctx.call_leader(
-        Target::Group(CLUSTER),
-        forward((TAG, request).to_bytes()),
-        Retry::Idempotent,
-        AdminCall::Capacity,
-    );
 }

@@ -19,7 +19,7 @@ mod flags;
 mod freshness;
 mod group_offsets;
 mod group_progress;
-pub(crate) mod growth;
+mod growth;
 mod import;
 mod inspect;
 mod job;
@@ -105,7 +105,6 @@ pub(crate) struct Admin {
     directory: kafka::directory::Directory,
     topic_ids: kafka::topic_ids::TopicIds,
     overview: overview::Overview,
-    growths: growth::Growths,
     /// Each user's share of the queries about groups and transactions.
     group_queries: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
@@ -155,7 +154,6 @@ impl Admin {
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
             overview: overview::Overview::default(),
-            growths: growth::Growths::default(),
             group_queries: Pool::new(job::REQUESTS_MAX / 2),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
@@ -233,13 +231,11 @@ impl Admin {
     }
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: AdminProposal, result: VnodeResult) {
-        topics::on_proposal(ctx, &mut self.growths, tag, result);
+        topics::on_proposal(ctx, &mut self.jobs, tag, result);
     }
 
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
         match timer {
-            AdminTimer::Growth(id) => self.growths.acknowledge(deps.ctx, id),
-            AdminTimer::Capacity => self.capacity.on_timer(deps.ctx),
             _ if deps.ctx.rt.is_suspended() => {}
             AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
             AdminTimer::Violations => self.violations.step(deps.ctx),
@@ -545,6 +541,7 @@ impl Admin {
                 deps.ctx.emit(InternalEvent::SummariesWanted);
             }
             InternalEvent::GroupTopicsWanted(group, user) => self.find_group_topics(deps, group, user),
+            InternalEvent::TurnWanted => self.jobs.spawn(capacity::take_turns),
             InternalEvent::SummariesWanted => self.refresh_summaries(deps.ctx, |_| true),
             InternalEvent::ClusterChanged => {
                 let at = deps.ctx.rt.now.plus(cluster_wide::SUMMARY_INTERVAL);
@@ -560,11 +557,7 @@ impl Admin {
 
     /// Answers a request forwarded by a peer, which has already authorized the client.
     pub(crate) fn on_forward(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
-        let body = if forward.body.first() == Some(&growth::TAG) {
-            return growth::answer(deps.ctx, node, call, forward.body);
-        } else if forward.body.first() == Some(&capacity::TAG) {
-            return self.capacity.answer(deps.ctx, node, call, forward.body);
-        } else if forward.body.first() == Some(&JoinCheck::TAG) {
+        let body = if forward.body.first() == Some(&JoinCheck::TAG) {
             let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
             return respond(deps.ctx, node, call, body);
         } else if let Some(groups) = RaftGroupReport::decode_query(forward.body.clone()) {
@@ -577,7 +570,6 @@ impl Admin {
 
     pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
         match tag {
-            AdminCall::Capacity => self.capacity.on_call(deps.ctx, &mut self.jobs, result),
             AdminCall::ImportedGroup(id, commit) => import::on_group(deps.ctx, id, commit, result),
             AdminCall::ImportedOffsets(id) => deps.ctx.reply(id, import::outcome_of_offsets(result)),
             AdminCall::ExplainGroup(id) => self.explainer.on_call(deps, id, result),
@@ -594,7 +586,6 @@ impl Admin {
         let body = response.and_then(|response| response_body(response).ok());
         match tag {
             AdminRpc::Explain(id) => self.explainer.on_reply(deps, &mut self.inspections, id, node, body),
-            AdminRpc::Growth(id) => self.growths.on_reply(deps.ctx, id, body.is_some()),
             AdminRpc::Canary => {}
         }
     }

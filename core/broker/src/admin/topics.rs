@@ -9,14 +9,14 @@ use types::{NodeId, RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
 use super::capacity::Capacity;
-use super::growth::Growths;
-use super::{Outcome, PENDING, ready, resolve_topic, settings, text};
+use super::{Admin, Outcome, PENDING, ready, resolve_topic, settings, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::kafka;
 use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::context::Context;
+use crate::jobs::Jobs;
 use crate::metadata::Catalog;
 use crate::metadata::{MetadataError, admission, assignments, redundancy, retriable_if_stale};
 use crate::runtime::tags::admin::{AdminProposal, Closure, Deletion, TopicChange};
@@ -226,7 +226,7 @@ pub(super) fn propose(ctx: &mut Context, id: RequestId, command: &Command, chang
 
 pub(super) fn on_proposal(
     ctx: &mut Context,
-    growths: &mut Growths,
+    jobs: &mut Jobs<Admin>,
     AdminProposal(id, change): AdminProposal,
     result: VnodeResult,
 ) {
@@ -241,7 +241,9 @@ pub(super) fn on_proposal(
         (TopicChange::Assign(obstacles), Ok(_)) => {
             return ctx.reply(id, kafka::admin::Reply::Obstacles(obstacles.clone()));
         }
-        (TopicChange::Grow(topic), Ok(_)) => return growths.announce(ctx, id, topic.clone()),
+        (TopicChange::Grow(topic), Ok(_)) => {
+            return jobs.spawn(|job| super::growth::announce(job, id, topic.clone()));
+        }
         // The range is unknown because its topic is.
         (TopicChange::Split(range) | TopicChange::Merge([range, _]), Err(ProposalError::Refused(_)))
             if ctx.meta.topic_name(range.topic).is_none() =>

@@ -151,6 +151,8 @@ pub(crate) enum InternalEvent {
     GroupTopicsFound(GroupName, Arc<str>, Arc<tags::kafka_groups::GroupTopics>),
     /// A request has closed the topic in the metadata. Its reply must wait until no primary can write to it.
     TopicClosed(RequestId, TopicId, tags::admin::Closure),
+    /// A request that adds topics or ranges waits for this node's turn.
+    TurnWanted,
     /// The connection's user changed their own password, and keeps this session.
     SessionRenewed(ConnectionId, Session),
 }

@@ -14,23 +14,18 @@ use crate::api::kafka::assignments::Obstacle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AdminTimer {
     Summaries,
-    Capacity,
     Violations,
-    Growth(RequestId),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AdminRpc {
     Explain(RequestId),
-    Growth(RequestId),
     /// The upgrade drill's request, whose response does not matter.
     Canary,
 }
 
 #[derive(Debug)]
 pub(crate) enum AdminCall {
-    /// Takes or releases the turn to add topics and ranges.
-    Capacity,
     ExplainGroup(RequestId),
     /// Asks for the members of the group whose offsets an importer sets.
     ImportedGroup(RequestId, Box<peer::message::group::OffsetCommit>),

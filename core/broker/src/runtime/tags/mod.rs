@@ -12,9 +12,7 @@ pub(crate) mod replica;
 pub(crate) mod transactions;
 pub(crate) mod write;
 
-use types::{NodeId, RangeId, VnodeId};
-
-use crate::api::event::CallId;
+use types::{RangeId, VnodeId};
 
 /// Declares enums with one variant per owner, and converts each owner's tag into its variant.
 macro_rules! by_owner {
@@ -162,7 +160,7 @@ pub(crate) enum Barrier {
     /// Local replicas are about to be compared with the metadata.
     OrphanGc,
     Job(JobTag),
-    /// This job is about to answer a census.
+    /// This job is about to answer a census, or another question for which a client waits.
     Census(JobTag),
     /// Stale metadata could answer deferred fetches wrongly. The next three are alike.
     DeferredFetch(Scope),
@@ -196,8 +194,6 @@ pub(crate) enum Barrier {
     Download(u64),
     /// A reply is about to report the end of a topic of this vnode.
     TopicEnd(VnodeId),
-    /// This peer is about to acknowledge new partitions.
-    Growth(NodeId, CallId),
     /// The vnode may have lost its quorum.
     Quorum(VnodeId),
 }

@@ -136,7 +136,7 @@ fn concurrent_requests_through_all_nodes_and_vnodes_share_the_room() {
 
 /// Fails the node's requests for a turn until it replies.
 fn call_without_turn(cluster: &mut Cluster, node: usize, request: Request) -> Reply {
-    cluster.hold(|_, _, message| matches!(message, peer::Message::Forward(_)));
+    cluster.hold(|_, _, message| matches!(message, peer::Message::Job { leader_of: Some(group), .. } if *group == CLUSTER));
     let request = cluster.nodes[node].send(request);
     for _ in 0..600 {
         cluster.advance(Duration::from_millis(100));
