@@ -426,7 +426,6 @@ impl Node {
             }
             Message::Job { .. } => self.tier.on_request(ctx, node, call, message),
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
-            Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
             _ => ctx.dispatcher().on_request(node, call, message),
         }
     }
@@ -444,7 +443,6 @@ impl Node {
             Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),
             Some(Rpc::Recovery) => self.recovery.on_rpc(ctx, node, rpc, response),
             Some(Rpc::Job(tag)) => self.complete_job(tag, response),
-            Some(Rpc::Admin(tag)) => self.admin.on_rpc(deps!(self, admin), node, tag, response),
             None => {}
         }
     }

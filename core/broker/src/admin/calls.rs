@@ -8,6 +8,7 @@ use types::NodeId;
 
 use super::Admin;
 use super::capacity::TurnRequest;
+use super::explain::calls::{Explain, ExplainGroup};
 use super::growth::LearnGrowth;
 use super::job::Job;
 use super::kafka::native_members::FindMembers;
@@ -15,6 +16,7 @@ use super::overview::group_states::AskFigures;
 use super::promotion::{FenceImporter, ListFenced};
 use crate::api::event::CallId;
 use crate::context::Context;
+use crate::control::StatusQuery;
 use crate::jobs::calls::{Call, serve};
 
 async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
@@ -37,6 +39,9 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
         TurnRequest::KIND => serve::<TurnRequest>(job, body).await,
+        Explain::KIND => serve::<Explain>(job, body).await,
+        ExplainGroup::KIND => serve::<ExplainGroup>(job, body).await,
+        StatusQuery::KIND => serve::<StatusQuery>(job, body).await,
         _ => None,
     }
 }
@@ -46,7 +51,7 @@ impl Admin {
         let Message::Job { kind, .. } = message else { return };
         // A node can lead a Raft group, and coordinate members, while it is still recovering its replicas.
         let is_ready = match kind {
-            TurnRequest::KIND => true,
+            TurnRequest::KIND | StatusQuery::KIND => true,
             FindMembers::KIND => ctx.rt.can_coordinate(),
             _ => ctx.rt.is_serving(),
         };

@@ -148,7 +148,7 @@ impl Admin {
                     tally.found.demands.redact(deps.ctx, &session);
                     let subject = Subject::Node { node };
                     let asked = super::explain::Asked { session, subject, tally: Some(tally) };
-                    admin.explainer.start(deps, &mut admin.inspections, id, asked)
+                    admin.explain(deps, id, asked)
                 })
             }
             R::UpgradeStatus { stop: Some(node) } => {

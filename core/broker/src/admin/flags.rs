@@ -8,18 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::{self, Command, EnableFlag, FlagName, NodeCapabilities};
+use peer::Message;
 use types::collections::SharedSort;
 use types::{Codec, NodeId};
 use wire::response::{Flag, FlagEnabled, Flags};
 use wire::{Payload, Reason};
 
-use super::{Outcome, forward, page, propose_cluster, ready, refusal, text, upgrade};
+use super::{Admin, Outcome, page, propose_cluster, ready, refusal, text, upgrade};
 use crate::api::build::Build;
 use crate::api::event::RequestId;
 use crate::context::Context;
 use crate::control::advertised;
+use crate::jobs::Jobs;
 use crate::runtime::liveness::Health;
-use crate::runtime::tags::admin::{AdminRpc, ClusterChange};
+use crate::runtime::tags::admin::ClusterChange;
 
 /// Lists the flags that this build supports or that are enabled.
 pub(super) fn list(ctx: &Context) -> Outcome {
@@ -48,7 +50,13 @@ fn nodes_blocking_flag(ctx: &Context, flag: &str) -> Vec<Bytes> {
     blocking.map(|(_, node)| text(node.name.as_str())).collect()
 }
 
-pub(super) fn enable(ctx: &mut Context, id: RequestId, flag: Bytes, dry_run: bool) -> Outcome {
+pub(super) fn enable(
+    ctx: &mut Context,
+    jobs: &mut Jobs<Admin>,
+    id: RequestId,
+    flag: Bytes,
+    dry_run: bool,
+) -> Outcome {
     let name = FlagName::new(&flag).map_err(|_| Reason::InvalidFlag)?;
     if name.as_str().starts_with(advertised::PREFIX) {
         return Err(Reason::InvalidFlag);
@@ -56,7 +64,7 @@ pub(super) fn enable(ctx: &mut Context, id: RequestId, flag: Bytes, dry_run: boo
     // Using a flag name as the trigger saves an api key in the real protocol.
     let is_canary = ctx.rt.config.build == Build::CANARY && name.as_str() == "canary-command";
     if is_canary && !dry_run {
-        return send_canary(ctx, id);
+        return send_canary(ctx, jobs, id);
     }
     let is_enabled = ctx.meta.cluster().is_enabled(name.as_str());
     let blocking = if is_enabled || is_canary { Vec::new() } else { nodes_blocking_flag(ctx, name.as_str()) };
@@ -78,9 +86,12 @@ pub(super) fn enable(ctx: &mut Context, id: RequestId, flag: Bytes, dry_run: boo
 
 /// Imitates a future release for the upgrade drill: sends every peer a request that it cannot understand, and
 /// proposes a command of the next machine version. The client gets the command's result.
-fn send_canary(ctx: &mut Context, id: RequestId) -> Outcome {
+fn send_canary(ctx: &mut Context, jobs: &mut Jobs<Admin>, id: RequestId) -> Outcome {
     for (to, _) in ctx.meta.cluster().nodes().filter(|(node, _)| ctx.raft.is_connected(*node)) {
-        ctx.rt.call(to, AdminRpc::Canary, forward(Bytes::from_static(b"\xffcanary")), Duration::from_secs(1));
+        let request = Message::Job { leader_of: None, kind: u8::MAX, body: Bytes::from_static(b"canary") };
+        jobs.spawn(move |job| async move {
+            job.rpc(to, request, Duration::from_secs(1)).await;
+        });
     }
     propose_cluster(ctx, id, &Command::Noop { version: Build::CANARY.version() }, ClusterChange::Flag)
 }

@@ -46,6 +46,15 @@ impl Admin {
         if !self.has_room_for_job() {
             return Err(Reason::Overloaded);
         }
+        self.serve_admitted(id, work)
+    }
+
+    /// Like [`serve`](Self::serve), for requests whose number the caller bounds. Other requests cannot crowd them out.
+    pub(super) fn serve_admitted<F: Future<Output = Outcome> + 'static>(
+        &mut self,
+        id: RequestId,
+        work: impl FnOnce(Job) -> F + 'static,
+    ) -> Outcome {
         self.jobs.spawn_for(id.connection, move |job| async move {
             let outcome = work(job.clone()).await;
             job.with(move |ctx| finish(ctx, id, outcome)).await;

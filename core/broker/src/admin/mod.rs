@@ -48,20 +48,18 @@ mod violations;
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Refusal, Reply as Applied};
-use peer::Message;
-use peer::message::{Forward, ForwardReply};
 use types::{GroupName, NodeId, TopicId, TopicName};
-use wire::response::{FlagEnabled, RaftGroupReport};
+use wire::response::FlagEnabled;
 use wire::{Payload, Reason, Str};
 
-use crate::api::event::{CallId, RequestId};
+use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::budget::Pool;
 use crate::context::Context;
-use crate::control::{Control, JoinCheck};
+use crate::control::Control;
 use crate::deferred::Deferred;
 use crate::groups::{self, GroupKey, Groups};
 use crate::health::Health;
@@ -75,7 +73,7 @@ use crate::native::scan;
 use crate::needs;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
-    AdminCall, AdminClusterProposal, AdminIo, AdminProposal, AdminRpc, AdminTimer, ClusterChange, Deletion,
+    AdminCall, AdminClusterProposal, AdminIo, AdminProposal, AdminTimer, ClusterChange, Deletion,
 };
 use crate::runtime::tags::groups::KafkaQuery;
 use crate::runtime::tags::{Barrier, Scope};
@@ -83,6 +81,7 @@ use crate::runtime::{CallResult, ClusterResult, InternalEvent, ProposalError, Re
 use crate::write::Writer;
 use raft_status::PartialReply;
 
+pub(crate) use explain::calls::subject_to_explain;
 pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
@@ -500,7 +499,9 @@ impl Admin {
                 PENDING
             }
             R::ListFlags => flags::list(ctx),
-            R::EnableFlag { flag, dry_run } => flags::enable(ctx, id, flag.unwrap_or_default(), dry_run),
+            R::EnableFlag { flag, dry_run } => {
+                flags::enable(ctx, &mut self.jobs, id, flag.unwrap_or_default(), dry_run)
+            }
             R::UpgradeStatus { stop: None } => upgrade::report(ctx, 0),
             R::FinalizeUpgrade => upgrade::finalize(ctx, id),
             R::Backup(step) => backup::serve(ctx, deps.tier, &mut self.capacity, id, session, step),
@@ -513,7 +514,7 @@ impl Admin {
             }
             R::Explain(subject) => {
                 let asked = explain::Asked { session: session.clone(), subject, tally: None };
-                self.explainer.start(deps, &mut self.inspections, id, asked)
+                self.explain(deps, id, asked)
             }
             _ => Err(Reason::UnknownApiKey),
         }
@@ -530,7 +531,6 @@ impl Admin {
             InternalEvent::ClientDisconnected(connection) => {
                 self.deferred.forget(*connection);
                 self.reports.forget(*connection);
-                self.explainer.forget(*connection);
                 self.inspections.forget(*connection);
                 self.directory.forget(*connection);
                 self.jobs.cancel(*connection);
@@ -548,45 +548,14 @@ impl Admin {
                 deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
             }
             InternalEvent::MetadataAdvanced => violations::Violations::wake(deps.ctx),
-            InternalEvent::LagMeasured { requester, key, report } => {
-                self.explainer.on_lag_measured(deps, requester, key, report)
-            }
             _ => {}
         }
-    }
-
-    /// Answers a request forwarded by a peer, which has already authorized the client.
-    pub(crate) fn on_forward(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
-        let body = if forward.body.first() == Some(&JoinCheck::TAG) {
-            let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
-            return respond(deps.ctx, node, call, body);
-        } else if let Some(groups) = RaftGroupReport::decode_query(forward.body.clone()) {
-            RaftGroupReport::encode_list(&raft_status::local_reports(deps.ctx, deps.health, &groups))
-        } else {
-            return self.explainer.answer_peer(deps, node, call, forward.body);
-        };
-        respond(deps.ctx, node, call, Some(body));
     }
 
     pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
         match tag {
             AdminCall::ImportedGroup(id, commit) => import::on_group(deps.ctx, id, commit, result),
             AdminCall::ImportedOffsets(id) => deps.ctx.reply(id, import::outcome_of_offsets(result)),
-            AdminCall::ExplainGroup(id) => self.explainer.on_call(deps, id, result),
-        }
-    }
-
-    pub(crate) fn on_rpc(
-        &mut self,
-        deps: &mut Deps<'_>,
-        node: NodeId,
-        tag: AdminRpc,
-        response: Option<Message>,
-    ) {
-        let body = response.and_then(|response| response_body(response).ok());
-        match tag {
-            AdminRpc::Explain(id) => self.explainer.on_reply(deps, &mut self.inspections, id, node, body),
-            AdminRpc::Canary => {}
         }
     }
 
@@ -642,23 +611,6 @@ fn finish(ctx: &mut Context, id: RequestId, outcome: Outcome) {
     if let Some(result) = outcome.transpose() {
         ctx.reply(id, result.unwrap_or_else(Reply::Failed));
     }
-}
-
-fn forward(body: Bytes) -> Message {
-    Message::Forward(Forward { session: 0, user: Bytes::new(), revision: 0, body })
-}
-
-fn response_body(response: Message) -> Result<Bytes, Reason> {
-    match response {
-        Message::ForwardReply(ForwardReply::Response(body)) => Ok(body),
-        Message::ForwardReply(ForwardReply::Overloaded) => Err(Reason::Overloaded),
-        _ => Err(Reason::Timeout),
-    }
-}
-
-fn respond(ctx: &mut Context, node: NodeId, call: CallId, body: Option<Bytes>) {
-    let reply = body.map_or(ForwardReply::NotServed { hint: None }, ForwardReply::Response);
-    ctx.rt.respond(node, call, Message::ForwardReply(reply));
 }
 
 fn resolve_topic(meta: &Catalog, name: &Str) -> Result<TopicId, Reason> {

@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use raft::{MemberRole, Role};
 use types::{NodeId, VnodeId};
 use wire::response::{
@@ -19,11 +18,14 @@ use wire::response::{
 use wire::{Payload, Reason};
 
 use super::cluster::{NodeChangeRequest, change_node};
-use super::{Admin, Outcome, forward, ready, response_body};
+use super::job::Job;
+use super::{Admin, Outcome, ready};
 use crate::api::event::RequestId;
 use crate::api::kafka::admin::{Quorum, QuorumMember, Reply};
 use crate::context::Context;
+use crate::control::{StatusQuery, StatusReply};
 use crate::health::Health;
+use crate::jobs::calls::Call;
 use crate::metadata::{CLUSTER, is_lagging, nodes};
 
 /// Short, because an operator is waiting.
@@ -61,24 +63,37 @@ impl Admin {
             PartialReply::Ring(page) => page.vnodes.iter().map(|vnode| vnode.vnode).collect(),
         };
         let local = ctx.rt.config.node;
-        let others = nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, &groups);
+        let others = Vec::from_iter(nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, &groups));
         let reports = local_reports(ctx, health, &groups).into_iter().map(|report| (local, report)).collect();
         let mut query = Query { partial, reports };
         if others.is_empty() || !self.has_room_for_job() {
             return query.complete(ctx, id);
         }
-        // This is no `Call`: a node that has yet to join sends the same message, and one that is recovering answers.
-        let request = forward(RaftGroupReport::encode_query(&groups));
         self.serve(id, move |job| async move {
-            let responses =
-                join_all(others.iter().map(|node| job.rpc(*node, request.clone(), RPC_TIMEOUT))).await;
-            for (from, response) in others.into_iter().zip(responses) {
-                let body = response.and_then(|response| response_body(response).ok());
-                let received = body.and_then(|body| RaftGroupReport::decode_list(body).ok());
-                query.reports.extend(received.into_iter().flatten().map(|report| (from, report)));
+            for (from, reply) in job.ask_each(others, StatusQuery::Groups(groups), RPC_TIMEOUT).await.answers
+            {
+                if let StatusReply::Groups(reports) = reply {
+                    query.reports.extend(reports.into_iter().map(|report| (from, report)));
+                }
             }
             job.with(move |ctx| query.complete(ctx, id)).await
         })
+    }
+}
+
+impl Call for StatusQuery {
+    const KIND: u8 = Self::JOB_KIND;
+    type Host = Admin;
+    type Reply = StatusReply;
+
+    async fn serve(self, job: &Job) -> StatusReply {
+        job.with_env(move |env| match self {
+            Self::Groups(groups) => {
+                StatusReply::Groups(local_reports(env.deps.ctx, env.deps.health, &groups))
+            }
+            Self::Segments(query) => query.answer(env.deps.ctx),
+        })
+        .await
     }
 }
 

@@ -6,12 +6,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use metadata::cluster::NodeState;
 use peer::Message;
-use peer::message::{Forward, ForwardReply};
+use peer::message::ForwardReply;
 use types::collections::SortedMap;
-use types::{Codec, NodeId, RaftIndex, SegmentId, VnodeId};
+use types::{Codec, NodeId, RaftIndex, SegmentId, VnodeId, limits};
 use wire::response::{RaftGroupReport, ReportedStatus};
 
 use super::members::cluster_group_size;
@@ -25,6 +24,7 @@ const LEADERLESS_ROUNDS_MAX: u64 = 100;
 const QUERY_ROUNDS: u64 = 5;
 /// Vnodes whose segments are checked at the same time.
 const VNODES_PER_ROUND: usize = 64;
+const GROUPS_PER_QUERY_MAX: usize = limits::LIST_ITEMS_MAX as usize;
 const CHECKING: &str = "the segments are being checked";
 
 /// The progress of the check.
@@ -38,7 +38,7 @@ pub struct JoinCheck {
 
 /// How far the segments of one vnode have been checked.
 #[derive(Debug, Codec)]
-struct Progress {
+pub(crate) struct Progress {
     /// The segments up to this one have passed.
     checked: Option<SegmentId>,
     /// `None` once all have passed.
@@ -46,19 +46,48 @@ struct Progress {
 }
 
 /// Asks a member of `vnode` to check its next segments.
-#[derive(Debug, Codec)]
-struct SegmentQuery {
+#[derive(Clone, Debug, Codec)]
+pub(crate) struct SegmentQuery {
+    /// The node that is joining.
+    node: NodeId,
     vnode: VnodeId,
     checked: Option<SegmentId>,
     /// A member with older cluster metadata may not know which nodes were removed.
     cluster_index: RaftIndex,
 }
 
+/// A question to the members of Raft groups, which a job of `admin` answers.
+#[derive(Clone, Debug, Codec)]
+#[repr(u8)]
+pub(crate) enum StatusQuery {
+    Groups(#[codec(len = ..=GROUPS_PER_QUERY_MAX)] Vec<VnodeId>) = 0,
+    Segments(SegmentQuery) = 1,
+}
+
+/// Says what it answers, because the driver does not match the check's replies with its queries.
+#[derive(Debug, Codec)]
+#[repr(u8)]
+pub(crate) enum StatusReply {
+    Groups(Vec<RaftGroupReport>) = 0,
+    Segments {
+        vnode: VnodeId,
+        progress: Progress,
+    } = 1,
+    /// The node does not lead the vnode, or its cluster metadata is too old.
+    Declined = 2,
+}
+
+impl StatusQuery {
+    pub(crate) const JOB_KIND: u8 = 194;
+
+    pub(crate) fn to_message(&self) -> Message {
+        Message::Job { leader_of: None, kind: Self::JOB_KIND, body: self.to_bytes() }
+    }
+}
+
 impl JoinCheck {
     /// The time between rounds.
     pub const INTERVAL: Duration = Duration::from_millis(100);
-    /// First byte of a forwarded [`SegmentQuery`], and of its response.
-    pub(crate) const TAG: u8 = 0x83;
 
     /// Runs a round and adds the requests to send to `queries`. Returns what the node is waiting for, if
     /// anything.
@@ -81,12 +110,18 @@ impl JoinCheck {
 
     /// Handles the reply to a query.
     pub fn on_reply(&mut self, message: &Message) {
-        let Message::ForwardReply(ForwardReply::Response(body)) = message else { return };
-        if let Ok((Self::TAG, vnode, progress)) = <(u8, VnodeId, Progress)>::from_bytes(body.clone()) {
-            self.segments.insert(vnode, progress);
-            return;
+        let Message::JobReply(ForwardReply::Response(body)) = message else { return };
+        match StatusReply::from_bytes(body.clone()) {
+            Ok(StatusReply::Groups(reports)) => self.record_voters(reports),
+            Ok(StatusReply::Segments { vnode, progress }) => {
+                self.segments.insert(vnode, progress);
+            }
+            Ok(StatusReply::Declined) | Err(_) => {}
         }
-        for report in RaftGroupReport::decode_list(body.clone()).unwrap_or_default() {
+    }
+
+    fn record_voters(&mut self, reports: Vec<RaftGroupReport>) {
+        for report in reports {
             if let ReportedStatus::Leader(status) = report.reported {
                 let voters = status.members.iter().filter(|member| member.voter).map(|member| member.node);
                 self.voters.insert(report.vnode, (self.round, voters.collect()));
@@ -106,8 +141,8 @@ impl JoinCheck {
                 None => {}
             }
         }
-        for chunk in remote.chunks(types::limits::LIST_ITEMS_MAX as usize) {
-            let query = forward(RaftGroupReport::encode_query(chunk));
+        for chunk in remote.chunks(GROUPS_PER_QUERY_MAX) {
+            let query = StatusQuery::Groups(chunk.to_vec()).to_message();
             queries.extend(
                 nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, chunk)
                     .into_iter()
@@ -151,8 +186,13 @@ impl JoinCheck {
         for &vnode in open.iter().take(VNODES_PER_ROUND) {
             let checked = self.segments.get(&vnode).and_then(|progress| progress.checked);
             if meta.is_partial(vnode) {
-                let query = SegmentQuery { vnode, checked, cluster_index: meta.cluster().applied() };
-                let query = forward((Self::TAG, query).to_bytes());
+                let query = SegmentQuery {
+                    node: ctx.rt.config.node,
+                    vnode,
+                    checked,
+                    cluster_index: meta.cluster().applied(),
+                };
+                let query = StatusQuery::Segments(query).to_message();
                 let voters = self.voters[&vnode].1.iter().filter(|node| ctx.raft.is_connected(**node));
                 queries.extend(voters.map(|to| (*to, query.clone())));
             } else {
@@ -165,14 +205,19 @@ impl JoinCheck {
         open.iter()
             .find_map(|id| self.segments.get(id).map_or(Some(CHECKING.into()), |it| it.problem.clone()))
     }
+}
 
-    /// Answers the [`SegmentQuery`] of `node`, if this node leads the vnode.
-    pub(crate) fn answer_peer(ctx: &Context, node: NodeId, body: Bytes) -> Option<Bytes> {
-        let (_, SegmentQuery { vnode, checked, cluster_index }) = <(u8, _)>::from_bytes(body).ok()?;
+impl SegmentQuery {
+    pub(crate) fn answer(self, ctx: &Context) -> StatusReply {
+        let Self { node, vnode, checked, cluster_index } = self;
+        if !ctx.raft.is_ready_leader(vnode) || ctx.meta.cluster().applied() < cluster_index {
+            return StatusReply::Declined;
+        }
         let mut budget = ctx.rt.config.scan_batch_max;
-        (ctx.raft.is_ready_leader(vnode) && ctx.meta.cluster().applied() >= cluster_index).then(|| {
-            (Self::TAG, vnode, check_segments(&ctx.meta, node, vnode, checked, &mut budget)).to_bytes()
-        })
+        StatusReply::Segments {
+            vnode,
+            progress: check_segments(&ctx.meta, node, vnode, checked, &mut budget),
+        }
     }
 }
 
@@ -210,8 +255,4 @@ fn check_segments(
         checked = Some(id);
     }
     Progress { checked, problem: None }
-}
-
-fn forward(body: Bytes) -> Message {
-    Message::Forward(Forward { session: 0, user: Bytes::new(), revision: 0, body })
 }

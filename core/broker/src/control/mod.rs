@@ -34,6 +34,7 @@ use crate::runtime::tags::control::{ControlClusterProposal, ControlProposal};
 use crate::runtime::{ClusterResult, InternalEvent, VnodeResult};
 
 pub use join_check::JoinCheck;
+pub(crate) use join_check::{StatusQuery, StatusReply};
 pub use register_node::Registration;
 pub(crate) use register_node::registration;
 pub(crate) use vnode_placer::rebalance_plan;

@@ -20,7 +20,6 @@ use types::{Instant, NodeId, ProducerId, TopicId, TopicName, VnodeId, limits};
 use super::{Catalog, Env};
 use crate::api::event::ConnectionId;
 use crate::probe::probe;
-use crate::runtime::tags::admin::AdminCall;
 use crate::runtime::tags::groups::GroupsCall;
 use crate::runtime::tags::kafka_groups::KafkaGroupsCall;
 use crate::runtime::tags::metadata::{MetadataCall, MetadataRpc, MetadataTimer};
@@ -84,8 +83,6 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
             (seconds(2), seconds(5))
         }
         tags::Call::Job(call) => (call.search, call.timeout),
-        // Outlasts a lag measurement and the call to the Kafka coordinator that follows it.
-        Admin(AdminCall::ExplainGroup(_)) => (3 * BACKOFF, seconds(4)),
         Admin(_) => (3 * BACKOFF, seconds(2)),
     }
 }
@@ -335,8 +332,7 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         | Message::TransactionReply(Answer::NotCoordinator { hint })
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
         | Message::EvictReply(EvictReply::NotCoordinator { hint })
-        | Message::JobReply(ForwardReply::NotServed { hint })
-        | Message::ForwardReply(ForwardReply::NotServed { hint }) => Err(hint),
+        | Message::JobReply(ForwardReply::NotServed { hint }) => Err(hint),
         Message::PositionsReply(None) => Err(None),
         Message::MemberHeartbeatReply(ref statuses) => {
             let mut leader = None;

@@ -8,8 +8,7 @@ use std::time::Duration;
 use peer::Message;
 use peer::message::follow::TopicKey;
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, Instant, NodeId, limits};
-use wire::request::Subject;
+use types::{Instant, NodeId, limits};
 
 use crate::api::event::{CallId, RequestId};
 use crate::api::request::Request;
@@ -51,8 +50,8 @@ impl Inbound {
     fn topic(&self) -> Option<TopicKey> {
         let range = match self {
             Self::Client(_, _, request) => return request.needs().topic.key(),
-            Self::Peer(_, _, Message::Forward(forward)) => {
-                let subject = Subject::from_bytes(forward.body.clone()).ok()?;
+            Self::Peer(_, _, request @ Message::Job { .. }) => {
+                let subject = crate::admin::subject_to_explain(request)?;
                 return Request::Wire(wire::Request::Explain(subject)).needs().topic.key();
             }
             Self::Peer(_, _, Message::Replica(request)) => request.segment.range,

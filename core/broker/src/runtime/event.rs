@@ -131,12 +131,6 @@ pub(crate) enum InternalEvent {
     // From `native` and `groups`.
     /// The connection has begun to fetch, so its commits are those of a consumer.
     FirstFetch(ConnectionId),
-    /// A lag measurement for `explain` has finished.
-    LagMeasured {
-        requester: tags::groups::LagRequester,
-        key: peer::message::group::GroupKey,
-        report: Box<(tags::groups::LagReport, tags::groups::KafkaAnswer)>,
-    },
 
     // From `control`.
     /// The node is shutting down, and has no Raft leadership left that it could transfer.

@@ -93,13 +93,12 @@ impl Checkup {
         if let Action::Reply { reply: Reply::Ok(Payload::Explanation(explanation)), .. } = action {
             extend(explanation);
         } else if let Action::SendResponse {
-            message: Message::ForwardReply(ForwardReply::Response(body)),
-            ..
+            message: Message::JobReply(ForwardReply::Response(body)), ..
         } = action
-            && let Ok(mut explanation) = Explanation::from_bytes(body.clone())
+            && let Ok(Some(mut explanation)) = Option::<Explanation>::from_bytes(body.clone())
             && extend(&mut explanation)
         {
-            *body = explanation.to_bytes();
+            *body = Some(explanation).to_bytes();
         }
     }
 

@@ -9,6 +9,7 @@
 //! - The number of concurrent requests is bounded.
 
 mod assignment;
+pub(super) mod calls;
 mod cause;
 mod clock;
 mod closing;
@@ -26,39 +27,29 @@ mod tier;
 mod transaction;
 mod view;
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use peer::Message;
-use peer::message::ForwardReply;
-use types::collections::SortedMap;
-use types::{Codec, NodeId, RangeId, RangeSeq, TopicId, VnodeId};
+use types::{NodeId, RangeId, RangeSeq, VnodeId};
 use wire::request::Subject;
 use wire::response::Explanation;
 use wire::{Payload, Reason, Str};
 
 use super::census::Tally;
 use super::segments::Inspections;
-use super::{
-    Deps, Outcome, PENDING, finish, forward, group_key, ready, resolve_topic, respond, response_body,
-};
-use crate::api::event::{CallId, ConnectionId, RequestId};
+use super::{Admin, Deps, Outcome, group_key, ready, resolve_topic};
+use crate::api::event::RequestId;
 use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
-use crate::groups::GroupKey;
-use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::{Catalog, group_name};
-use crate::runtime::CallResult;
-use crate::runtime::tags::admin::{AdminCall, AdminRpc};
-use crate::runtime::tags::groups::{KafkaAnswer, LagReport, LagRequester};
+use crate::runtime::tags::groups::LagReport;
+use calls::Responder;
 use view::View;
 
 pub(crate) use view::Observations;
 
 /// Maximum number of forwarded requests in flight.
 const FORWARDED_MAX: usize = 64;
-const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Every explanation can have these, but they are not about its subject. An object store's error names the bucket,
 /// and often the account and another topic's object.
 const CLUSTER_FACTS: [&str; 5] =
@@ -68,8 +59,8 @@ const SETTINGS_FACT: &str = "join_settings";
 
 #[derive(Debug, Default)]
 pub(super) struct Explainer {
-    /// The requests that another node is answering.
-    forwarded: SortedMap<RequestId, Asked>,
+    /// Each job that waits for a responder holds a clone.
+    forwarded: Arc<()>,
     pub(super) observations: Observations,
 }
 
@@ -102,137 +93,54 @@ impl Asked {
     }
 }
 
-impl Explainer {
-    pub(super) fn in_progress(&self) -> usize {
-        self.forwarded.len()
-    }
-
-    pub(super) fn start(
-        &mut self,
-        deps: &mut Deps<'_>,
-        inspections: &mut Inspections,
-        id: RequestId,
-        asked: Asked,
-    ) -> Outcome {
-        let subject = asked.subject.clone();
-        if let Some(explanation) = self.view(deps).explain_unknown_topic(&subject) {
+impl Admin {
+    pub(super) fn explain(&mut self, deps: &mut Deps<'_>, id: RequestId, asked: Asked) -> Outcome {
+        let explainer = &self.explainer;
+        if let Some(explanation) = explainer.view(deps).explain_unknown_topic(&asked.subject) {
             return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
         }
-        match (self.remote_responder(deps, &subject), &subject) {
+        let Some(responder) = explainer.responder(deps, &asked.subject)? else {
+            let explanation = explainer.explain_locally(deps, &asked.subject)?;
+            return explainer.complete(deps, &mut self.inspections, id, &asked, explanation);
+        };
+        if explainer.in_progress() >= FORWARDED_MAX {
+            return Err(Reason::Overloaded);
+        }
+        let counted = Arc::clone(&explainer.forwarded);
+        self.serve_admitted(id, move |job| async move {
+            let explanation = calls::ask(&job, responder, asked.subject.clone()).await?;
+            drop(counted);
+            job.with_env(move |env| {
+                env.admin.explainer.complete(
+                    &mut env.deps,
+                    &mut env.admin.inspections,
+                    id,
+                    &asked,
+                    explanation,
+                )
+            })
+            .await
+        })
+    }
+}
+
+impl Explainer {
+    pub(super) fn in_progress(&self) -> usize {
+        Arc::strong_count(&self.forwarded) - 1
+    }
+
+    /// Whom to ask. `None` if this node answers at once.
+    fn responder(&self, deps: &mut Deps<'_>, subject: &Subject) -> Result<Option<Responder>, Reason> {
+        let peer = match self.remote_responder(deps, subject) {
             // A stale view cannot show that the subject does not exist.
-            (Err(_), _) if self.view(deps).is_view_stale() => Err(Reason::Unavailable),
-            (Err(reason), _) => Err(reason),
-            (Ok(leader), Subject::Group { topic, group }) => {
-                let GroupKey { topic, .. } = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
-                if leader.is_none() && self.view(deps).vnode_outage_cause(topic).is_some() {
-                    let explanation = self.explain_locally(deps, &subject)?;
-                    return self.complete(deps, inspections, id, &asked, explanation);
-                }
-                if self.forwarded.len() >= FORWARDED_MAX {
-                    return Err(Reason::Overloaded);
-                }
-                // A node outside the vnode may know a former leader, or none.
-                let request = forward(subject.to_bytes());
-                let tag = AdminCall::ExplainGroup(id);
-                deps.ctx.call_leader(Target::Topic(topic), request, Retry::Idempotent, tag);
-                self.forwarded.insert(id, asked);
-                PENDING
-            }
-            (Ok(None), _) => {
-                let explanation = self.explain_locally(deps, &subject)?;
-                self.complete(deps, inspections, id, &asked, explanation)
-            }
-            (Ok(Some(_)), _) if self.forwarded.len() >= FORWARDED_MAX => Err(Reason::Overloaded),
-            (Ok(Some(to)), _) => {
-                deps.ctx.rt.call(to, AdminRpc::Explain(id), forward(subject.to_bytes()), RPC_TIMEOUT);
-                self.forwarded.insert(id, asked);
-                PENDING
-            }
-        }
-    }
-
-    pub(super) fn answer_peer(&self, deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
-        let subject = Subject::from_bytes(body).ok().filter(|_| deps.ctx.rt.is_serving());
-        if let Some(asked @ Subject::Group { topic, group }) = &subject
-            && self.view(deps).explain_unknown_topic(asked).is_none()
-            && let Ok(key) = resolve_topic(&deps.ctx.meta, topic).and_then(|topic| group_key(topic, group))
-        {
-            let refusal = self.redirect(deps, key.topic).or_else(|| {
-                let started =
-                    deps.with_groups(|it, deps| it.measure_lag(deps, key, LagRequester::Explain(node, call)));
-                started.is_err().then_some(ForwardReply::Overloaded)
-            });
-            if let Some(refusal) = refusal {
-                deps.ctx.rt.respond(node, call, Message::ForwardReply(refusal));
-            }
-            return;
-        }
-        let explanation = subject.and_then(|subject| self.explain_locally(deps, &subject).ok());
-        respond(deps.ctx, node, call, explanation.map(|explanation| explanation.to_bytes()));
-    }
-
-    /// The reply of a node that does not coordinate the topic's groups, unless it can tell why none does.
-    fn redirect(&self, deps: &Deps<'_>, topic: TopicId) -> Option<ForwardReply> {
-        let vnode = deps.ctx.meta.owner_of(topic).filter(|vnode| !deps.ctx.raft.leads(*vnode))?;
-        let hint = deps.ctx.raft.leader_hint(&deps.ctx.meta, vnode);
-        self.view(deps).vnode_outage_cause(topic).is_none().then_some(ForwardReply::NotServed { hint })
-    }
-
-    /// Relays the coordinator's explanation of a group, or falls back to the local view.
-    pub(super) fn on_call(&mut self, deps: &mut Deps<'_>, id: RequestId, result: CallResult) {
-        let Some(asked) = self.forwarded.remove(&id) else { return };
-        let report = match result.map(|(_, reply)| response_body(reply).map(Explanation::from_bytes)) {
-            Ok(Ok(Ok(report))) => Ok(report),
-            Ok(Err(Reason::Overloaded)) => Err(Reason::Overloaded),
-            _ => self.explain_locally(deps, &asked.subject),
+            Err(_) if self.view(deps).is_view_stale() => return Err(Reason::Unavailable),
+            found => found?,
         };
-        let report = report.map(|report| asked.redact(deps.ctx, report));
-        deps.ctx.reply(id, report.map(|report| Payload::Explanation(Box::new(report))));
-    }
-
-    /// Relays a peer's explanation, or falls back to the local view if the RPC failed.
-    pub(super) fn on_reply(
-        &mut self,
-        deps: &mut Deps<'_>,
-        inspections: &mut Inspections,
-        id: RequestId,
-        from: NodeId,
-        body: Option<Bytes>,
-    ) {
-        let Some(asked) = self.forwarded.remove(&id) else { return };
-        let report = match body.map(Explanation::from_bytes) {
-            Some(Ok(report)) if report.reported_by == from => Ok(report),
-            _ => {
-                let name = self.view(deps).node_name(from);
-                let note = format!("{name} did not respond, so this report may be incomplete");
-                self.explain_locally(deps, &asked.subject)
-                    .map(|report| cause::with_fact(report, "note", note))
-            }
-        };
-        let outcome = report.and_then(|report| self.complete(deps, inspections, id, &asked, report));
-        finish(deps.ctx, id, outcome);
-    }
-
-    pub(super) fn on_lag_measured(
-        &self,
-        deps: &mut Deps<'_>,
-        requester: &LagRequester,
-        key: &GroupKey,
-        (measured, kafka): &(LagReport, KafkaAnswer),
-    ) {
-        let LagRequester::Explain(node, call) = *requester else { return };
-        if deps.ctx.meta.resolve(key.topic).is_err() {
-            return respond(deps.ctx, node, call, None);
-        }
-        // The leadership may have moved during the measurement.
-        let reply = self.redirect(deps, key.topic).unwrap_or_else(|| {
-            ForwardReply::Response(group::explain_group(&self.view(deps), key, measured, kafka).to_bytes())
-        });
-        deps.ctx.rt.respond(node, call, Message::ForwardReply(reply));
-    }
-
-    pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.forwarded.retain(|id, _| id.connection != connection);
+        let Subject::Group { topic, group } = subject else { return Ok(peer.map(Responder::Node)) };
+        let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
+        // A node outside the vnode may know a former leader, or none, so the call searches for it.
+        let may_have_leader = peer.is_some() || self.view(deps).vnode_outage_cause(key.topic).is_none();
+        Ok(may_have_leader.then_some(Responder::Coordinator(key)))
     }
 
     fn view<'a>(&'a self, deps: &'a Deps<'_>) -> View<'a> {

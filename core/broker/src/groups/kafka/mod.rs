@@ -22,8 +22,8 @@ use crate::budget::Table;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
-use crate::runtime::tags::groups::{GroupsCall, KafkaAnswer, KafkaQuery};
-use crate::runtime::{CallResult, Completion, InternalEvent};
+use crate::runtime::tags::groups::{GroupEvidence, GroupsCall, KafkaAnswer, KafkaQuery};
+use crate::runtime::{CallResult, Completion};
 
 pub(super) use expiry::Expiry;
 pub(crate) use expiry::{expiry_interval, has_expired};
@@ -94,9 +94,9 @@ impl Groups {
                 );
             }
             KafkaQuery::Operation(id) => self.ask_native_coordinator(ctx, id, kafka),
-            KafkaQuery::Explain { requester, mut report } => {
+            KafkaQuery::Explain { job, mut report } => {
                 report.assessment.decide_state(is_mixed);
-                ctx.emit(InternalEvent::LagMeasured { requester, key, report: Box::new((*report, kafka)) });
+                ctx.rt.complete_job(job, GroupEvidence::Ok((report, kafka)));
             }
             KafkaQuery::Expiry => self.expiry.on_answer(ctx, &self.members.coordinator, &key, kafka),
         }

@@ -6,8 +6,6 @@
 use std::time::Duration;
 
 use metadata::vnode::Live;
-use peer::Message;
-use peer::message::ForwardReply;
 use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
@@ -40,7 +38,7 @@ use crate::read::{Stable, Withheld};
 use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::groups::{
-    Assessment, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester, Measured,
+    Assessment, GroupEvidence, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester, Measured,
 };
 use crate::runtime::tags::read::{GroupsRead, ReadTag};
 
@@ -415,9 +413,7 @@ impl LagTracker {
         match requester {
             LagRequester::Client { id, .. } => ctx.reply(id, Err(Reason::Unavailable)),
             LagRequester::Job(tag) => ctx.rt.complete_job(tag, Measured::Unavailable),
-            LagRequester::Explain(node, call) => {
-                ctx.rt.respond(node, call, Message::ForwardReply(ForwardReply::NotServed { hint: None }));
-            }
+            LagRequester::Explain(tag) => ctx.rt.complete_job(tag, GroupEvidence::Err(Reason::Unavailable)),
             LagRequester::Survey => self.continue_survey(ctx),
             LagRequester::Sweep => ctx.rt.timers.set(GroupsTimer::LagSweep, ctx.rt.now),
         }
@@ -454,9 +450,9 @@ impl LagTracker {
                 lag.ranges.truncate(page_size);
                 ctx.reply(id, Reply::Ok(Payload::GroupLag(lag)));
             }
-            LagRequester::Explain(..) => {
+            LagRequester::Explain(job) => {
                 let report = Box::new(LagReport { lag, assessment, past_end });
-                query_kafka_group(ctx, key, KafkaQuery::Explain { requester, report });
+                query_kafka_group(ctx, key, KafkaQuery::Explain { job, report });
             }
             LagRequester::Job(tag) => {
                 ctx.rt.complete_job(tag, Measured::Progress(Box::new(assessment.progress)));

@@ -145,7 +145,7 @@ impl Groups {
         all.filter(|key| seen.insert(key.clone())).take(max).map(names).collect()
     }
 
-    /// Starts measuring a group's lag. `LagMeasured` announces the result.
+    /// Starts measuring a group's lag. The result goes to `requester`.
     pub(crate) fn measure_lag(
         &mut self,
         deps: &mut Deps<'_>,

@@ -17,16 +17,8 @@ pub(crate) enum AdminTimer {
     Violations,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum AdminRpc {
-    Explain(RequestId),
-    /// The upgrade drill's request, whose response does not matter.
-    Canary,
-}
-
 #[derive(Debug)]
 pub(crate) enum AdminCall {
-    ExplainGroup(RequestId),
     /// Asks for the members of the group whose offsets an importer sets.
     ImportedGroup(RequestId, Box<peer::message::group::OffsetCommit>),
     ImportedOffsets(RequestId),

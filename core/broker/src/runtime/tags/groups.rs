@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use peer::message::group::{GroupKey, Profile};
 use types::cursor::SpanPosition;
-use types::{Codec, Instant, MemberName, NodeId, Offset, SegmentId, TopicId, VnodeId};
+use types::{Codec, Instant, MemberName, Offset, SegmentId, TopicId, VnodeId};
 use wire::Reason;
 use wire::response::{GroupLag, GroupProgress, GroupState, KafkaGroup};
 
-use crate::api::event::{CallId, ConnectionId, RequestId};
+use crate::api::event::{ConnectionId, RequestId};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum GroupsTimer {
@@ -51,7 +51,7 @@ pub(crate) enum KafkaQuery {
     Describe(RequestId),
     Operation(RequestId),
     Explain {
-        requester: LagRequester,
+        job: super::JobTag,
         report: Box<LagReport>,
     },
     Expiry,
@@ -113,6 +113,9 @@ pub(crate) enum Measured {
     Unavailable = 2,
 }
 
+/// The result of a lag measurement for `explain`.
+pub(crate) type GroupEvidence = Result<(Box<LagReport>, KafkaAnswer), Reason>;
+
 /// Where the result of a lag measurement goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LagRequester {
@@ -121,7 +124,7 @@ pub(crate) enum LagRequester {
         from_range: u64,
         page_size: usize,
     },
-    Explain(NodeId, CallId),
+    Explain(super::JobTag),
     Job(super::JobTag),
     /// The periodic sweep over all groups, which reads little.
     Survey,

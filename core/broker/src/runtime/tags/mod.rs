@@ -69,7 +69,6 @@ by_owner! {
         Close(maintenance::CloseRpc),
         Recovery,
         Job(JobTag),
-        Admin(admin::AdminRpc),
     }
 
     /// A call to the leader of a Raft group.

@@ -55,7 +55,7 @@ fn coordinator_is_unreachable_only_without_a_connection() {
     consume(&mut cluster, OUTSIDER, 1000);
     let leader = coordinator(&cluster);
     for node in [(leader + 1) % 3, OUTSIDER] {
-        cluster.hold(|_, _, message| matches!(message, Message::Forward(_)));
+        cluster.hold(|_, _, message| matches!(message, Message::Job { leader_of: Some(_), .. }));
         let request = cluster.nodes[node].send(explain_group("g"));
         cluster.time_out_held();
         assert_eq!(as_explanation(cluster.await_reply(node, request)).cause, "coordinator_not_responding");

@@ -409,8 +409,8 @@ fn non_member_removes_a_node_only_after_the_cluster_leader_has_reported() {
     let via = (0..4).find(|node| cluster.nodes[*node].node.ctx.raft.group(CLUSTER).is_none()).unwrap();
     as_changed(cluster.call(via, change_node(via, NodeChange::Drain, false)));
     cluster.wait_until_drained(via, via);
-    let query = wire::response::RaftGroupReport::encode_query(&[CLUSTER]);
-    cluster.hold(move |_, _, message| matches!(message, peer::Message::Forward(it) if it.body == query));
+    let query = crate::control::StatusQuery::Groups(vec![CLUSTER]).to_message();
+    cluster.hold(move |_, _, message| *message == query);
     let request = cluster.nodes[via].send(change_node(via, NodeChange::Remove, false));
     cluster.wait_until("the node asks for the members", |cluster| !cluster.held.is_empty());
     cluster.isolate(via);
