@@ -4,7 +4,6 @@
 //! authenticate. With a new nonce the input is a replay, and nothing may.
 
 use bytes::{Buf, Bytes};
-use peer::message::Forward;
 use peer::{Link, Message, PeerIdentity, Received, Secret, Setup, Trust};
 use types::{ControlPlaneId, Incarnation, Instant, NodeId, limits};
 
@@ -71,9 +70,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         links[to].incoming().extend_from_slice(&bytes);
         while let Some(event) = links[to].receive(NOW).unwrap() {
             if let Received::Up(_) = event {
-                let request = Forward { session: 1, user: "app".into(), revision: 0, body: "body".into() };
+                let request = Message::Job { leader_of: None, kind: 0, body: "body".into() };
                 links[to].send(&Message::ClockProbe(NOW)).unwrap();
-                links[to].call(&Message::Forward(request), NOW, Instant(u64::MAX)).unwrap();
+                links[to].call(&request, NOW, Instant(u64::MAX)).unwrap();
             }
         }
     }

@@ -9,8 +9,8 @@ use peer::Message;
 use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
-    ClockSample, DiskSpeed, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
+    ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
         MembersReply, OffsetCommit,
@@ -437,9 +437,7 @@ fn message() -> impl Strategy<Value = Message> {
             }),
             Kind::Raft => Message::Raft(batch),
             Kind::RaftBulk => Message::RaftBulk(batch[0].clone()),
-            Kind::Forward => Message::Forward(Forward { session: a, user: short, revision: b, body: long }),
             Kind::Job => Message::Job { leader_of: hint.map(|_| vnode), kind: variant, body: long },
-            Kind::JobReply => Message::JobReply(ForwardReply::Response(long)),
             Kind::Observe => {
                 let snapshot_progress = hint.map(|_| (index, b));
                 Message::Observe(Observe { vnode, from: index, snapshot_progress, wait_ms: variant.into() })
@@ -449,10 +447,10 @@ fn message() -> impl Strategy<Value = Message> {
                 Message::Propose(Propose { vnode, fence, command: long })
             }
             Kind::ReadIndex => Message::ReadIndex { vnode },
-            Kind::ForwardReply => Message::ForwardReply(match variant {
-                0 => ForwardReply::Response(long),
-                1 => ForwardReply::NotServed { hint },
-                _ => ForwardReply::Overloaded,
+            Kind::JobReply => Message::JobReply(match variant {
+                0 => JobReply::Response(long),
+                1 => JobReply::NotServed { hint },
+                _ => JobReply::Overloaded,
             }),
             Kind::ObserveReply => Message::ObserveReply(match variant {
                 0 => ObserveReply::Entries(vec![(Term(a), long), (Term(b), short)]),

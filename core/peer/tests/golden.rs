@@ -8,8 +8,8 @@ use bytes::{Buf, Bytes};
 use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
-    ClockSample, DiskSpeed, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
+    ProposeReply, RaftGroupMessage, ReadIndexReply,
     follow::{Changes, Follow, FollowReply, TopicKey},
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
@@ -54,10 +54,6 @@ fn raft_vectors() -> Vec<(Message, String)> {
         ),
         (Message::RaftBulk(raft_message(1, "hi")), "0000000000000001000000026869".into()),
         (
-            Message::Forward(Forward { session: 8, user: b("me"), revision: 9, body: b("req") }),
-            "0000000000000008000000026d65000000000000000900000003726571".into(),
-        ),
-        (
             Message::Observe(Observe {
                 vnode: VnodeId(1),
                 from: RaftIndex(6),
@@ -84,9 +80,8 @@ fn raft_vectors() -> Vec<(Message, String)> {
             "00000000000000010000000000".into(),
         ),
         (Message::ReadIndex { vnode: VnodeId(1) }, "0000000000000001".into()),
-        (Message::ForwardReply(ForwardReply::Response(b("a"))), "000000000161".into()),
-        (Message::ForwardReply(ForwardReply::NotServed { hint }), format!("01{NODE}")),
-        (Message::ForwardReply(ForwardReply::Overloaded), "02".into()),
+        (Message::JobReply(JobReply::Response(b("a"))), "000000000161".into()),
+        (Message::JobReply(JobReply::NotServed { hint }), format!("01{NODE}")),
         (
             Message::ObserveReply(ObserveReply::Entries(vec![(Term(3), b("x")), (Term(4), b(""))])),
             "0000000002000000000000000300000001780000000000000004".to_owned() + "00000000",
@@ -489,7 +484,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
             "000000000000000001000000016700000002".to_owned(),
         ),
         (Message::Job { leader_of: None, kind: 2, body: "g".into() }, "00020000000167".to_owned()),
-        (Message::JobReply(ForwardReply::Overloaded), "02".to_owned()),
+        (Message::JobReply(JobReply::Overloaded), "02".to_owned()),
         (Message::Evict { key: key(), member: member() }, format!("{key_hex}000000016d")),
         (Message::EvictReply(group::EvictReply::NoSuchMember), "02".to_owned()),
         (Message::ConfirmClosed { topic: types::TopicId(2), undeletes: 3 }, format!("{:032x}{:016x}", 2, 3)),

@@ -6,7 +6,7 @@
 extern crate malachi_peer as peer;
 
 use bytes::{Buf, Bytes};
-use peer::message::{Forward, ForwardReply, RaftGroupMessage};
+use peer::message::{Propose, ProposeReply, RaftGroupMessage};
 use peer::{CallId, Link, Message, PeerIdentity, Received, Secret, Setup, StreamId, Trust, WindowPermit};
 use proptest::prelude::*;
 use types::collections::SortedMap;
@@ -32,7 +32,7 @@ enum Step {
     /// Send a one-way message with `bytes` of payload.
     Send { side: usize, vnode: u64, bulk: bool, bytes: usize },
     /// Send a request.
-    Call { side: usize, session: u64, bytes: usize },
+    Call { side: usize, vnode: u64, bytes: usize },
     /// Deliver at most `bytes` bytes from `side` to its peer.
     Transfer { side: usize, bytes: usize },
     /// Release all of a side's window permits.
@@ -47,7 +47,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (side.clone(), 0..20_u64, any::<bool>(), prop_oneof![0..200_usize, 60_000..70_000_usize, 0..300_000_usize])
             .prop_map(|(side, vnode, bulk, bytes)| Step::Send { side, vnode, bulk, bytes }),
         1 => (side.clone(), 0..20_u64, 0..3000_usize)
-            .prop_map(|(side, session, bytes)| Step::Call { side, session, bytes }),
+            .prop_map(|(side, vnode, bytes)| Step::Call { side, vnode, bytes }),
         5 => (side.clone(), prop_oneof![1..50_usize, 1..200_000_usize])
             .prop_map(|(side, bytes)| Step::Transfer { side, bytes }),
         1 => side.prop_map(|side| Step::Release { side }),
@@ -96,9 +96,9 @@ impl World {
                 self.links[side].send(&message).unwrap();
                 self.sent[side].entry(message.stream()).or_default().push(message);
             }
-            Step::Call { side, session, bytes } if self.up[side] => {
+            Step::Call { side, vnode, bytes } if self.up[side] => {
                 let body = self.body(bytes);
-                let message = Message::Forward(Forward { session, user: Bytes::new(), revision: 0, body });
+                let message = Message::Propose(Propose { vnode: VnodeId(vnode), fence: None, command: body });
                 let deadline = Instant(u64::MAX);
                 let call = self.links[side].call(&message, self.now, deadline).unwrap();
                 self.calls[side].push(call);
@@ -150,10 +150,13 @@ impl World {
             Received::Request { call, message, permit } => {
                 self.expect(side, &message);
                 self.permits[side].push(permit);
-                let Message::Forward(Forward { body, .. }) = message else {
-                    panic!("only forwards were sent")
+                let Message::Propose(Propose { command, .. }) = message else {
+                    panic!("only proposals were sent")
                 };
-                let reply = Message::ForwardReply(ForwardReply::Response(body));
+                let reply = Message::ProposeReply(ProposeReply::Applied {
+                    index: types::RaftIndex(1),
+                    reply: command,
+                });
                 self.links[side].reply(call, &reply).unwrap();
             }
             Received::Reply { call, permit, .. } => {
@@ -217,7 +220,7 @@ proptest! {
             // Use a plausible frame header, so that the garbage often gets past the first checks.
             bytes.extend_from_slice(&(garbage.len() as u32).to_be_bytes());
             bytes.extend_from_slice(&[0, [0, 1, 2, 3][stream as usize % 4], 0, (stream >> 8) as u8 % 16]);
-            let known = [0, 0x1001, 0x1002, 0x2001, 0x3001, 1, 2, 3, 6, 7, 8][kind as usize % 11];
+            let known = [0, 0x1001, 0x1002, 0x20b0, 0x30b0, 1, 2, 3, 6, 7, 8][kind as usize % 11];
             bytes.extend_from_slice(&(if kind % 2 == 0 { known } else { kind }).to_be_bytes());
         }
         bytes.extend_from_slice(&garbage);

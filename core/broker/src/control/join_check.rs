@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use metadata::cluster::NodeState;
 use peer::Message;
-use peer::message::ForwardReply;
+use peer::message::JobReply;
 use types::collections::SortedMap;
 use types::{Codec, NodeId, RaftIndex, SegmentId, VnodeId, limits};
 use wire::response::{RaftGroupReport, ReportedStatus};
@@ -110,7 +110,7 @@ impl JoinCheck {
 
     /// Handles the reply to a query.
     pub fn on_reply(&mut self, message: &Message) {
-        let Message::JobReply(ForwardReply::Response(body)) = message else { return };
+        let Message::JobReply(JobReply::Response(body)) = message else { return };
         match StatusReply::from_bytes(body.clone()) {
             Ok(StatusReply::Groups(reports)) => self.record_voters(reports),
             Ok(StatusReply::Segments { vnode, progress }) => {

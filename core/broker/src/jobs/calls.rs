@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use peer::Message;
-use peer::message::ForwardReply;
+use peer::message::JobReply;
 use types::codec::Codec;
 use types::{NodeId, VnodeId};
 
@@ -69,15 +69,15 @@ impl<H: Host> Jobs<H> {
         let Message::Job { leader_of, kind, body } = message else { return };
         if !is_ready || leader_of.is_some_and(|group| !ctx.raft.leads(group)) {
             let hint = leader_of.and_then(|group| ctx.raft.leader_hint(&ctx.meta, group));
-            return ctx.rt.respond(node, call, Message::JobReply(ForwardReply::NotServed { hint }));
+            return ctx.rt.respond(node, call, Message::JobReply(JobReply::NotServed { hint }));
         }
         let is_local = node == ctx.rt.config.node;
         self.spawn(move |job| async move {
             let body = answer(job.clone(), kind, body).await;
             let reply = body
-                .map(|body| Message::JobReply(ForwardReply::Response(body)))
+                .map(|body| Message::JobReply(JobReply::Response(body)))
                 .filter(|reply| is_local || reply.fits_stream())
-                .unwrap_or(Message::JobReply(ForwardReply::Overloaded));
+                .unwrap_or(Message::JobReply(JobReply::Overloaded));
             job.with(move |ctx| ctx.rt.respond(node, call, reply)).await;
         });
     }
@@ -170,10 +170,10 @@ fn encode<C: Call>(leader_of: Option<VnodeId>, request: &C) -> Option<Message> {
 
 fn decode<C: Call>(reply: Message) -> Result<C::Reply, CallError> {
     match reply {
-        Message::JobReply(ForwardReply::Response(body)) => {
+        Message::JobReply(JobReply::Response(body)) => {
             C::Reply::from_bytes(body).map_err(|_| CallError::Unknown)
         }
-        Message::JobReply(ForwardReply::Overloaded) => Err(CallError::Overloaded),
+        Message::JobReply(JobReply::Overloaded) => Err(CallError::Overloaded),
         _ => Err(CallError::Unknown),
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use peer::Message;
 use peer::message::group::{CommitReply, EvictReply, KafkaGroupReply, MemberStatus, MembersReply};
 use peer::message::transaction::Answer;
-use peer::message::{ForwardReply, ProposeReply, ReadIndexReply};
+use peer::message::{JobReply, ProposeReply, ReadIndexReply};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, ProducerId, TopicId, TopicName, VnodeId, limits};
 
@@ -332,7 +332,7 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         | Message::TransactionReply(Answer::NotCoordinator { hint })
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
         | Message::EvictReply(EvictReply::NotCoordinator { hint })
-        | Message::JobReply(ForwardReply::NotServed { hint }) => Err(hint),
+        | Message::JobReply(JobReply::NotServed { hint }) => Err(hint),
         Message::PositionsReply(None) => Err(None),
         Message::MemberHeartbeatReply(ref statuses) => {
             let mut leader = None;

@@ -5,7 +5,7 @@ use types::{ControlPlaneId, Incarnation, RaftIndex, VnodeId};
 
 use super::*;
 use crate::auth::Secret;
-use crate::message::{Forward, RaftGroupMessage, ReadIndexReply};
+use crate::message::{RaftGroupMessage, ReadIndexReply};
 use crate::stream::Class;
 
 const START: Instant = Instant(1_000_000);
@@ -474,10 +474,10 @@ fn send_fails_when_too_large_full_or_closed() {
     }
     assert!(pair.links[0].queued_bytes() <= limits::PEER_QUEUE_BYTES_MAX);
     let body = Bytes::from(vec![0; 1000]);
-    let forward = Message::Forward(Forward { session: 1, user: Bytes::new(), revision: 0, body });
+    let request = Message::Job { leader_of: None, kind: 0, body };
     let error = pair.links[0].refuse(Refusal::Closing, "bye".to_owned());
     assert!(matches!(error, Error::Refused { refusal: Refusal::Closing, .. }));
-    assert_eq!(pair.links[0].call(&forward, START, after_ms(1)), Err(SendError::NotConnected));
+    assert_eq!(pair.links[0].call(&request, START, after_ms(1)), Err(SendError::NotConnected));
     pair.run(START);
     assert_eq!(pair.errors[1], Some(Error::RefusedByPeer(Refusal::Closing)));
 }

@@ -37,9 +37,6 @@ pub enum Message {
     Raft(#[codec(len = 1..=limits::PEER_BATCH_MESSAGES_MAX)] Vec<RaftGroupMessage>) = 0x1001,
     /// A large Raft message that fits the bulk streams' size limit.
     RaftBulk(RaftGroupMessage) = 0x1002,
-    /// A client request, forwarded to a node that can serve it.
-    Forward(Forward) = 0x2001,
-    ForwardReply(ForwardReply) = 0x3001,
     /// Long-polls for the entries that a vnode has applied.
     Observe(Observe) = 0x2002,
     ObserveReply(ObserveReply) = 0x3002,
@@ -122,7 +119,7 @@ pub enum Message {
         kind: u8,
         body: Bytes,
     } = 0x20b0,
-    JobReply(ForwardReply) = 0x30b0,
+    JobReply(JobReply) = 0x30b0,
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(#[codec(len = 1..=limits::LOADS_PER_MESSAGE_MAX)] Vec<load::Load>) = 0x1005,
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.
@@ -192,24 +189,11 @@ pub struct RaftGroupMessage {
     pub message: Bytes,
 }
 
-/// A forwarded client request.
-#[derive(Clone, Debug, PartialEq, Eq, Codec)]
-pub struct Forward {
-    /// The client's session on the forwarding node. Requests of one session stay in order.
-    pub session: u64,
-    /// The session's user; empty if there is none.
-    #[codec(len = ..=limits::USER_NAME_BYTES_MAX)]
-    pub user: Bytes,
-    /// The user and ACL revision that the sender authorized against. A lagging receiver catches up first.
-    pub revision: u64,
-    pub body: Bytes,
-}
-
-/// The outcome of a forwarded request.
+/// The outcome of a [`Message::Job`].
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
-pub enum ForwardReply {
-    /// The encoded response for the client.
+pub enum JobReply {
+    /// The encoded reply.
     Response(Bytes) = 0,
     /// Not executed: the receiver does not serve this request.
     NotServed {
@@ -372,7 +356,6 @@ impl Message {
             | Self::DiskSpeed(_)
             | Self::Gossip(_) => StreamId::for_key(Class::Control, 0),
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
-            Self::Forward(forward) => StreamId::for_key(Class::Request, forward.session),
             Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),
             Self::Job { .. } => StreamId::for_key(Class::Request, 1),
             Self::Follow(follow) => request_stream(follow.vnode),

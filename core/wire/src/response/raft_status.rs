@@ -1,16 +1,10 @@
-//! Raft group status: the form shown to operators, and the node-to-node query that collects it.
+//! Raft group status: the form shown to operators, and the reports from which it is merged.
 //!
 //! Only the leader knows each member's replication progress, and only a replica's own node knows that the
 //! replica has failed.
 
-use bytes::{Bytes, BytesMut};
-use types::codec::{Codec, Writer};
+use types::codec::Codec;
 use types::{NodeId, VnodeId, limits};
-
-use crate::Malformed;
-
-/// First byte of a status query. It differs from the first byte of every other forwarded query.
-const QUERY_TAG: u8 = 0x80;
 
 /// A Raft group as its leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
@@ -95,34 +89,6 @@ impl RaftGroupStatus {
         Self::BYTES_MIN + NodeId::BYTES_MIN + limits::RAFT_MEMBERS_MAX * RaftMemberInfo::BYTES_MIN;
 }
 
-impl RaftGroupReport {
-    /// Encodes reports without a frame, for sending to another node.
-    #[must_use]
-    pub fn encode_list(reports: &[Self]) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_list(reports);
-        out.freeze()
-    }
-
-    /// Decodes the output of [`encode_list`](Self::encode_list) and rejects trailing bytes.
-    pub fn decode_list(bytes: Bytes) -> Result<Vec<Self>, Malformed> {
-        Ok(Vec::from_bytes(bytes)?)
-    }
-
-    /// Encodes a node-to-node status query for the Raft groups of `vnodes`.
-    #[must_use]
-    pub fn encode_query(vnodes: &[VnodeId]) -> Bytes {
-        (QUERY_TAG, vnodes.to_vec()).to_bytes()
-    }
-
-    /// Returns the vnodes named by a status query, or `None` if `body` is not one.
-    #[must_use]
-    pub fn decode_query(body: Bytes) -> Option<Vec<VnodeId>> {
-        let (tag, vnodes) = <(u8, Vec<VnodeId>)>::from_bytes(body).ok()?;
-        (tag == QUERY_TAG && vnodes.len() <= limits::LIST_ITEMS_MAX as usize).then_some(vnodes)
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -143,39 +109,25 @@ mod tests {
     }
 
     #[test]
-    fn reports_and_queries_round_trip_and_reject_other_input() {
+    fn reports_round_trip_and_reject_other_input() {
         let reports = [
             ReportedStatus::Leader(state(limits::RAFT_MEMBERS_MAX)),
             ReportedStatus::Stopped,
             ReportedStatus::Lost,
         ];
         let reports: Vec<RaftGroupReport> = (0..).zip(reports).map(report).collect();
-        let bytes = RaftGroupReport::encode_list(&reports);
-        assert_eq!(RaftGroupReport::decode_list(bytes.clone()).unwrap(), reports);
+        let bytes = reports.to_bytes();
+        assert_eq!(Vec::<RaftGroupReport>::from_bytes(bytes.clone()).unwrap(), reports);
         for end in 0..bytes.len() {
-            assert!(RaftGroupReport::decode_list(bytes.slice(..end)).is_err(), "{end}");
+            assert!(Vec::<RaftGroupReport>::from_bytes(bytes.slice(..end)).is_err(), "{end}");
         }
-        let vnodes = [VnodeId(0), VnodeId(u64::MAX)];
-        assert_eq!(
-            RaftGroupReport::decode_query(RaftGroupReport::encode_query(&vnodes)),
-            Some(vnodes.to_vec())
-        );
-        let node = crate::request::Subject::Node { node: NodeId(1) };
-        assert_eq!(
-            RaftGroupReport::decode_query(node.to_bytes()),
-            None,
-            "an explain subject is not a status query"
-        );
-        assert!(crate::request::Subject::from_bytes(RaftGroupReport::encode_query(&vnodes)).is_err());
     }
 
     #[test]
-    fn oversized_member_and_vnode_lists_are_rejected() {
+    fn oversized_member_list_is_rejected() {
         let reported = ReportedStatus::Leader(state(limits::RAFT_MEMBERS_MAX + 1));
-        let bytes = RaftGroupReport::encode_list(&[report((0, reported))]);
-        assert!(RaftGroupReport::decode_list(bytes).is_err());
-        let vnodes = vec![VnodeId(1); limits::LIST_ITEMS_MAX as usize + 1];
-        assert_eq!(RaftGroupReport::decode_query(RaftGroupReport::encode_query(&vnodes)), None);
+        let bytes = vec![report((0, reported))].to_bytes();
+        assert!(Vec::<RaftGroupReport>::from_bytes(bytes).is_err());
     }
 
     #[test]

@@ -15,7 +15,7 @@ use broker::cluster_clock::Reading;
 use broker::{Action, LaggingGroup, Node, Reply};
 use bytes::Bytes;
 use peer::Message;
-use peer::message::ForwardReply;
+use peer::message::JobReply;
 use types::Codec;
 use types::NodeId;
 use views::checkup::{Check, FACT, Finding, NodeReport, Status};
@@ -92,9 +92,8 @@ impl Checkup {
         };
         if let Action::Reply { reply: Reply::Ok(Payload::Explanation(explanation)), .. } = action {
             extend(explanation);
-        } else if let Action::SendResponse {
-            message: Message::JobReply(ForwardReply::Response(body)), ..
-        } = action
+        } else if let Action::SendResponse { message: Message::JobReply(JobReply::Response(body)), .. } =
+            action
             && let Ok(Some(mut explanation)) = Option::<Explanation>::from_bytes(body.clone())
             && extend(&mut explanation)
         {
