@@ -10,6 +10,8 @@ mod cluster;
 mod groups;
 #[path = "fuzz/malformed.rs"]
 mod malformed;
+#[path = "golden/operators.rs"]
+mod operators;
 #[path = "fuzz/produced.rs"]
 mod produced;
 
@@ -43,6 +45,11 @@ fn string() -> impl Strategy<Value = Str> {
 }
 
 fn request() -> impl Strategy<Value = Request> {
+    let golden = select(operators::requests()).prop_map(|(_, request)| request);
+    prop_oneof![7 => request_of_any_key(), 1 => golden]
+}
+
+fn request_of_any_key() -> impl Strategy<Value = Request> {
     let strings = || [string(), string(), string(), string()];
     let parts = (
         select(ApiKey::ALL.to_vec()),
@@ -384,7 +391,8 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
 }
 
 fn response() -> impl Strategy<Value = (ApiKey, Response)> {
-    prop_oneof![base_response(), extension_response(), cluster_response()]
+    let golden = select(operators::payloads()).prop_map(|(_, key, payload)| (key, Response::Ok(payload)));
+    prop_oneof![base_response(), extension_response(), cluster_response(), golden]
 }
 
 prop_compose! {

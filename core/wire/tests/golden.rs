@@ -7,6 +7,8 @@ extern crate malachi_wire as wire;
 
 #[path = "golden/consumers.rs"]
 mod consumers;
+#[path = "golden/operators.rs"]
+mod operators;
 
 use bytes::{Buf, Bytes, BytesMut};
 use types::record::{Header, Record};
@@ -593,7 +595,11 @@ fn body_shorter_than_the_envelope_is_rejected() {
 
 #[test]
 fn every_vector_is_checked_above() {
-    let checked = concat!(include_str!("golden.rs"), include_str!("golden/consumers.rs"));
+    let checked = concat!(
+        include_str!("golden.rs"),
+        include_str!("golden/consumers.rs"),
+        include_str!("golden/operators.rs")
+    );
     let names: Vec<&str> =
         include_str!("golden.txt").lines().map(|line| line.split(' ').next().unwrap()).collect();
     for name in names {
@@ -657,4 +663,14 @@ fn kafka_group() {
         ApiKey::DescribeKafkaGroup,
         Response::Ok(Payload::KafkaGroup(Some(Box::new(group)))),
     );
+}
+
+#[test]
+fn operator_messages() {
+    for (name, request) in operators::requests() {
+        check_request(name, 1, request);
+    }
+    for (name, key, payload) in operators::payloads() {
+        check_response(name, 1, key, Response::Ok(payload));
+    }
 }
