@@ -140,3 +140,59 @@ fn verdict_follows_the_state_of_a_group_that_stops_at_an_unreachable_segment() {
     let absent = as_explanation(cluster.call(other, explain_group("absent")));
     assert!(absent.facts.iter().all(|(name, _)| name != "state"), "{absent:?}");
 }
+
+#[test]
+fn unreachable_segment_is_only_a_fact_while_the_group_moves_towards_it() {
+    let mut cluster = Cluster::with_nodes(3);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.segment_replicas = 1;
+    }
+    assert_eq!(cluster.call(2, create("t")), Reply::DONE);
+    produce_numbered(&mut cluster, 2, 0..40);
+    let holder = super::repair::node_index(cluster.segments(2, "t")[0].1.replicas[0]);
+    let other = (holder + 1) % 3;
+    cluster.restart(holder);
+    cluster.wait_until("the segment is sealed", |cluster| !cluster.segments(other, "t")[0].1.is_active());
+    cluster.advance(Duration::from_secs(5));
+    // The consumer works through what it has fetched before the outage.
+    let fetched = (1..=16).map(|max| fetch_page(&mut cluster, other, &Fetch { max, ..fetch("t") }).cursor);
+    let cursors = Vec::from_iter(fetched);
+    cluster.isolate(holder);
+    for cursor in &cursors {
+        cluster.advance(Duration::from_secs(5));
+        assert_eq!(cluster.call(other, commit("t", "g", cursor)), Reply::DONE);
+    }
+    let explanation = as_explanation(cluster.call(other, explain_group("g")));
+    assert_eq!(explanation.verdict, Verdict::Progressing, "{explanation:?}");
+    assert!(explanation.facts.iter().any(|(name, _)| name == "ahead"), "{explanation:?}");
+}
+
+#[test]
+fn group_that_has_caught_up_keeps_its_verdict_while_it_rebalances() {
+    let mut cluster = super::kafka_offsets::cluster_with_kafka_port();
+    consume(&mut cluster, 0, 1000);
+    super::kafka_groups::start_group(&mut cluster, "g");
+    assert_eq!(cluster.cause_after(0), "caught_up");
+    let node = super::kafka_groups::coordinator(&cluster, "g");
+    cluster.nodes[node]
+        .send(super::kafka_groups::request("g", super::kafka_groups::join(Default::default())));
+    cluster.advance(Duration::from_secs(1));
+    let explanation = as_explanation(cluster.call(0, explain_group("g")));
+    assert_eq!(explanation.cause, "rebalancing");
+    assert_eq!(explanation.verdict, Verdict::Progressing);
+    assert!(explanation.facts.iter().any(|(name, value)| name == "state" && value == "caught_up"));
+}
+
+#[test]
+fn explanations_of_closed_connections_free_their_room() {
+    let mut cluster = cluster_with_outsider();
+    consume(&mut cluster, OUTSIDER, 1000);
+    cluster.hold(|_, _, message| matches!(message, Message::Job { leader_of: Some(_), .. }));
+    let waiting = Vec::from_iter((0..64).map(|_| cluster.nodes[OUTSIDER].send(explain_group("g"))));
+    assert_eq!(cluster.call(OUTSIDER, explain_group("g")), failed(Reason::Overloaded));
+    for request in waiting {
+        cluster.nodes[OUTSIDER].step(Event::Disconnected(request.connection));
+    }
+    cluster.hold = None;
+    assert_eq!(as_explanation(cluster.call(OUTSIDER, explain_group("g"))).cause, "caught_up");
+}

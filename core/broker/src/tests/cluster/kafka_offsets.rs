@@ -19,7 +19,7 @@ fn topic() -> TopicName {
 }
 
 /// Native requests ask the Kafka coordinator only if some node has the port.
-fn cluster_with_kafka_port() -> Cluster {
+pub(super) fn cluster_with_kafka_port() -> Cluster {
     let mut cluster = cluster_with_outsider();
     let ctx = &mut cluster.nodes[0].node.ctx;
     ctx.rt.config.kafka.address = Some("n0:9092".into());
