@@ -12,7 +12,10 @@ const COMPILER_BYTES_MAX: usize = 256 * 1024;
 
 /// A compiled expression. Matching takes one step per byte, whatever the expression.
 #[derive(Debug)]
-pub struct Pattern(dense::DFA<Vec<u32>>);
+pub struct Pattern {
+    expression: String,
+    dfa: dense::DFA<Vec<u32>>,
+}
 
 impl Pattern {
     /// Accepts RE2's syntax without its Unicode classes: topic names are ASCII. Returns `None` for an
@@ -30,13 +33,19 @@ impl Pattern {
             .thompson(thompson::Config::new().utf8(false).nfa_size_limit(Some(COMPILER_BYTES_MAX)))
             .build(&without_quotes(expression))
             .ok()
-            .map(Self)
+            .map(|dfa| Self { expression: expression.to_owned(), dfa })
+    }
+
+    /// What it was compiled from.
+    #[must_use]
+    pub fn expression(&self) -> &str {
+        &self.expression
     }
 
     /// As in Kafka, the whole name must match.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
-        let Self(dfa) = self;
+        let dfa = &self.dfa;
         dfa.start_state(&start::Config::new().anchored(Anchored::Yes)).is_ok_and(|start| {
             dfa.is_match_state(
                 dfa.next_eoi_state(name.bytes().fold(start, |at, byte| dfa.next_state(at, byte))),

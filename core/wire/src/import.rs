@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use types::acl::Rule;
 use types::codec::Codec;
-use types::{Offset, TopicName, limits};
+use types::{Offset, limits};
 
 use crate::request::SettingChanges;
 
@@ -13,8 +13,8 @@ use crate::request::SettingChanges;
 pub const SOURCE_BYTES_MAX: usize = 255;
 /// Batches in one [`Append`].
 pub const BATCHES_MAX: usize = 4096;
-/// Topics in one [`Guard`].
-pub const GUARD_TOPICS_MAX: usize = 64;
+/// Length of each expression of a [`Guard`].
+pub const EXPRESSION_BYTES_MAX: usize = 128 * 1024;
 
 /// The topic that is imported.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -34,7 +34,7 @@ pub enum Step {
         starts: Vec<Offset>,
         settings: SettingChanges,
         dry_run: bool,
-        guard: Guard,
+        guard: Option<Box<Guard>>,
     } = 0,
     /// Lists the high watermarks. Fails with `data_loss` if a seal has skipped offsets.
     Ends = 1,
@@ -58,16 +58,20 @@ pub enum Step {
     /// Records how far the copy is, and changes the topic's settings.
     Report { report: Box<types::mirror::Report>, settings: SettingChanges } = 7,
     /// Like `add_rules`, while the topic is being imported.
-    AddRules { rules: Vec<Rule>, guard: Guard } = 8,
+    AddRules { rules: Vec<Rule>, guard: Option<Box<Guard>> } = 8,
     /// Like `remove_rules`, while the topic is being imported.
-    RemoveRules { rules: Vec<Rule>, guard: Guard } = 9,
+    RemoveRules { rules: Vec<Rule>, guard: Option<Box<Guard>> } = 9,
 }
 
-/// Makes a step fail with `not_importing` if the import of one of these topics is finished.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+/// Makes a step fail with `not_importing` if the import of a selected topic is finished.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Guard {
-    #[codec(len = ..=GUARD_TOPICS_MAX)]
-    pub topics: Vec<TopicName>,
+    /// The start of the topic's [`Target::source`], which identifies a cluster.
+    pub source_prefix: String,
+    /// A regular expression that its whole name matches.
+    pub include: String,
+    /// One that it does not match. If either is invalid, every name is selected.
+    pub exclude: String,
 }
 
 /// What a consumer group has committed for one partition of the source.

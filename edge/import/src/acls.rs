@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use client::TopicImport;
+use client::Reason;
 use kafka::messages::DescribeAclsRequest;
 use kafka::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
 use types::acl::{Effect, Filter, Operation, PatternType, ResourceType, Rule};
 use types::collections::SharedSort;
 
-use crate::attach::describe;
 use crate::source::check;
 use crate::{AclReport, Error, Importer, Mode, Result, Source, cannot};
 
@@ -68,16 +67,14 @@ impl Importer<'_> {
             }
         }
         let are_equal = missing.is_empty() && extra.is_empty();
-        if !are_equal && self.options.mode != Mode::DryRun {
-            let Some(mirror) = self.mirror_of_standby().await? else {
-                self.remind(
-                    "ACLs are copied only while a selected topic is a mirror, and none is promoted"
-                        .to_owned(),
-                );
-                return Ok(());
-            };
-            let missing = Vec::from_iter(missing);
-            self.guarded(mirror).change_rules(&missing, &extra).await.map_err(cannot("change", "ACLs"))?;
+        if !are_equal
+            && self.options.mode != Mode::DryRun
+            && !self.change_acls(&Vec::from_iter(missing), &extra).await?
+        {
+            self.remind(
+                "ACLs are copied only while a selected topic is followed, and none is promoted".to_owned(),
+            );
+            return Ok(());
         }
         self.acls.set(Some(AclReport {
             copied: theirs.iter().map(Rule::to_string).collect(),
@@ -86,22 +83,16 @@ impl Importer<'_> {
         Ok(())
     }
 
-    /// One of the selected mirrors, unless a selected topic is promoted.
+    /// Returns false if the target is no standby.
     ///
     /// After a promotion, the operator takes access away in the source. That must not arrive here.
-    async fn mirror_of_standby(&self) -> Result<Option<TopicImport>> {
-        let mut mirror = None;
-        for entry in self.entries_where(|_| true) {
-            let stored = describe(&self.checkpoint_client, &entry.original.name).await?;
-            match stored.and_then(|stored| stored.import) {
-                Some(import) if import.is_finished => return Ok(None),
-                Some(import) if self.source.has_issued(&import.source) => {
-                    mirror = Some(self.checkpoint_client.import(&entry.original.name, &import.source));
-                }
-                Some(_) | None => {}
-            }
+    async fn change_acls(&self, added: &[Rule], removed: &[Rule]) -> Result<bool> {
+        let Some(topic) = self.attached().pop() else { return Ok(false) };
+        match self.guarded(topic.at(&self.checkpoint_client)).change_rules(added, removed).await {
+            Ok(()) => Ok(true),
+            Err(error) if error.reason() == Some(Reason::NotImporting) => Ok(false),
+            Err(error) => Err(cannot("change", "ACLs")(error)),
         }
-        Ok(mirror)
     }
 }
 

@@ -155,7 +155,11 @@ impl Importer<'_> {
 
     pub(crate) async fn create(&self, topic: &Topic) -> Result<()> {
         let client = &self.attach_client;
-        let target = self.guarded(topic.at(client));
+        let mut target = topic.at(client);
+        // After a promotion, an operator may still run a copy to add topics.
+        if self.options.mode == Mode::Follow {
+            target = self.guarded(target);
+        }
         let result = target.create(&topic.copied(), &topic.settings, false).await;
         if result.as_ref().is_err_and(|error| error.reason() == Some(Reason::NotImporting)) {
             return Err(Error::Refused(format!(

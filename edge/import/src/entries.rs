@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::moment::Moment;
 use crate::source::Original;
 use crate::topic::{Topic, sum};
-use crate::{Error, Importer, Mode, Options, Result, TopicReport};
+use crate::{Error, Importer, Mode, Options, Pattern, Result, TopicReport};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Status {
@@ -136,17 +136,10 @@ impl Importer<'_> {
     }
 
     /// Has the target refuse a new mirror or a change of ACLs once a selected topic is promoted.
-    ///
-    /// It checks only some topics. So those known to be promoted come first, and then the mirrors by name, in which
-    /// order a promotion opens them. Only a follower minds the former: an operator may repeat a copy to add topics.
     pub(crate) fn guarded(&self, target: TopicImport) -> TopicImport {
-        let entries = self.entries.borrow();
-        let is_follower = self.options.mode == Mode::Follow;
-        let promoted = entries.values().filter(|entry| is_follower && entry.status == Status::Finished);
-        let others = || entries.values().filter(|entry| entry.status != Status::Finished);
-        let mirrors = others().filter(|entry| entry.is_created());
-        let unknown = others().filter(|entry| !entry.is_created());
-        target.unless_promoted(promoted.chain(mirrors).chain(unknown).map(|entry| &*entry.original.name))
+        let include = self.options.topics.include.as_ref().map_or(".*", Pattern::expression);
+        let exclude = self.options.topics.exclude.as_ref().map_or("", Pattern::expression);
+        target.unless_promoted(self.source.identity_prefix(), include, exclude)
     }
 
     pub(crate) fn entries_where(&self, test: impl Fn(&Entry) -> bool) -> Vec<Entry> {

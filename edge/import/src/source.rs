@@ -199,7 +199,11 @@ impl Source {
 
     /// Whether this is the [`Original::identity`] of one of the cluster's topics, now or earlier.
     pub(crate) fn has_issued(&self, identity: &str) -> bool {
-        identity.starts_with(&format!("{}/", self.cluster_id.borrow()))
+        identity.starts_with(&self.identity_prefix())
+    }
+
+    pub(crate) fn identity_prefix(&self) -> String {
+        format!("{}/", self.cluster_id.borrow())
     }
 
     async fn connect(&self, address: &str) -> Result<Connection> {
@@ -304,7 +308,7 @@ impl Source {
             }
             logs.push(log);
         }
-        let identity = format!("{}/{}", self.cluster_id.borrow(), topic.topic_id);
+        let identity = format!("{}{}", self.identity_prefix(), topic.topic_id);
         // A partition that is being reassigned lists more.
         let replication_factor =
             topic.partitions.iter().map(|partition| partition.replica_nodes.len()).min().unwrap_or(0);

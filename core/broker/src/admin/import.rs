@@ -11,7 +11,7 @@ use types::mirror::{DETAIL_BYTES_MAX, Report};
 use types::name::is_printable;
 use types::settings::{OFF, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES};
 use types::{Codec, Offset, TopicId};
-use wire::import::{ImportedOffset, Step};
+use wire::import::{EXPRESSION_BYTES_MAX, ImportedOffset, SOURCE_BYTES_MAX, Step};
 use wire::request::SettingChanges;
 use wire::response::KafkaGroup;
 use wire::{Payload, Reason};
@@ -38,16 +38,23 @@ impl Admin {
         session: &Session,
         request: Request,
     ) -> Outcome {
-        let question = match &request.op {
+        let guard = match &request.op {
             Op::Step(
                 Step::Create { guard, .. } | Step::AddRules { guard, .. } | Step::RemoveRules { guard, .. },
-            ) if !guard.topics.is_empty() => FindPromoted { among: guard.topics.clone() },
-            _ => return self.run_import_step(ctx, id, session, request),
+            ) => guard.clone(),
+            _ => None,
         };
+        let Some(guard) = guard else { return self.run_import_step(ctx, id, session, request) };
+        if guard.source_prefix.len() > SOURCE_BYTES_MAX
+            || guard.include.len().max(guard.exclude.len()) > EXPRESSION_BYTES_MAX
+        {
+            return Err(Reason::MalformedRequest);
+        }
+        let question = FindPromoted { guard };
         // The importer may have been paused for any time since its own check.
         let session = session.clone();
         self.after_census(id, question, Barriers::All, None, move |admin, deps, answers| {
-            if !answers.complete()?.is_empty() {
+            if answers.complete()?.is_some() {
                 return Err(Reason::NotImporting);
             }
             admin.run_import_step(deps.ctx, id, &session, request)

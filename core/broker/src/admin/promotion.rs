@@ -8,13 +8,16 @@
 
 use std::time::Duration;
 
+use ::kafka::Pattern;
 use futures_util::future::join_all;
 use metadata::vnode::Command;
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, NodeId, SegmentId, TopicId, TopicName, VnodeId};
+use wire::import::Guard;
 use wire::{Payload, Reason};
 
 use super::census::Question;
+use super::census::topics::topics_after;
 use super::job::Job;
 use super::{Admin, Deps, Outcome, ready, topics};
 use crate::api::action::SealCause;
@@ -22,6 +25,7 @@ use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::metadata::retriable_if_stale;
 use crate::runtime::InternalEvent;
+use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::admin::TopicChange;
 
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -134,31 +138,56 @@ fn fenced_segments(deps: &Deps<'_>, topic: TopicId) -> Vec<SegmentId> {
     open.filter(|open| open.has_committed_all_imports()).map(|open| open.segment).collect()
 }
 
-/// The topics whose import is finished.
+/// One of the selected topics whose import is finished.
 #[derive(Debug, Codec)]
 pub(super) struct FindPromoted {
-    pub(super) among: Vec<TopicName>,
+    pub(super) guard: Box<Guard>,
+}
+
+#[derive(Default)]
+pub(super) struct PromotedScan {
+    topics: Scan<TopicName>,
+    /// The guard's expressions. They are compiled at the first promoted topic, which a standby does not have.
+    patterns: Option<[Option<Pattern>; 2]>,
 }
 
 impl Question for FindPromoted {
     const KIND: u8 = 160;
-    type Answer = SortedSet<TopicName>;
-    type Progress = ();
+    type Answer = Option<TopicName>;
+    type Progress = PromotedScan;
 
     fn step(
         &self,
         ctx: &Context,
         vnode: VnodeId,
-        _progress: &mut Self::Progress,
-        _budget: &mut usize,
+        progress: &mut Self::Progress,
+        budget: &mut usize,
         found: &mut Self::Answer,
     ) -> bool {
+        let Guard { source_prefix, include, exclude } = &*self.guard;
         let state = ctx.meta.vnode_state(vnode);
-        for (_, topic) in self.among.iter().filter_map(|name| state.topic_by_name(name)) {
-            if topic.origin.is_some() && !topic.is_importing() {
-                found.insert(topic.name.clone());
+        let rows = |last| topics_after(state, "", last);
+        progress.topics.step(budget, rows, |_, (_, topic)| {
+            let is_of_source =
+                topic.origin.as_ref().is_some_and(|origin| origin.source.starts_with(source_prefix.as_str()));
+            if !is_of_source || topic.is_importing() {
+                return Visit::Cost(1);
             }
-        }
-        true
+            let name = topic.name.as_str();
+            match &progress.patterns {
+                None => {
+                    progress.patterns = Some([Pattern::new(include), Pattern::new(exclude)]);
+                    // Compiling can take as long as a whole step.
+                    Visit::Again
+                }
+                Some([Some(include), Some(exclude)]) if !include.matches(name) || exclude.matches(name) => {
+                    Visit::Cost(1)
+                }
+                Some(_) => {
+                    *found = Some(topic.name.clone());
+                    Visit::Finish
+                }
+            }
+        })
     }
 }

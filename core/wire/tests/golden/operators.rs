@@ -3,7 +3,7 @@
 
 use types::acl::{Operation, Resource, ResourceType, Rule};
 use types::mirror::{Progress, Report, Stop, StopCause};
-use types::{NodeId, Offset, TopicName, VnodeId, WallTime};
+use types::{NodeId, Offset, VnodeId, WallTime};
 use wire::access::{Basis, Decision, Question};
 use wire::import::{Guard, Step, Target};
 use wire::partitions::{PartitionBroker, PartitionInfo, PartitionPage};
@@ -39,7 +39,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     };
     let from = Some(Box::new(("a".into(), "b".into())));
     let import = |step| Request::Import { target: Target { topic: "t".into(), source: "s".into() }, step };
-    let guard = || Guard { topics: vec![TopicName::new(b"m").unwrap()] };
+    let guard =
+        || Some(Box::new(Guard { source_prefix: "p".into(), include: "i".into(), exclude: "e".into() }));
     let settings = || SettingChanges(vec![("a".into(), s("b"))]);
     let report =
         Report { caught_up_at: Some(WallTime(2)), checkpoint_at: Some(WallTime(3)), stop: Some(stop()) };

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use types::Offset;
 use types::acl::{Effect, Rule};
 use types::mirror::Report;
 use types::settings::Changes;
-use types::{Offset, TopicName};
 pub use wire::import::ImportedOffset;
-use wire::import::{Append, BATCHES_MAX, GUARD_TOPICS_MAX, Guard, Response, Step, Target};
+use wire::import::{Append, BATCHES_MAX, Guard, Response, Step, Target};
 use wire::request::SettingChanges;
 use wire::{Payload, Request, backup};
 
@@ -25,7 +25,7 @@ const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub struct TopicImport {
     client: Client,
     target: Target,
-    guard: Guard,
+    guard: Option<Box<Guard>>,
 }
 
 impl Client {
@@ -35,18 +35,19 @@ impl Client {
         TopicImport {
             client: self.clone(),
             target: Target { topic: topic.to_owned().into(), source: source.to_owned() },
-            guard: Guard::default(),
+            guard: None,
         }
     }
 }
 
 impl TopicImport {
     /// Makes [`create`](Self::create) and [`change_rules`](Self::change_rules) fail with `not_importing` if the
-    /// import of one of the first 64 `topics` is finished.
+    /// import of a selected topic is finished. Its source starts with `source_prefix`, and its whole name matches the
+    /// regular expression `include`, but not `exclude`.
     #[must_use]
-    pub fn unless_promoted<'a>(self, topics: impl Iterator<Item = &'a str>) -> Self {
-        let names = topics.filter_map(|name| TopicName::new(name.as_bytes()).ok());
-        Self { guard: Guard { topics: names.take(GUARD_TOPICS_MAX).collect() }, ..self }
+    pub fn unless_promoted(self, source_prefix: String, include: &str, exclude: &str) -> Self {
+        let guard = Guard { source_prefix, include: include.to_owned(), exclude: exclude.to_owned() };
+        Self { guard: Some(Box::new(guard)), ..self }
     }
 
     /// Finds a running Kafka consumer that has an offset in an earlier topic of this name.

@@ -279,7 +279,7 @@ impl Question for ExportTopic {
 }
 
 /// The live topics after `last`, or from `first` on at the start of a scan.
-pub(super) fn topics_after<'a>(
+pub(in crate::admin) fn topics_after<'a>(
     state: &'a Vnode,
     first: &str,
     last: Option<TopicName>,

@@ -66,12 +66,7 @@ fn begin(mut cluster: Cluster, settings: &[(&'static str, &'static str)]) -> Clu
     assert_eq!(
         cluster.call(
             0,
-            step(Step::Create {
-                starts: vec![Offset(START)],
-                settings,
-                dry_run: false,
-                guard: Guard::default()
-            })
+            step(Step::Create { starts: vec![Offset(START)], settings, dry_run: false, guard: None })
         ),
         Reply::DONE
     );
@@ -330,7 +325,14 @@ fn repeated_finish_fences_the_topic_that_an_earlier_one_has_only_opened() {
 #[test]
 fn guarded_steps_change_nothing_after_the_promotion_of_another_topic() {
     let mut cluster = begin(Cluster::with_nodes(3), &[]);
-    let guard = || Guard { topics: vec![types::TopicName::new(b"t").unwrap()] };
+    let select = |source_prefix: &str, include: &str, exclude: &str| {
+        Some(Box::new(Guard {
+            source_prefix: source_prefix.into(),
+            include: include.into(),
+            exclude: exclude.into(),
+        }))
+    };
+    let guard = || select("sou", ".*", "");
     let on = |topic: &'static str, step: Step| {
         dispatch(wire::Request::Import { target: Target { topic: topic.into(), ..target() }, step })
     };
@@ -349,6 +351,14 @@ fn guarded_steps_change_nothing_after_the_promotion_of_another_topic() {
     }
     let rules = cluster.nodes[0].node.ctx.meta.cluster().rules().all();
     assert!(rules.contains(&rule("ann")) && !rules.contains(&rule("bob")));
+    for (guard, expected) in [
+        (select("other", ".*", ""), Reply::DONE),
+        (select("sou", "u|v", ""), Reply::DONE),
+        (select("sou", ".*", "t"), Reply::DONE),
+        (select("sou", "[", ""), failed(Reason::NotImporting)),
+    ] {
+        assert_eq!(cluster.call(1, on("u", Step::AddRules { rules: vec![rule("cy")], guard })), expected);
+    }
 }
 
 #[test]

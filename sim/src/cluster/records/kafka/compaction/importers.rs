@@ -9,7 +9,7 @@ use broker::{Dispatch, FetchFormat, Produce, Reply, Request};
 use bytes::BytesMut;
 use kafka::batch::{Builder, Record};
 use types::{NodeId, Offset};
-use wire::import::{Append, Guard, Response, Step, Target};
+use wire::import::{Append, Response, Step, Target};
 use wire::{Payload, Reason};
 
 use super::{Checked, READERS, WRITERS, settings};
@@ -196,12 +196,7 @@ impl World {
             _ if it.floor == 0 => {
                 let settings =
                     settings(&[("cleanup.policy", if all.is_compacted { "compact" } else { "delete" })]);
-                step(Step::Create {
-                    starts: vec![Offset(START)],
-                    settings,
-                    dry_run: false,
-                    guard: Guard::default(),
-                })
+                step(Step::Create { starts: vec![Offset(START)], settings, dry_run: false, guard: None })
             }
             _ if it.has_stopped || batch_count == 0 => {
                 step(Step::Read { partition: 0, from: Offset(START + it.compared) })

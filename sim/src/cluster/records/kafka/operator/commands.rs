@@ -490,15 +490,7 @@ impl World {
             },
             Shape::Imported => {
                 let starts = vec![Offset(0), Offset(70)];
-                import_request(
-                    index,
-                    import::Step::Create {
-                        starts,
-                        settings,
-                        dry_run: false,
-                        guard: import::Guard::default(),
-                    },
-                )
+                import_request(index, import::Step::Create { starts, settings, dry_run: false, guard: None })
             }
         };
         self.issue(to, request)
