@@ -40,7 +40,7 @@ impl Importer<'_> {
         let (first, others): (Vec<_>, Vec<_>) =
             topics.iter().cloned().partition(|topic| self.options.first.matches(&topic.name));
         self.copy_records(&first).await?;
-        if !others.is_empty() && self.has_copied_first(&first) {
+        if others.iter().any(|topic| !topic.is_copied()) && self.has_copied_first(&first)? {
             self.copy_records(&others).await?;
         }
         for topic in &topics {
@@ -50,21 +50,24 @@ impl Importer<'_> {
     }
 
     /// `first` has those of the topics of `--first` that take part in this round.
-    fn has_copied_first(&self, first: &[Rc<Topic>]) -> bool {
-        let required = self.entries_where(|entry| {
-            entry.status != Status::Finished && self.options.first.matches(&entry.original.name)
-        });
-        for entry in required {
+    fn has_copied_first(&self, first: &[Rc<Topic>]) -> Result<bool> {
+        for entry in self.entries_where(|entry| self.options.first.matches(&entry.original.name)) {
             let name = &entry.original.name;
             if first.iter().any(|topic| topic.name == *name && topic.is_copied()) {
                 continue;
             }
-            if entry.status != Status::Attached {
-                self.remind(format!("all other topics wait for topic {name:?}, because of --first"));
+            match entry.status {
+                Status::Attached => {}
+                Status::Finished => self.tolerate(Error::Refused(format!(
+                    "topic {name:?} is promoted, so new records may need schemas that it lacks (--first '' continues)"
+                )))?,
+                Status::Waiting | Status::Stopped => {
+                    self.remind(format!("all other topics wait for topic {name:?}, because of --first"));
+                }
             }
-            return false;
+            return Ok(false);
         }
-        true
+        Ok(true)
     }
 
     pub(crate) async fn check_partitions(&self, topics: &[Rc<Topic>]) -> Result<()> {

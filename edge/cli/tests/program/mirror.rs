@@ -248,6 +248,13 @@ async fn stale_schemas_hold_back_the_other_topics_and_their_offsets() {
     regions.import("--allow-stale").unwrap();
     assert_eq!(regions.values("t --group g"), "a b");
     assert_eq!(regions.describe("_schemas")["mirror"].get("stopped"), Some(&Value::Null));
+
+    regions.target.run("import force-finish --yes --allow-expiry --topics _schemas").unwrap();
+    append(&topic, 3..4, "c").await;
+    assert_fails(regions.import(""), "import_refused", "is promoted");
+    assert_eq!(regions.values("t"), "a a b");
+    regions.import("--first none").unwrap();
+    assert_eq!(regions.values("t"), "a a b c");
 }
 
 #[tokio::test(flavor = "multi_thread")]
