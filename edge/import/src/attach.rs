@@ -45,25 +45,28 @@ pub(crate) async fn describe_mirror(client: &Client, name: &str) -> Result<Optio
 
 impl Importer<'_> {
     pub(crate) async fn attach_all(&self, entries: &[Entry]) -> Result<()> {
-        let jobs = entries.iter().map(|entry| async move {
-            match Box::pin(self.attach(entry)).await {
-                Ok(()) => Ok(()),
-                Err(error) => self.fail(&self.attach_client, &entry.original.name, error).await,
-            }
-        });
-        concurrently(jobs).await.map(drop)
+        concurrently(entries.iter().map(|entry| self.attach_or_fail(&self.attach_client, entry)))
+            .await
+            .map(drop)
     }
 
-    async fn attach(&self, entry: &Entry) -> Result<()> {
+    pub(crate) async fn attach_or_fail(&self, client: &Client, entry: &Entry) -> Result<()> {
+        let began = Instant::now();
+        let Err(error) = Box::pin(self.attach(client, entry)).await else { return Ok(()) };
+        self.quarantine_if_slow(&entry.original.name, began.elapsed());
+        self.fail(client, &entry.original.name, error).await
+    }
+
+    async fn attach(&self, client: &Client, entry: &Entry) -> Result<()> {
         let Original { name, identity, error, .. } = &*entry.original;
         if let Some(since) = entry.missing_since {
-            return self.on_missing(name, since).await;
+            return self.on_missing(client, name, since).await;
         }
         if let Some(error) = error {
             return Err(error.clone());
         }
-        let Some(stored) = describe(&self.attach_client, name).await? else {
-            self.install(entry, Box::pin(self.prepare(&entry.original)).await?);
+        let Some(stored) = describe(client, name).await? else {
+            self.install(entry, Box::pin(self.prepare(client, &entry.original)).await?);
             return Ok(());
         };
         let Some(import) = &stored.import else {
@@ -92,7 +95,7 @@ impl Importer<'_> {
         if let Some(stop) = import.progress.stop.as_ref().filter(|stop| self.still_holds(stop.cause, entry)) {
             return Err(Error::Stopped(stop.cause, stop.detail.clone()));
         }
-        self.install(entry, Box::pin(self.resume(&entry.original, &stored, import)).await?);
+        self.install(entry, Box::pin(self.resume(client, &entry.original, &stored, import)).await?);
         Ok(())
     }
 
@@ -108,8 +111,8 @@ impl Importer<'_> {
         }
     }
 
-    async fn on_missing(&self, name: &str, since: Instant) -> Result<()> {
-        let mirror = describe_mirror(&self.attach_client, name).await?;
+    async fn on_missing(&self, client: &Client, name: &str, since: Instant) -> Result<()> {
+        let mirror = describe_mirror(client, name).await?;
         if mirror.is_none_or(|import| !self.source.has_issued(&import.source)) {
             self.entries.borrow_mut().remove(name);
             self.forget_groups(name);
@@ -136,8 +139,7 @@ impl Importer<'_> {
     }
 
     /// Checks a new topic. Only a follower also creates it; the other modes check all topics first.
-    async fn prepare(&self, original: &Original) -> Result<Topic> {
-        let client = &self.attach_client;
+    async fn prepare(&self, client: &Client, original: &Original) -> Result<Topic> {
         original.check_available()?;
         let settings = self.read_settings(&original.name).await?;
         let mut topic = Topic::new(original, &settings);
@@ -148,13 +150,12 @@ impl Importer<'_> {
             self.warn(warning);
         }
         if self.options.mode == Mode::Follow {
-            self.create(&topic).await?;
+            self.create(client, &topic).await?;
         }
         Ok(topic)
     }
 
-    pub(crate) async fn create(&self, topic: &Topic) -> Result<()> {
-        let client = &self.attach_client;
+    pub(crate) async fn create(&self, client: &Client, topic: &Topic) -> Result<()> {
         let mut target = topic.at(client);
         // After a promotion, an operator may still run a copy to add topics.
         if self.options.mode == Mode::Follow {
@@ -171,8 +172,13 @@ impl Importer<'_> {
         topic.report_beginning(client).await
     }
 
-    async fn resume(&self, original: &Original, stored: &Stored, import: &ImportInfo) -> Result<Topic> {
-        let client = &self.attach_client;
+    async fn resume(
+        &self,
+        client: &Client,
+        original: &Original,
+        stored: &Stored,
+        import: &ImportInfo,
+    ) -> Result<Topic> {
         let described_at = Moment::now();
         let is_dry_run = self.options.mode == Mode::DryRun;
         let settings = self.read_settings(&original.name).await?;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use types::mirror::Report;
 use types::settings::Changes;
 
@@ -110,9 +111,16 @@ impl Importer<'_> {
         if entry.status != Status::Attached || matches!(self.options.mode, Mode::DryRun | Mode::Finish) {
             return Ok(());
         }
+        let began = Instant::now();
         let result = self.report_progress(topic, checkpoint_at).await;
-        if result.is_err() {
-            self.change_entry(&topic.name, Entry::detach);
+        match &result {
+            Ok(()) => {}
+            // It may only have waited behind the request of another topic.
+            Err(Error::Target(_, error)) if error.is_connection_lost() => {}
+            Err(_) => {
+                self.quarantine_if_slow(&topic.name, began.elapsed());
+                self.change_entry(&topic.name, Entry::detach);
+            }
         }
         result
     }

@@ -15,8 +15,6 @@ use tokio::time::{Instant, timeout};
 
 use crate::{Error, Result, StopCause};
 
-/// How long a broker may be silent.
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// Brokers and load balancers close connections that are idle for longer.
 const LIFETIME: Duration = Duration::from_secs(200);
 /// Fits the largest batch that Malachi stores.
@@ -29,13 +27,15 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 pub(crate) struct Connection {
     pub(crate) address: String,
     pub(crate) expires_at: Instant,
+    /// How long the broker may be silent.
+    pub(crate) silence_max: Duration,
     stream: Box<dyn Stream>,
     versions: Vec<ApiVersion>,
     correlation_id: i32,
 }
 
 impl Connection {
-    pub(crate) async fn open(address: &str, tls: Option<&Tls>) -> Result<Self> {
+    pub(crate) async fn open(address: &str, tls: Option<&Tls>, silence_max: Duration) -> Result<Self> {
         let connect = async {
             let tcp = TcpStream::connect(address).await?;
             tcp.set_nodelay(true)?;
@@ -44,10 +44,11 @@ impl Connection {
                 None => Box::new(tcp),
             })
         };
-        let stream = timeout(TIMEOUT, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let stream = timeout(silence_max, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let mut connection = Self {
             address: address.to_owned(),
             expires_at: Instant::now() + LIFETIME,
+            silence_max,
             stream: stream.map_err(|error| unavailable(address, &error))?,
             versions: vec![ApiVersion::default().with_api_key(ApiVersionsRequest::KEY)],
             correlation_id: 0,
@@ -114,7 +115,7 @@ impl Connection {
             self.stream.flush().await?;
             self.stream.read_u32().await
         };
-        let length = timeout(TIMEOUT, send).await??;
+        let length = timeout(self.silence_max, send).await??;
         if length > RESPONSE_BYTES_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::FileTooLarge,
@@ -125,7 +126,7 @@ impl Connection {
         frame.extend(length.to_be_bytes());
         let mut body = (&mut self.stream).take(length.into());
         while body.limit() > 0 {
-            if timeout(TIMEOUT, body.read_buf(&mut frame)).await?? == 0 {
+            if timeout(self.silence_max, body.read_buf(&mut frame)).await?? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
@@ -134,10 +135,10 @@ impl Connection {
 }
 
 fn unavailable(address: &str, error: &io::Error) -> Error {
-    let cause: &dyn Display = if error.kind() == io::ErrorKind::UnexpectedEof {
-        &"the broker closed the connection"
-    } else {
-        error
+    let cause: &dyn Display = match error.kind() {
+        io::ErrorKind::UnexpectedEof => &"the broker closed the connection",
+        io::ErrorKind::TimedOut => &"the broker is silent",
+        _ => error,
     };
     Error::Unavailable(format!("Kafka at {address}: {cause}"))
 }

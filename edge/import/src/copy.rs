@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::slice;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,15 +25,25 @@ pub(crate) const WORKERS: usize = 4;
 /// A long copy starts a new round this often, so that it also follows the partitions that have caught up.
 const ROUND_TIME: Duration = Duration::from_secs(10);
 
+#[derive(Clone, Copy)]
+struct Limits {
+    /// After it, only the partitions that have not had a turn get one.
+    deadline: Instant,
+    fetch_bytes: i32,
+}
+
 impl Importer<'_> {
     /// Must directly follow the listing that began at `listed_at`.
     pub(crate) async fn copy(&self, listed_at: Moment) -> Result<()> {
         let mut topics = self.attached();
         // Another importer may have copied more than an older listing shows.
         topics.retain(|topic| topic.attached_at <= listed_at);
+        let listed = topics.len();
+        topics.retain(|topic| self.entries.borrow()[&topic.name].quarantine.is_none());
+        let has_quarantined = topics.len() < listed;
         let quarters = if self.was_overloaded.take() { 2 } else { 5 };
         self.fetch_bytes.set((self.fetch_bytes.get() / 4 * quarters).clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX));
-        self.check_partitions(&topics).await?;
+        self.check_partitions(&self.workers, &topics).await?;
         // A topic may never get to the end of a round, if another importer is always faster.
         for topic in &topics {
             topic.settle(listed_at);
@@ -40,13 +51,23 @@ impl Importer<'_> {
         let (first, others): (Vec<_>, Vec<_>) =
             topics.iter().cloned().partition(|topic| self.options.first.matches(&topic.name));
         self.copy_records(&first).await?;
-        if others.iter().any(|topic| !topic.is_copied()) && self.has_copied_first(&first)? {
+        let has_more = has_quarantined || others.iter().any(|topic| !topic.is_copied());
+        if has_more && self.has_copied_first(&first)? {
+            self.first_copied_at.set(Some(listed_at));
             self.copy_records(&others).await?;
         }
         for topic in &topics {
             topic.settle(listed_at);
         }
         Ok(())
+    }
+
+    /// Gives each partition of a quarantined topic one turn.
+    pub(crate) async fn copy_alone(&self, client: &Client, topic: &Rc<Topic>) -> Result<()> {
+        let topics = slice::from_ref(topic);
+        self.check_partitions(slice::from_ref(client), topics).await?;
+        let limits = Limits { deadline: Instant::now(), fetch_bytes: FETCH_BYTES_MIN };
+        self.work(client, readers(topics).into(), limits).await
     }
 
     /// `first` has those of the topics of `--first` that take part in this round.
@@ -70,28 +91,35 @@ impl Importer<'_> {
         Ok(true)
     }
 
-    pub(crate) async fn check_partitions(&self, topics: &[Rc<Topic>]) -> Result<()> {
+    pub(crate) async fn check_partitions(&self, clients: &[Client], topics: &[Rc<Topic>]) -> Result<()> {
         let unchecked = partitions(topics).filter(|(topic, partition)| {
             let log = &partition.log;
             let continues = partition.is_verified.get()
                 && (log.start..=log.high_watermark).contains(&partition.copied.get());
             log.error.is_none() && !topic.has_failed.get() && !continues
         });
-        let jobs =
-            unchecked.zip(self.workers.iter().cycle()).map(|((topic, partition), client)| async move {
-                let result = Box::pin(self.check_continuity(client, topic, partition)).await;
-                partition.is_verified.set(result.is_ok());
-                self.conclude(client, topic, result).await
-            });
+        let jobs = unchecked.zip(clients.iter().cycle()).map(|((topic, partition), client)| async move {
+            let began = Instant::now();
+            let result = Box::pin(self.check_continuity(client, topic, partition)).await;
+            partition.is_verified.set(result.is_ok());
+            self.conclude(client, topic, result, began.elapsed()).await
+        });
         concurrently(jobs).await.map(drop)
     }
 
     /// Takes a topic out of the round at its first error.
-    async fn conclude(&self, client: &Client, topic: &Topic, result: Result<()>) -> Result<()> {
+    async fn conclude(
+        &self,
+        client: &Client,
+        topic: &Topic,
+        result: Result<()>,
+        took: Duration,
+    ) -> Result<()> {
         let Err(error) = result else { return Ok(()) };
         if error.reason() == Some(Reason::Overloaded) {
             self.was_overloaded.set(true);
         }
+        self.quarantine_if_slow(&topic.name, took);
         if topic.has_failed.replace(true) {
             return Ok(());
         }
@@ -127,40 +155,50 @@ impl Importer<'_> {
 
     /// Copies up to the last stable offsets. Stops after [`ROUND_TIME`], once every partition has had its turn.
     async fn copy_records(&self, topics: &[Rc<Topic>]) -> Result<()> {
-        let deadline = Instant::now() + ROUND_TIME;
-        let mut readers: Vec<_> =
-            partitions(topics).filter_map(|(topic, it)| Reader::new(topic, it, it.copied.get())).collect();
+        let limits = Limits { deadline: Instant::now() + ROUND_TIME, fetch_bytes: self.fetch_bytes.get() };
+        let mut readers = readers(topics);
         readers.shared_sort_by_key(|it| it.partition.log.last_stable - it.partition.copied.get());
         let workers = self.workers.iter().enumerate().map(|(number, client)| {
-            self.work(client, readers.iter().skip(number).step_by(WORKERS).copied().collect(), deadline)
+            self.work(client, readers.iter().skip(number).step_by(WORKERS).copied().collect(), limits)
         });
         try_join_all(workers).await.map(drop)
     }
 
-    async fn work(&self, client: &Client, mut queue: VecDeque<Reader<'_>>, deadline: Instant) -> Result<()> {
+    async fn work(&self, client: &Client, mut queue: VecDeque<Reader<'_>>, limits: Limits) -> Result<()> {
         let mut fetched = Vec::<Fetched<'_>>::new();
+        let mut fetch_time = Duration::ZERO;
         while !queue.is_empty() || !fetched.is_empty() {
             queue.retain(|reader| !reader.topic.has_failed.get());
-            if Instant::now() >= deadline {
+            if Instant::now() >= limits.deadline {
                 queue.retain(|reader| !reader.has_advanced);
             }
-            let appends =
-                try_join_all(fetched.into_iter().map(|(reader, read)| self.store(client, reader, read)));
-            let next = fetch(&self.source, &mut queue, self.fetch_bytes.get()).map(Ok::<_, Error>);
-            (_, fetched) = tokio::try_join!(appends, next)?;
+            let appends = try_join_all(
+                fetched.into_iter().map(|(reader, read)| self.store(client, reader, read, fetch_time)),
+            );
+            let began = Instant::now();
+            let next = fetch(&self.source, &mut queue, limits.fetch_bytes)
+                .map(|read| Ok::<_, Error>((read, began.elapsed())));
+            (fetched, fetch_time) = tokio::try_join!(appends, next)?.1;
         }
         Ok(())
     }
 
-    async fn store(&self, client: &Client, reader: Reader<'_>, read: Result<Committed>) -> Result<()> {
-        if reader.topic.has_failed.get() {
-            return Ok(());
+    async fn store(
+        &self,
+        client: &Client,
+        reader: Reader<'_>,
+        read: Result<Committed>,
+        fetch_time: Duration,
+    ) -> Result<()> {
+        match read {
+            Ok(_) if reader.topic.has_failed.get() => Ok(()),
+            Ok(read) => {
+                let began = Instant::now();
+                let result = self.append(client, reader.topic, reader.partition, read).await;
+                self.conclude(client, reader.topic, result, began.elapsed()).await
+            }
+            Err(error) => self.conclude(client, reader.topic, Err(error), fetch_time).await,
         }
-        let result = match read {
-            Ok(read) => self.append(client, reader.topic, reader.partition, read).await,
-            Err(error) => Err(error),
-        };
-        self.conclude(client, reader.topic, result).await
     }
 
     /// An expired tombstone leaves an unused offset, and matters only if earlier records were copied.
@@ -206,6 +244,13 @@ impl Importer<'_> {
         self.advance(end - from);
         Ok(())
     }
+}
+
+/// One for each partition that lacks records.
+fn readers(topics: &[Rc<Topic>]) -> Vec<Reader<'_>> {
+    partitions(topics)
+        .filter_map(|(topic, partition)| Reader::new(topic, partition, partition.copied.get()))
+        .collect()
 }
 
 /// An oversized frame closes its connection, and so also fails the appends of other topics. Those fit into a fetch.

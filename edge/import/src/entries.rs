@@ -1,12 +1,12 @@
 //! The table of selected topics, and the listing that keeps it current.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use client::TopicImport;
 use tokio::time::Instant;
 
 use crate::moment::Moment;
+use crate::quarantine::Quarantine;
 use crate::source::Original;
 use crate::topic::{Topic, sum};
 use crate::{Error, Importer, Mode, Options, Pattern, Result, TopicReport};
@@ -25,6 +25,8 @@ pub(crate) enum Status {
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) status: Status,
+    /// Keeps it out of the work that the topics share.
+    pub(crate) quarantine: Option<Quarantine>,
     /// When a follower next tries to attach it.
     pub(crate) retry_at: Instant,
     /// From the last listing that had it.
@@ -41,6 +43,7 @@ impl Entry {
         let now = Instant::now();
         Self {
             status: Status::Waiting,
+            quarantine: None,
             retry_at: now,
             original,
             missing_since: Some(now),
@@ -54,6 +57,11 @@ impl Entry {
         matches!(self.status, Status::Waiting | Status::Attached)
     }
 
+    /// Includes the stopped topics, because the operator deletes one to have it copied again.
+    pub(crate) fn needs_attaching(&self, now: Instant) -> bool {
+        matches!(self.status, Status::Waiting | Status::Stopped) && self.retry_at <= now
+    }
+
     fn is_created(&self) -> bool {
         self.copy.as_ref().is_some_and(|topic| topic.is_created.get())
     }
@@ -64,9 +72,9 @@ impl Entry {
         }
     }
 
-    fn on_listed(&mut self, interrupted: &BTreeSet<String>) {
+    fn on_listed(&mut self) {
         let Some(topic) = &mut self.copy else { return };
-        if self.missing_since.is_some() || !Rc::make_mut(topic).update(&self.original, interrupted) {
+        if self.missing_since.is_some() || !Rc::make_mut(topic).update(&self.original) {
             self.detach();
         }
     }
@@ -120,9 +128,8 @@ impl Importer<'_> {
             entry.original = original;
             entry.missing_since = None;
         }
-        let interrupted = self.source.take_interrupted();
         for (name, entry) in entries.iter_mut().filter(|(_, entry)| entry.is_followed()) {
-            entry.on_listed(&interrupted);
+            entry.on_listed();
             if entry.missing_since.is_some() {
                 self.warn(format!("topic {name:?} is no longer in Kafka"));
             } else if let Err(error) = entry.original.check_available() {

@@ -126,11 +126,13 @@ pub(crate) async fn fetch<'a>(
 }
 
 async fn call(source: &Source, readers: &[Reader<'_>], bytes: i32) -> Result<FetchResponse> {
-    let leader = &readers[0].partition.log.leader;
-    source.check_uninterrupted(leader)?;
-    let response = source.call(leader, |_| request(readers, bytes)).await?;
+    let log = &readers[0].partition.log;
+    source.check_uninterrupted(log)?;
+    let response = source.call(&log.leader, |_| request(readers, bytes)).await?;
     // Another call may have found out meanwhile that the leader has restarted.
-    source.check_uninterrupted(leader)?;
+    for reader in readers {
+        source.check_uninterrupted(&reader.partition.log)?;
+    }
     check(response.error_code, &"a fetch")?;
     Ok(response)
 }

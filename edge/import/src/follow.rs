@@ -3,18 +3,35 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use client::Client;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::checkpoint::{Checkpoint, INTERVAL};
 use crate::entries::{Entry, Status};
-use crate::importer::POLL_INTERVAL;
+use crate::importer::{POLL_INTERVAL, REMINDER_INTERVAL};
 use crate::source::Original;
-use crate::{Importer, Progress, Result};
+use crate::{Importer, Progress, Result, cannot};
 
 /// How often one loop looks at what another has done.
-const TICK: Duration = Duration::from_millis(200);
+pub(crate) const TICK: Duration = Duration::from_millis(200);
+
+/// Returns once the target accepts the login, or refuses it for good.
+pub async fn wait_for_target(target: &client::Options, on_warning: fn(&str)) {
+    let mut remind_at = Instant::now();
+    while let Err(error) = Box::pin(Client::connect_with(target.clone())).await {
+        let error = cannot("connect to", &target.address)(error);
+        if !error.is_temporary() {
+            return;
+        }
+        if Instant::now() >= remind_at {
+            remind_at = Instant::now() + REMINDER_INTERVAL;
+            on_warning(&format!("{error}; retrying"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
 
 impl Importer<'_> {
     /// Ends only with an error that concerns all topics, and that needs the operator.
@@ -26,7 +43,8 @@ impl Importer<'_> {
             self.keep_reconnecting().boxed_local(),
             self.find_deleted_topics().boxed_local(),
         ];
-        try_join_all(loops).await.map(drop)
+        let trials = self.trial_clients.iter().map(|client| self.keep_trying(client).boxed_local());
+        try_join_all(loops.into_iter().chain(trials)).await.map(drop)
     }
 
     async fn keep_copying(&self) -> Result<()> {
@@ -52,13 +70,10 @@ impl Importer<'_> {
         }
     }
 
-    /// Also visits the stopped topics, because the operator deletes one to have it copied again.
     async fn keep_attaching(&self) -> Result<()> {
         loop {
             let now = Instant::now();
-            let due = self.entries_where(|entry| {
-                matches!(entry.status, Status::Waiting | Status::Stopped) && entry.retry_at <= now
-            });
+            let due = self.entries_where(|entry| entry.quarantine.is_none() && entry.needs_attaching(now));
             self.attach_all(&due).await?;
             sleep(TICK).await;
         }

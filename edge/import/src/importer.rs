@@ -14,6 +14,7 @@ use crate::copy::WORKERS;
 use crate::entries::{Entry, Status};
 use crate::fetch::FETCH_BYTES_MAX;
 use crate::moment::Moment;
+use crate::quarantine::TRIALS_MAX;
 use crate::topic::{Partition, partitions, sum};
 use crate::{AclReport, Error, Mode, Options, Progress, Report, Result, Source};
 
@@ -23,7 +24,7 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
 const WARNINGS_MAX: usize = 10_000;
 /// How often a lasting problem is mentioned.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An import from one source into one cluster.
 pub struct Importer<'a> {
@@ -33,9 +34,12 @@ pub struct Importer<'a> {
     pub(crate) workers: Vec<Client>,
     pub(crate) attach_client: Client,
     pub(crate) checkpoint_client: Client,
+    pub(crate) trial_clients: Vec<Client>,
     pub(crate) entries: RefCell<BTreeMap<Rc<str>, Entry>>,
     /// When the last complete listing began.
     pub(crate) listed_at: Cell<Option<Moment>>,
+    /// The last listing up to which the topics of `--first` are known to be copied.
+    pub(crate) first_copied_at: Cell<Option<Moment>>,
     /// A hash of the offsets last copied, by group and topic.
     pub(crate) groups: RefCell<BTreeMap<(String, Rc<str>), u64>>,
     pub(crate) acls: Cell<Option<AclReport>>,
@@ -68,11 +72,11 @@ impl<'a> Importer<'a> {
         let connections = match options.mode {
             Mode::DryRun => 1,
             Mode::Copy | Mode::Finish => WORKERS,
-            Mode::Follow => WORKERS + 2,
+            Mode::Follow => WORKERS + 2 + TRIALS_MAX,
         };
         // Workers share a connection rather than wait out a login rate limit.
         target.reconnect_timeout = Duration::ZERO;
-        let mut clients = vec![client; WORKERS + 2];
+        let mut clients = vec![client; WORKERS + 2 + TRIALS_MAX];
         for client in &mut clients[1..connections] {
             let Ok(own) = Box::pin(Client::connect_with(target.clone())).await else { break };
             *client = own;
@@ -83,8 +87,10 @@ impl<'a> Importer<'a> {
             workers: clients[..WORKERS].to_vec(),
             attach_client: clients[WORKERS].clone(),
             checkpoint_client: clients[WORKERS + 1].clone(),
+            trial_clients: clients[WORKERS + 2..].to_vec(),
             entries: RefCell::default(),
             listed_at: Cell::new(None),
+            first_copied_at: Cell::new(None),
             groups: RefCell::default(),
             acls: Cell::new(None),
             fetch_bytes: Cell::new(FETCH_BYTES_MAX),
@@ -153,7 +159,7 @@ impl<'a> Importer<'a> {
         let mut listed_at = self.refresh().await?;
         let next_poll = Instant::now() + POLL_INTERVAL;
         if mode == Mode::DryRun {
-            self.check_partitions(&self.attached()).await?;
+            self.check_partitions(&self.workers, &self.attached()).await?;
             let checkpoint = self.begin_checkpoint().await?;
             self.store_checkpoint(Some(&checkpoint)).await?;
             return self.check_expiry().await.map(|()| true);
@@ -200,7 +206,7 @@ impl<'a> Importer<'a> {
         };
         for topic in self.attached() {
             if !topic.is_created.get() && self.options.mode != Mode::DryRun {
-                self.create(&topic).await?;
+                self.create(&self.attach_client, &topic).await?;
             }
         }
         Ok(listed_at)

@@ -3,7 +3,7 @@
 //! An import has three kinds of work. With `--follow` they run concurrently, and otherwise in turn.
 //!
 //! 1. *Attaching* a topic reads its settings and its ends in the target. Every error detaches the topic, which then
-//!    starts again just as in a new process.
+//!    starts again just as in a new process. If the error took long, a follower does that in *quarantine*.
 //! 2. A *round* lists the source's topics and offsets, and copies what the attached topics lack.
 //! 3. A *checkpoint* copies the groups' offsets and the settings, and tells the target how far behind it is.
 //!
@@ -28,6 +28,7 @@ mod follow;
 mod groups;
 mod importer;
 mod moment;
+mod quarantine;
 mod sasl;
 mod security;
 mod settings;
@@ -39,6 +40,7 @@ use std::time::Duration;
 
 use client::{Reason, Retry};
 pub use finish::{ForceOptions, Promoted, Promotion, force_finish};
+pub use follow::wait_for_target;
 use futures_util::{StreamExt, TryStreamExt, stream};
 pub use importer::Importer;
 pub use kafka::Pattern;

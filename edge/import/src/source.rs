@@ -39,6 +39,12 @@ const DESCRIBE_OPERATION: i32 = 1 << 8;
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 /// After a pause of this length, a new connection may reach a broker that has restarted unnoticed.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How long a broker may be silent.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The same at first, if a follower has other brokers to go on with.
+const SILENCE_MIN: Duration = Duration::from_secs(4);
+/// For how long a timeout extends the next ones.
+const SILENCE_MEMORY: Duration = Duration::from_secs(600);
 
 /// A Kafka cluster.
 pub struct Source {
@@ -52,8 +58,10 @@ pub struct Source {
     pub(crate) is_followed: bool,
     /// The addresses whose last call failed.
     down: RefCell<BTreeSet<String>>,
-    /// The addresses that may have restarted, and lost records, since [`Self::take_interrupted`].
-    interrupted: RefCell<BTreeSet<String>>,
+    /// How often each address may have restarted, and lost records.
+    interruptions: RefCell<BTreeMap<String, u64>>,
+    /// When a call to each address last timed out, and after what silence.
+    silences: RefCell<BTreeMap<String, (Instant, Duration)>>,
     answered_at: Cell<Moment>,
     tls: Option<Tls>,
     sasl: Option<Sasl>,
@@ -87,6 +95,8 @@ pub(crate) struct Log {
     pub(crate) index: i32,
     pub(crate) leader: Rc<str>,
     pub(crate) leader_epoch: i32,
+    /// How often the leader was interrupted before this listing.
+    pub(crate) interruptions: u64,
     /// Why the offsets are not known.
     pub(crate) error: Option<Error>,
     pub(crate) start: u64,
@@ -113,7 +123,8 @@ impl Source {
             lacks_coordinator: Cell::new(false),
             is_followed: false,
             down: RefCell::default(),
-            interrupted: RefCell::default(),
+            interruptions: RefCell::default(),
+            silences: RefCell::default(),
             answered_at: Cell::new(Moment::now()),
             tls,
             sasl,
@@ -136,11 +147,24 @@ impl Source {
         version_max: i16,
         request: impl FnOnce(i16) -> R,
     ) -> Result<R::Response> {
-        let on_error = |error: &Error| self.on_error(address, error);
+        let began = Instant::now();
+        let silence_max = self.silence_max(address);
+        let on_error = |error: &Error| self.on_error(address, error, began, silence_max);
         let mut connection = Box::pin(self.connect(address)).await.inspect_err(on_error)?;
         let response = connection.call_up_to(version_max, request).await.inspect_err(on_error)?;
         self.on_answer(connection);
         Ok(response)
+    }
+
+    /// A silent broker holds up a round, so a follower soon counts it as down. Each timeout doubles the next one, because
+    /// the broker may only be slow.
+    fn silence_max(&self, address: &str) -> Duration {
+        if !self.is_followed || self.brokers.borrow().len() < 2 {
+            return SILENCE_MAX;
+        }
+        let mut silences = self.silences.borrow_mut();
+        silences.retain(|_, (at, _)| at.elapsed() < SILENCE_MEMORY);
+        silences.get(address).map_or(SILENCE_MIN, |(_, silence)| SILENCE_MAX.min(*silence * 2))
     }
 
     fn on_answer(&self, connection: Connection) {
@@ -149,11 +173,14 @@ impl Source {
         self.idle.borrow_mut().push(connection);
     }
 
-    fn on_error(&self, address: &str, error: &Error) {
+    fn on_error(&self, address: &str, error: &Error, began: Instant, silence_max: Duration) {
+        if began.elapsed() >= silence_max {
+            self.silences.borrow_mut().insert(address.to_owned(), (Instant::now(), silence_max));
+        }
         if error.is_temporary() {
             self.idle.borrow_mut().retain(|idle| idle.address != address);
             self.down.borrow_mut().insert(address.to_owned());
-            self.interrupted.borrow_mut().insert(address.to_owned());
+            self.interrupt(address);
         }
     }
 
@@ -176,13 +203,18 @@ impl Source {
         errors
     }
 
-    /// The caller must compare the last records of these leaders' partitions again.
-    pub(crate) fn take_interrupted(&self) -> BTreeSet<String> {
-        self.interrupted.take()
+    /// Has the last records of this leader's partitions compared again.
+    fn interrupt(&self, address: &str) {
+        *self.interruptions.borrow_mut().entry(address.to_owned()).or_default() += 1;
     }
 
-    pub(crate) fn check_uninterrupted(&self, address: &str) -> Result<()> {
-        if self.interrupted.borrow().contains(address) {
+    fn interruptions_of(&self, address: &str) -> u64 {
+        self.interruptions.borrow().get(address).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn check_uninterrupted(&self, log: &Log) -> Result<()> {
+        let address = &log.leader;
+        if self.interruptions_of(address) != log.interruptions {
             return Err(Error::Unavailable(format!("a connection to Kafka at {address} was interrupted")));
         }
         Ok(())
@@ -209,13 +241,17 @@ impl Source {
     async fn connect(&self, address: &str) -> Result<Connection> {
         let now = Instant::now();
         self.idle.borrow_mut().retain(|it| it.expires_at > now);
-        if let Some(idle) = self.idle.borrow_mut().extract_if(.., |it| it.address == address).next() {
+        let silence_max = self.silence_max(address);
+        if let Some(mut idle) = self.idle.borrow_mut().extract_if(.., |it| it.address == address).next() {
+            idle.silence_max = silence_max;
             return Ok(idle);
         }
         if self.is_followed && self.answered_at.get().age() > PAUSE_MAX {
-            self.interrupted.borrow_mut().extend(self.brokers().iter().map(ToString::to_string));
+            for broker in self.brokers() {
+                self.interrupt(&broker);
+            }
         }
-        let mut connection = Connection::open(address, self.tls.as_ref()).await?;
+        let mut connection = Connection::open(address, self.tls.as_ref(), silence_max).await?;
         if let Some(sasl) = &self.sasl {
             sasl.log_in(&mut connection).await?;
         }
@@ -227,7 +263,11 @@ impl Source {
         let request = |_| MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
         let mut last = Error::Unavailable("Kafka lists no brokers".to_owned());
         let mut addresses = self.brokers();
-        addresses.extend_from_slice(&self.bootstrap);
+        for address in &self.bootstrap {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
+            }
+        }
         addresses.shared_sort_by_key(|address| self.is_down(address));
         for address in &addresses {
             match self.call(address, request).await {
@@ -306,6 +346,7 @@ impl Source {
                 Some(leader) => log.leader = leader.clone(),
                 None => log.error = Some(Error::Unavailable(format!("{log} has no leader in Kafka"))),
             }
+            log.interruptions = self.interruptions_of(&log.leader);
             logs.push(log);
         }
         let identity = format!("{}{}", self.identity_prefix(), topic.topic_id);

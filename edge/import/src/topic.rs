@@ -1,7 +1,6 @@
 //! One imported topic: where its copy ends, and when it last had everything.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::rc::Rc;
 use std::time::Duration;
@@ -154,14 +153,14 @@ impl Topic {
     }
 
     /// Takes the source's current leaders and offsets. Returns false if the topic has to be attached again.
-    pub(crate) fn update(&mut self, original: &Original, interrupted: &BTreeSet<String>) -> bool {
+    pub(crate) fn update(&mut self, original: &Original) -> bool {
         if original.identity != self.identity || original.logs.len() != self.partitions.len() {
             return false;
         }
         for (partition, log) in self.partitions.iter_mut().zip(&original.logs) {
             let has_new_leader =
                 log.leader != partition.log.leader || log.leader_epoch != partition.log.leader_epoch;
-            if has_new_leader || log.error.is_some() || interrupted.contains(&*log.leader) {
+            if has_new_leader || log.error.is_some() || log.interruptions != partition.log.interruptions {
                 partition.is_verified.set(false);
             }
             if !self.is_created.get() {
@@ -270,7 +269,7 @@ mod tests {
         for (listed_at, end, copied, expected) in
             [(first, 10, 5, None), (Moment::now(), 20, 9, None), (Moment::now(), 30, 10, Some(first))]
         {
-            assert!(topic.update(&listing(end), &BTreeSet::new()));
+            assert!(topic.update(&listing(end)));
             topic.partitions[0].copied.set(copied);
             topic.settle(listed_at);
             assert!(topic.caught_up_at.get() == expected, "at {copied}");

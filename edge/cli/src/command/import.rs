@@ -173,6 +173,9 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
     let source = source(&args.kafka)?;
     let mut target = common.connect.options(connect::ADMIN)?;
     let meter = Cell::default();
+    if args.follow {
+        Box::pin(import::wait_for_target(&target, warn)).await;
+    }
     let client = common.connect.open_with(&mut target).await?;
     let importer = Importer::new(source, (client, target), options, &meter).await;
     let mut interrupt = Interrupt::listen()?;

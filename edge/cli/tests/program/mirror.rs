@@ -4,13 +4,20 @@
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
 
 use client::{Client, ImportedOffset, TopicImport};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 
 use crate::import::{admin, append, assert_fails, parse};
-use crate::process::{Fixture, wait_for};
+use crate::process::node::{Node, start_cluster, three_nodes};
+use crate::process::{Fixture, ports, wait_for, write};
 use crate::security::authentication::kafka_port;
 use crate::shell;
 
@@ -297,4 +304,144 @@ fn acls_of_the_selected_users_and_of_everybody_are_made_equal() {
         assert_eq!(["copied", "removed"].map(|list| report["acls"][list].as_array().unwrap().len()), [2, 2]);
         assert_eq!(names(), json!(expected));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_waits_for_its_standby_and_an_undeleted_mirror_resumes_at_its_end() {
+    let regions = Regions::new();
+    let _source = regions.source.start();
+    let topic = create(&admin(&regions.source).await, "t", &[]).await;
+    append(&topic, 0..1, "a").await;
+    let follower = regions.follow("");
+    follower.wait_for_warning("cannot connect to");
+    let _standby = regions.target.start();
+    regions.wait_for_values("t", "a");
+    drop(follower);
+
+    regions.target.run("topic delete t --yes").unwrap();
+    append(&topic, 1..2, "b").await;
+    wait_for("the undelete", || regions.target.run("topic undelete t").is_ok());
+    assert!(regions.describe("t")["importing_from"].is_string());
+    assert_eq!(parse(regions.import(""))["copied_records"], 1);
+    assert_eq!(regions.values("t"), "a b");
+}
+
+#[test]
+fn follower_goes_on_with_the_new_leaders_while_a_broker_is_silent() {
+    let kafka_ports: [u16; 3] = ports::allocate();
+    let mut unused = kafka_ports.into_iter();
+    let nodes = three_nodes().map(|node| Node {
+        fixture: node.fixture.with("MALACHI_KAFKA_PORT", &unused.next().unwrap().to_string()),
+        ..node
+    });
+    let mut brokers = start_cluster(&nodes);
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
+    let regions = Regions { kafka_port: kafka_ports[0], ..Regions::new() };
+    let _standby = regions.target.start();
+    let source = &nodes[0].fixture;
+    source.run("topic create t --partitions 3").unwrap();
+    let produce_and_wait = |value: &str| {
+        let input = source.dir.path().join("input");
+        write(&input, value);
+        for partition in 0..3 {
+            source.run(&format!("produce t --partition {partition} --file {}", input.display())).unwrap();
+        }
+        wait_for("the copies", || regions.values("t").matches(value).count() == 3);
+    };
+    let follower = regions.follow("");
+    produce_and_wait("before");
+    brokers[2].as_ref().unwrap().signal("-STOP");
+    follower.wait_for_warning("retrying");
+    produce_and_wait("after");
+    assert_eq!(regions.describe("t")["mirror"].get("stopped"), Some(&Value::Null));
+}
+
+/// Sits before the source. It holds up the fetches of the topic `hanging`, and damages the value `fragile`.
+struct Saboteur {
+    held_fetches: AtomicUsize,
+    /// Closing it lets all fetches pass.
+    gate: Semaphore,
+}
+
+impl Saboteur {
+    async fn start() -> (Arc<Self>, Regions) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut regions = Regions::new();
+        regions.source = regions.source.with("MALACHI_KAFKA_ADVERTISED_ADDRESS", &address);
+        let saboteur = Arc::new(Self { held_fetches: AtomicUsize::new(0), gate: Semaphore::new(0) });
+        tokio::spawn(saboteur.clone().serve(listener, regions.kafka_port));
+        (saboteur, regions)
+    }
+
+    async fn serve(self: Arc<Self>, listener: TcpListener, port: u16) {
+        while let Ok((importer, _)) = listener.accept().await {
+            tokio::spawn(self.clone().relay(importer, port));
+        }
+    }
+
+    async fn relay(self: Arc<Self>, mut importer: TcpStream, port: u16) -> std::io::Result<()> {
+        let find =
+            |frame: &[u8], text: &str| frame.windows(text.len()).position(|bytes| bytes == text.as_bytes());
+        let mut source = TcpStream::connect(("127.0.0.1", port)).await?;
+        loop {
+            let request = read_frame(&mut importer).await?;
+            let is_fetch = request[4..].starts_with(&(kafka::ApiKey::Fetch as i16).to_be_bytes());
+            if is_fetch && find(&request, "hanging").is_some() {
+                if self.held_fetches.fetch_add(1, SeqCst) == 0 {
+                    // The first one fails sooner than by the importer's timeout.
+                    drop(tokio::time::timeout(Duration::from_secs(2), self.gate.acquire()).await);
+                    return Ok(());
+                }
+                drop(self.gate.acquire().await);
+            }
+            source.write_all(&request).await?;
+            let mut response = read_frame(&mut source).await?;
+            if let Some(position) = find(&response, "fragile") {
+                response[position] ^= 1;
+            }
+            importer.write_all(&response).await?;
+        }
+    }
+}
+
+/// With its length.
+async fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+    let length = stream.read_u32().await?;
+    let mut frame = length.to_be_bytes().to_vec();
+    frame.resize(4 + length as usize, 0);
+    stream.read_exact(&mut frame[4..]).await?;
+    Ok(frame)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topic_follows_while_one_hangs_and_another_has_an_invalid_batch() {
+    let (saboteur, regions) = Saboteur::start().await;
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let theirs = admin(&regions.source).await;
+    let healthy = create(&theirs, "healthy", &[]).await;
+    let damaged = create(&theirs, "damaged", &[]).await;
+    let hanging = create(&theirs, "hanging", &[]).await;
+    append(&damaged, 0..1, "a").await;
+    let follower = regions.follow("");
+    regions.wait_for_values("damaged", "a");
+    append(&damaged, 1..2, "fragile").await;
+    append(&damaged, 2..3, "c").await;
+    regions.wait_for_stop("damaged", "invalid_batch");
+    follower.wait_for_warning("at offset 1 ");
+
+    append(&hanging, 0..1, "a").await;
+    wait_for("the second attempt", || saboteur.held_fetches.load(SeqCst) == 2);
+    for (offset, values) in [(0, "a"), (1, "a a")] {
+        append(&healthy, offset..offset + 1, "a").await;
+        regions.wait_for_values("healthy", values);
+    }
+    assert!(!std::fs::read_to_string(&follower.log).unwrap().contains("is silent"));
+
+    saboteur.gate.close();
+    append(&hanging, 1..2, "b").await;
+    regions.wait_for_checkpoint("hanging");
+    assert_eq!([regions.values("hanging"), regions.values("damaged")], ["a b", "a"]);
 }
