@@ -60,7 +60,7 @@ async fn measure(load: &str, server: &str, loadtest: &str) -> Result<Vec<Row>, E
 
 /// Waits until the broker has written all journaled records to their logs.
 async fn wait_for_write_back(broker: &Broker) {
-    let is_done = async || match broker.metric("malachi_store_pinned_bytes") {
+    let is_done = async || match broker.metric("malachi_store_buffered_bytes") {
         0.0 => Ok(()),
         bytes => Err(bytes),
     };

@@ -32,9 +32,7 @@ pub struct TierStatus {
     pub backup_interval_ms: u64,
     #[schema(required)]
     pub last_backup: Option<LastBackup>,
-    /// The previous owners' last backups, which stay until they are dropped.
-    pub pinned: Vec<u64>,
-    /// The last backups of fenced clusters, which stay until the owner drops them.
+    /// The last backups of the location's previous owners, which stay until its owner drops them.
     pub protected: Vec<u64>,
     /// Time since unused objects were last deleted.
     #[schema(required)]
@@ -115,6 +113,7 @@ impl From<Status> for TierStatus {
             problems: problems(&status),
             erasure_ms: if status.location.is_some() { status.erasure_ms } else { 0 },
             erasure_exceptions: erasure_exceptions(&status),
+            protected: protected(&status),
             location: status.location,
             state: status.state.into(),
             backup_interval_ms: status.backup_interval_ms,
@@ -127,8 +126,6 @@ impl From<Status> for TierStatus {
                     kept,
                 },
             ),
-            pinned: status.pinned,
-            protected: status.protected,
             sweep_age_ms: status.sweep_age_ms,
             missing_objects: status.missing_objects,
         }
@@ -137,6 +134,15 @@ impl From<Status> for TierStatus {
 
 fn answers(status: &Status) -> impl Iterator<Item = (&str, &NodeStatus)> {
     status.nodes.iter().filter_map(|(name, node)| Some((name.as_str(), node.as_ref()?)))
+}
+
+/// The backups that no sweep deletes. An operator treats them alike, whether the new owner or the old one asked.
+fn protected(status: &Status) -> Vec<u64> {
+    let mut rounds = status.pinned.clone();
+    rounds.extend_from_slice(&status.protected);
+    rounds.sort_unstable();
+    rounds.dedup();
+    rounds
 }
 
 fn erasure_exceptions(status: &Status) -> Vec<String> {
@@ -151,9 +157,7 @@ fn erasure_exceptions(status: &Status) -> Vec<String> {
     if let topics @ 1.. = sum(|node| node.trash_topics) {
         all.push(format!("{topics} topic(s) keep their records in the trash"));
     }
-    for round in
-        status.pinned.iter().chain(status.protected.iter().filter(|round| !status.pinned.contains(round)))
-    {
+    for round in protected(status) {
         all.push(format!("backup {round} keeps its records until it is dropped"));
     }
     if status.last_backup.as_ref().is_some_and(|backup| backup.behind > 0) {

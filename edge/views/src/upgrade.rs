@@ -30,7 +30,7 @@ pub struct UpgradeStatus {
     pub rollback_free: bool,
     /// What prevents finalizing, one entry per node.
     pub blockers: Vec<String>,
-    /// Pins that have no effect, and nodes that are below the floor.
+    /// Version caps that have no effect, and nodes that are below the floor.
     pub warnings: Vec<String>,
     /// The feature flags that would raise some node's on-disk format.
     pub format_flags: Vec<String>,
@@ -48,7 +48,7 @@ pub struct NodeBuild {
     pub machine_version_max: u16,
     /// Its `MALACHI_RA_MACHINE_VERSION`.
     #[schema(required)]
-    pub pin: Option<u16>,
+    pub version_cap: Option<u16>,
     /// The format of its data directories.
     pub format: u16,
     /// The highest format that its release reads.
@@ -67,15 +67,15 @@ impl From<&response::UpgradeStatus> for UpgradeStatus {
             if node.machine_version_max < version {
                 return Some(format!("{name} has not registered a release with machine version {version}"));
             }
-            let pin = node.pin.filter(|pin| *pin < version)?;
-            Some(format!("{name} is pinned to {pin}, but a pin cannot lower machine version {version}"))
+            let cap = node.pin.filter(|cap| *cap < version)?;
+            Some(format!("{name} is capped at {cap}, but a cap cannot lower machine version {version}"))
         };
         let view = |node: &response::NodeBuild| NodeBuild {
             name: lossy(&node.name),
             alive: node.alive,
             release: lossy(&node.release),
             machine_version_max: node.machine_version_max,
-            pin: node.pin,
+            version_cap: node.pin,
             format: node.format,
             format_max: node.format_max,
         };
@@ -99,8 +99,8 @@ fn blockers(status: &response::UpgradeStatus) -> Vec<String> {
         match blocker {
             UpgradeBlocker::Down => format!("{name} is not alive: start it or remove it"),
             UpgradeBlocker::OldBuild => format!("{name} runs release {}: upgrade it", lossy(&node.release)),
-            UpgradeBlocker::Pinned(pin) => {
-                format!("{name} is pinned to {pin}: restart it without MALACHI_RA_MACHINE_VERSION")
+            UpgradeBlocker::Pinned(cap) => {
+                format!("{name} is capped at {cap}: restart it without MALACHI_RA_MACHINE_VERSION")
             }
         }
     };

@@ -32,7 +32,7 @@ export function Upgrade() {
     },
     { header: "Release", accessorKey: "release" },
     { header: "Highest version", accessorKey: "machine_version_max" },
-    { header: "Pin", cell: ({ row }) => row.original.pin ?? "None" },
+    { header: "Version cap", cell: ({ row }) => row.original.version_cap ?? "None" },
     { header: "Format", accessorKey: "format" },
     { header: "Highest format", accessorKey: "format_max" },
     {

@@ -72,9 +72,7 @@ async fn step(job: &JobContext, session: &Session, request: Request) -> Result<R
             if protection::list(&store).await?.contains(&round) {
                 protection::remove(&store, round).await?;
             } else if !tier.pinned.contains(&round) && !tier.protected.contains(&round) {
-                return Err(refusal(format!(
-                    "manifest {round} is not pinned or protected; see `malachi tier status`"
-                )));
+                return Err(refusal(format!("backup {round} is not protected; see `malachi tier status`")));
             }
             change(job, tier.epoch, TierChange::Unpin { round }).await?;
         }

@@ -62,9 +62,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         risky: Risky,
     },
-    /// Give up a previous owner's last backup, which a take-over has pinned or a fenced cluster has protected
+    /// Give up a protected backup, which is the last one of a previous owner of the location
     DropManifest {
-        /// Its number, from `pinned` or `protected` in `malachi tier status`
+        /// Its number, from `protected` in `malachi tier status`
         round: u64,
         #[command(flatten)]
         risky: Risky,
@@ -126,7 +126,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                  serves them.",
             )?;
             perform(&client, Step::DropManifest { round: *round }).await?;
-            Some(format!("Backup {round} is no longer pinned"))
+            Some(format!("Backup {round} is no longer protected"))
         }
     };
     match outcome {
@@ -252,7 +252,6 @@ fn show(status: &TierStatus) -> std::io::Result<()> {
         field("oldest_topic_backup_age", duration_cell(backup.oldest_topic_age_ms));
         field("kept_backups", backup.kept.to_string());
     }
-    status.pinned.iter().for_each(|round| field("pinned", round.to_string()));
     for round in &status.protected {
         field("protected", round.to_string());
     }

@@ -72,14 +72,14 @@ async fn status(client: &Client, json: bool) -> anyhow::Result<()> {
     if json {
         return Ok(print::json(&status)?);
     }
-    let mut table = Table::new(&["NODE", "ALIVE", "RELEASE", "MAX VERSION", "PIN", "FORMAT", "MAX FORMAT"]);
+    let mut table = Table::new(&["NODE", "ALIVE", "RELEASE", "MAX VERSION", "CAP", "FORMAT", "MAX FORMAT"]);
     for node in &status.nodes {
         table.row(vec![
             node.name.clone(),
             if node.alive { "yes" } else { "no" }.to_owned(),
             node.release.clone(),
             node.machine_version_max.to_string(),
-            node.pin.map_or("-".to_owned(), |pin| pin.to_string()),
+            node.version_cap.map_or("-".to_owned(), |cap| cap.to_string()),
             node.format.to_string(),
             node.format_max.to_string(),
         ]);

@@ -10,7 +10,7 @@ use crate::http::client::with_console;
 use crate::process::node::{start_cluster, three_nodes};
 use crate::process::{Fixture, wait_for};
 
-const PIN: &str = "MALACHI_RA_MACHINE_VERSION";
+const CAP: &str = "MALACHI_RA_MACHINE_VERSION";
 
 fn status(fixture: &Fixture) -> Value {
     serde_json::from_str(&fixture.run("upgrade status --json").unwrap()).unwrap()
@@ -115,11 +115,11 @@ fn format_rises_only_when_the_operator_asks() {
 #[ignore = "needs two-releases"]
 fn version_rises_only_when_the_operator_asks() {
     const COMMAND: &str = "flag enable canary-command --yes";
-    let (mut fixture, http) = with_console(Fixture::new().with(PIN, "4"));
+    let (mut fixture, http) = with_console(Fixture::new().with(CAP, "4"));
     fixture.binary = Some(canary());
     let broker = fixture.start();
-    wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 4);
-    assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is pinned to 4"));
+    wait_for("the cap to be registered", || status(&fixture)["nodes"][0]["version_cap"] == 4);
+    assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is capped at 4"));
     for line in [COMMAND, "flag enable canary --yes"] {
         assert!(fixture.run(line).unwrap_err().contains("upgrade_pending"));
     }
@@ -127,9 +127,9 @@ fn version_rises_only_when_the_operator_asks() {
     assert!(refused.starts_with("409") && refused.contains("upgrade_pending"), "{refused}");
     assert!(broker.stop().success());
 
-    let fixture = fixture.with(PIN, "99");
+    let fixture = fixture.with(CAP, "99");
     let _broker = fixture.start();
-    wait_for("the pin to be lifted", || fixture.run("upgrade check").is_ok());
+    wait_for("the cap to be lifted", || fixture.run("upgrade check").is_ok());
     let canary = concat!(env!("CARGO_PKG_VERSION"), "-canary");
     for line in ["upgrade finalize --dry-run", "flag enable canary --dry-run"] {
         assert!(fixture.run(line).unwrap().contains(&format!("floor: 0.4.0 before, {canary} after")));

@@ -101,7 +101,7 @@ async fn recall_topic(mut caller: Caller, Path(path): Path<TopicPath>) -> Result
 
 /// Give up a previous owner's last backup
 #[utoipa::path(
-    delete, path = "/api/v1/tier/pinned/{round}", tag = "cluster",
+    delete, path = "/api/v1/tier/protected/{round}", tag = "cluster",
     params(("round" = u64, Path)),
     responses((status = 200, description = "The status afterwards", body = TierStatus)),
 )]

@@ -46,7 +46,7 @@ async fn check_stop(
 
 /// Permanently raise the machine version
 ///
-/// Every node must be alive, upgraded and not pinned. The vnodes follow in the background, until the status
+/// Every node must be alive, upgraded and not capped. The vnodes follow in the background, until the status
 /// shows 0 in `vnodes_behind`.
 #[utoipa::path(
     post, path = "/api/v1/upgrade/finalize", tag = "cluster",

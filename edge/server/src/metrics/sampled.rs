@@ -262,7 +262,7 @@ mod tests {
                 "malachi_streams 4",
                 "malachi_produce_bytes_in_flight 100",
                 "malachi_core_requests_waiting 9",
-                "malachi_store_pinned_bytes 12",
+                "malachi_store_buffered_bytes 12",
                 "malachi_store_journal_usable 1",
                 "malachi_store_orphaned_replicas 2",
                 "malachi_producers 3",

@@ -14,7 +14,7 @@ use super::{DrillConfig, Random, metadata};
 use crate::process::wait_for;
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
-const PIN: &str = "MALACHI_RA_MACHINE_VERSION";
+const CAP: &str = "MALACHI_RA_MACHINE_VERSION";
 const CANARY_RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "-canary");
 const CANARY_COMMAND: &str = "flag enable canary-command --yes";
 const CANARY_FLAG: &str = "flag enable canary";
@@ -34,7 +34,7 @@ fn upgrade_to_canary(rig: &mut Rig, load: &Load, order: [usize; 3], new: &str) {
     let original_formats = formats(rig);
     let version = status(rig)["machine_version"].as_u64().unwrap();
     rig.cli(first, "topic create limited --retention 90d --retention-size 1GiB").unwrap();
-    rig.nodes[first].fixture.env.push((PIN.to_owned(), version.to_string()));
+    rig.nodes[first].fixture.env.push((CAP.to_owned(), version.to_string()));
     roll(rig, load, &[first, second], new);
     assert_blocked_by(rig, second, last);
     // The old node now receives a command and a peer message that it does not know.
@@ -55,7 +55,7 @@ fn upgrade_to_canary(rig: &mut Rig, load: &Load, order: [usize; 3], new: &str) {
     wait_for("a safe moment to stop", || {
         rig.cli(second, &format!("upgrade check {}", rig.nodes[first].name)).is_ok()
     });
-    rig.restart(load, first, "without its version pin");
+    rig.restart(load, first, "without its version cap");
     finalize(rig, load, first);
     rig.cli(second, CANARY_COMMAND).unwrap();
     assert_rollback_is_refused(rig, load, last);

@@ -157,7 +157,7 @@ pub(crate) fn run(config: DrillConfig) {
     back_up(&c.fixture);
     report(&format!("the new cluster has all {records} records, the user and the group's position"));
 
-    ok(&a.fixture, &format!("tier drop-manifest {} --yes", status(&a.fixture)["pinned"][0]));
+    ok(&a.fixture, &format!("tier drop-manifest {} --yes", status(&a.fixture)["protected"][0]));
     for topic in [EVENTS, STATE] {
         ok(&a.fixture, &format!("topic delete {topic} --purge --force --yes"));
     }
