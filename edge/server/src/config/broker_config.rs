@@ -70,7 +70,7 @@ fn parse(word: &str) -> Result<Entry<'_>, String> {
         Entry { written_name, definition, value, unit_ms: coarse.unit_ms }
     } else {
         let definition = settings::of_broker_name(written_name)
-            .ok_or("the guide for Kafka users lists no such broker config")?;
+            .ok_or("docs/reference/kafka-configs.md lists no such broker config")?;
         Entry { written_name, definition, value: text.to_owned(), unit_ms: 1 }
     };
     let name = entry.definition.name;

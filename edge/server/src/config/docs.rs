@@ -1,5 +1,5 @@
-//! Generates `docs/reference/settings.md` and the tables of configs in `docs/kafka.md`, and checks that they are
-//! current. Run the tests with `UPDATE_DOCS=1` to regenerate them.
+//! Generates `docs/reference/settings.md` and the tables in `docs/reference/kafka-configs.md`, and checks that
+//! they are current. Run the tests with `UPDATE_DOCS=1` to regenerate them.
 
 use std::path::Path;
 
@@ -112,12 +112,15 @@ fn kafka_tables() -> String {
 #[test]
 fn tables_of_kafka_configs_are_up_to_date() {
     const MARK: &str = "<!-- The rest of this page is generated from core/types/src/settings. -->\n";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/kafka.md");
-    let written = std::fs::read_to_string(&path).expect("docs/kafka.md exists");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/kafka-configs.md");
+    let written = std::fs::read_to_string(&path).expect("docs/reference/kafka-configs.md exists");
     let (guide, tables) = written.split_once(MARK).expect("the page marks where its tables begin");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, format!("{guide}{MARK}{}", kafka_tables())).expect("the page can be written");
     } else {
-        assert!(tables == kafka_tables(), "docs/kafka.md is out of date; run this test with UPDATE_DOCS=1");
+        assert!(
+            tables == kafka_tables(),
+            "docs/reference/kafka-configs.md is out of date; run this test with UPDATE_DOCS=1"
+        );
     }
 }

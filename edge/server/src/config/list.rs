@@ -134,7 +134,7 @@ const KAFKA: &[Setting] = &[
     advanced("KAFKA_INTERNAL_SASL_MECHANISMS", List, "", "Replaces `MALACHI_KAFKA_SASL_MECHANISMS` on the second Kafka port.").needs("KAFKA_INTERNAL_PORT"),
     advanced("KAFKA_ANONYMOUS_USER", Text, "", "The user of Kafka clients that do not log in, or `none`. `ANONYMOUS` needs no account. Not allowed in production. Elsewhere it defaults to `admin` if the node listens on loopback only and that user's password is not configured."),
     advanced("KAFKA_SCRAM", Bool, "false", "Also stores SCRAM credentials for each password that is set from now on. They are much cheaper to crack than its Argon2 hash."),
-    advanced("KAFKA_BROKER_CONFIG", Text, "", "Settings under the names of Kafka's broker configs, separated by spaces or lines, such as `message.max.bytes=5000000 min.insync.replicas=2`. The guide for Kafka users lists them."),
+    advanced("KAFKA_BROKER_CONFIG", Text, "", "Settings under the names of Kafka's broker configs, separated by spaces or lines, such as `message.max.bytes=5000000 min.insync.replicas=2`. `docs/reference/kafka-configs.md` lists them."),
     advanced("KAFKA_AUTO_CREATE", Bool, "", "Creates the missing topics that Kafka clients ask for, like `auto.create.topics.enable`. Defaults to `false` in production and `true` elsewhere."),
     advanced("KAFKA_PARTITIONS", Integer(1, 1024), "1", "Partitions of a topic that a Kafka client creates without giving a count, like `num.partitions`."),
     advanced("KAFKA_GROUP_INITIAL_DELAY_MS", MILLIS, "3s", "Time an empty Kafka group waits for more members before its first rebalance."),
