@@ -22,7 +22,7 @@ pub enum Request {
     Topics = 0,
     /// Lists every user's password hash.
     PasswordHashes = 1,
-    /// Returns a topic's current metadata.
+    /// Returns a topic's current metadata, without the rows of its producer snapshots.
     Export { topic: Bytes } = 2,
     /// Reads whole batches, which may include uncommitted ones. `no_such_range` if the segment is deleted.
     Read {
@@ -44,7 +44,8 @@ pub enum Request {
     /// Writes to a replica of a topic that is not published yet.
     Stage { segment: SegmentId, node: NodeId, write: Write } = 5,
     /// Creates a topic from an export whose segments are all staged and sealed, or in the cluster's location.
-    Publish { topic: Bytes, export: Bytes } = 6,
+    /// `pages` is the number of its `StageProducers` steps. `unavailable` if they have to be repeated.
+    Publish { topic: Bytes, export: Bytes, pages: u32 } = 6,
     /// Lists the topics of the vnodes that answer. Without `needs_quorum`, any member's last state counts.
     ReachableTopics { needs_quorum: bool } = 7,
     /// Predicts what the next retention sweep would delete of an export. `policy` is a definition in JSON that
@@ -68,6 +69,10 @@ pub enum Request {
     ResumeCommits { pause: Bytes } = 31,
     /// Fails like a creation unless the cluster's limits allow this many more topics and ranges. The reply is empty.
     CheckRoom { topics: u64, ranges: u64 } = 32,
+    /// Reads a page of the rows that `Export` leaves out. `after` is the end of the previous one.
+    Producers { topic: Bytes, topic_id: TopicId, after: Option<Bytes> } = 34,
+    /// Stores such a page for `Publish`, counting from 0. The reply is empty.
+    StageProducers { topic: Bytes, topic_id: TopicId, index: u32, page: Bytes } = 35,
 }
 
 /// Limits one [`Request::ReadObject`].
@@ -119,6 +124,7 @@ pub enum Response {
         /// Whether no transaction has committed during the pause.
         has_held: bool,
     } = 31,
+    Producers(Bytes) = 34,
 }
 
 /// An open connection of a Kafka consumer.

@@ -75,7 +75,7 @@ impl Cluster {
         Ok(names.iter().map(|name| text(name)).collect())
     }
 
-    /// A topic's current metadata, or `None` if it does not exist.
+    /// A topic's current metadata without its producers, or `None` if it does not exist.
     pub(crate) async fn export(&self, topic: &str) -> Result<Option<Export>> {
         match self.step(Request::Export { topic: topic.to_owned().into() }).await {
             Ok(Response::Export(bytes)) => Export::decode(bytes).map(Some).map_err(|error| {

@@ -19,11 +19,11 @@ use archive::exports::{Content, Topic};
 use archive::restore::transactions::transaction_of;
 use futures_util::future::select;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use metadata::vnode::{Export, Segment};
+use metadata::vnode::{Export, ProducerPage, Segment};
 use tokio::time::{Instant, sleep};
 use types::collections::{SortedMap, SortedSet};
 use types::cursor::Cursor;
-use types::{Offset, RangeId, SegmentId, VnodeId};
+use types::{Codec as _, Offset, RangeId, SegmentId, VnodeId};
 use wire::Reason;
 use wire::backup::{Request, Response, SEEK_HIGH_WATERMARK};
 
@@ -60,8 +60,14 @@ pub(crate) async fn topics(cluster: &Cluster) -> Result<(Topics, Vec<String>)> {
         failures += 1;
         if is_atomic || is_outage || failures == PAUSES_MAX {
             topics.extend(linked);
-            for topic in topics.values_mut() {
-                unfold(cluster, topic).await?;
+            for (id, mut topic) in std::mem::take(&mut topics) {
+                match Box::pin(add_producers(cluster, &mut topic.export)).await {
+                    // It has been purged since its cut.
+                    Err(error) if error.is(Reason::NoSuchTopic) => continue,
+                    result => result?,
+                }
+                unfold(cluster, &mut topic).await?;
+                topics.insert(id, topic);
             }
             return Ok((topics, omitted));
         }
@@ -132,6 +138,25 @@ async fn cut_each(cluster: &Cluster, mut pending: Positions) -> Result<Topics> {
         }
     }
     Ok(topics)
+}
+
+/// Completes the producer snapshots. They can be large, so this follows the pause of the commits.
+async fn add_producers(cluster: &Cluster, export: &mut Export) -> Result<()> {
+    if export.ranges().all(|(_, range)| range.producers.is_none()) {
+        return Ok(());
+    }
+    let mut after = None;
+    loop {
+        let (topic_id, row) = export.topic();
+        let request = Request::Producers { topic: row.name.to_string().into(), topic_id, after };
+        let Response::Producers(bytes) = cluster.step(request).await? else {
+            return Err(Error::bad_response());
+        };
+        let page = ProducerPage::from_bytes(bytes).map_err(|_| Error::bad_response())?;
+        let Some(end) = page.end() else { return Ok(()) };
+        export.add_producers(&page).map_err(|_| Error::bad_response())?;
+        after = Some(end.to_bytes());
+    }
 }
 
 /// Replaces the folded rows by those that they stand for. This reads the cluster's location, which may be slow.

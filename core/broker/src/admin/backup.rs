@@ -9,7 +9,7 @@ use std::time::Duration;
 use archive::object;
 use bytes::Bytes;
 use metadata::cluster::TierState;
-use metadata::vnode::{Command, Export, Footprint};
+use metadata::vnode::{Command, Export, Footprint, PageEnd, PartId, ProducerPage};
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use storage::store;
@@ -106,7 +106,13 @@ pub(super) fn serve(
             )?))
         }
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
-        Request::Publish { topic, export } => publish(ctx, capacity, id, session, &topic, export),
+        Request::Producers { topic_id, after, .. } => reply(producers(&ctx.meta, topic_id, after)?),
+        Request::StageProducers { topic, topic_id, index, page } => {
+            stage_producers(ctx, id, &topic, PartId { topic: topic_id, index }, page)
+        }
+        Request::Publish { topic, export, pages } => {
+            publish(ctx, capacity, id, session, &topic, export, pages)
+        }
         Request::FindKafkaReader { topic } => {
             let name = TopicName::new(&topic).map_err(|_| Reason::InvalidTopicName)?;
             tier.find_kafka_reader(ctx, id, FindReader { name, returning: None }, move |ctx, reader| {
@@ -162,7 +168,14 @@ fn reply(response: Response) -> Outcome {
 
 fn export(meta: &Catalog, name: &[u8]) -> Option<Response> {
     let (topic, _) = meta.topic_by_name(&TopicName::new(name).ok()?)?;
-    Some(Response::Export(meta.state_for(topic).export_for_backup(topic)?.encode()))
+    Some(Response::Export(meta.state_for(topic).export(topic)?.without_producers().encode()))
+}
+
+fn producers(meta: &Catalog, topic: TopicId, after: Option<Bytes>) -> Result<Response, Reason> {
+    let after = after.map(PageEnd::from_bytes).transpose().map_err(|_| Reason::MalformedRequest)?;
+    meta.stored(topic).ok_or(Reason::NoSuchTopic)?;
+    let page = meta.state_for(topic).producer_page(topic, after, ProducerPage::BYTES);
+    Ok(Response::Producers(page.to_bytes()))
 }
 
 enum Found {
@@ -267,6 +280,13 @@ pub(super) fn on_staged(
     reply(Response::End(end?))
 }
 
+fn stage_producers(ctx: &mut Context, id: RequestId, name: &[u8], part: PartId, page: Bytes) -> Outcome {
+    let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
+    ProducerPage::from_bytes(page.clone()).map_err(|_| Reason::MalformedRequest)?;
+    check_restorable(ctx, part.topic)?;
+    topics::propose(ctx, id, &Command::StageProducers { name, part, page }, TopicChange::Configure)
+}
+
 fn publish(
     ctx: &mut Context,
     capacity: &mut Capacity,
@@ -274,6 +294,7 @@ fn publish(
     session: &Session,
     name: &[u8],
     export: Bytes,
+    pages: u32,
 ) -> Outcome {
     let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
     let (topic, row) = export.topic();
@@ -288,5 +309,8 @@ fn publish(
         return Err(Reason::ObjectStoreUnavailable);
     }
     let change = TopicChange::Create(row.name.clone());
-    capacity.propose(ctx, id, session, Command::RestoreTopic(Box::new(export)), change)
+    let export = Box::new(export);
+    let command =
+        if pages == 0 { Command::RestoreTopic(export) } else { Command::RestoreStaged { pages, export } };
+    capacity.propose(ctx, id, session, command, change)
 }

@@ -307,7 +307,9 @@ pub(super) fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Rea
         ProposalError::Refused(Refusal::NotImporting) => Reason::NotImporting,
         ProposalError::Refused(Refusal::Fixed) => Reason::TopicFixed,
         ProposalError::Refused(Refusal::NotFixed) => Reason::TopicNotFixed,
-        ProposalError::Refused(Refusal::DeletionChanged | Refusal::LimitsChanged) => Reason::Unavailable,
+        ProposalError::Refused(Refusal::DeletionChanged | Refusal::LimitsChanged | Refusal::StaleExport) => {
+            Reason::Unavailable
+        }
         ProposalError::Refused(Refusal::ConsumersMaySkip) => Reason::ConsumersMaySkip,
         ProposalError::Refused(Refusal::SegmentActive) if matches!(change, TopicChange::Undelete(_)) => {
             Reason::TopicDeleting

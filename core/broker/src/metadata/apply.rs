@@ -417,7 +417,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
     };
     Some(match Command::read(command)? {
         Command::CreateTopic(create) => InternalEvent::TopicCreated(create.name),
-        Command::RestoreTopic(export) => {
+        Command::RestoreTopic(export) | Command::RestoreStaged { export, .. } => {
             InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
         }
         Command::Configure { topic, .. } => InternalEvent::TopicConfigured(topic),

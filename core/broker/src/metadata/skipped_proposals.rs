@@ -18,6 +18,7 @@ pub(super) enum Outcome {
     Refused(Refusal) = 0,
     PositionsCommitted(Vec<Option<Refusal>>) = 1,
     GroupExpired = 2,
+    PartStaged = 3,
     PolicyEpochRaised = 9,
 }
 
@@ -32,6 +33,7 @@ impl Outcome {
             }
             Reply::PolicyEpochRaised => Some(Self::PolicyEpochRaised),
             Reply::GroupExpired => Some(Self::GroupExpired),
+            Reply::PartStaged => Some(Self::PartStaged),
             _ => None,
         }
     }
@@ -54,8 +56,11 @@ pub(super) fn infer_result(state: &Vnode, outcome: Option<Outcome>, entry: &Byte
         }
         (Some(Outcome::PolicyEpochRaised), Some(Command::PoliciesChanged)) => Reply::PolicyEpochRaised,
         (Some(Outcome::GroupExpired), Some(Command::ExpireGroup(_))) => Reply::GroupExpired,
+        (Some(Outcome::PartStaged), Some(Command::StageProducers { .. })) => Reply::PartStaged,
         (None, Some(Command::CreateTopic(create))) => created(create.id)?,
-        (None, Some(Command::RestoreTopic(export))) => created(export.topic().0)?,
+        (None, Some(Command::RestoreTopic(export) | Command::RestoreStaged { export, .. })) => {
+            created(export.topic().0)?
+        }
         _ => return None,
     };
     Some((command, reply))

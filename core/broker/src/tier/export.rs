@@ -24,6 +24,9 @@ use crate::jobs::calls::Call;
 
 /// Missing uploads that one round follows up on.
 const CHECKS_MAX: usize = 64;
+const SLOW_STORE_BYTES_PER_SECOND: u64 = 128 * 1024;
+/// At that rate, this suffices for the largest vnode.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(8 * 3600);
 
 pub(super) type States = SortedMap<VnodeId, Vnode>;
 
@@ -59,7 +62,10 @@ pub(super) struct Cut {
 #[derive(Codec)]
 #[repr(u8)]
 pub(super) enum CutOutcome {
-    Done = 0,
+    /// With the size of the producer snapshots that the exports will have.
+    Done {
+        producer_bytes: u64,
+    } = 0,
     /// A topic may be in no vnode's exports.
     Moved = 1,
     Failed(String) = 2,
@@ -80,6 +86,8 @@ pub(super) struct Export {
     pub(super) missing: SortedSet<UploadName>,
     /// See [`Manifest::rewrite_before`].
     pub(super) rewrite_before: u64,
+    /// The most that any node's [`Cut`] has reported.
+    pub(super) producer_bytes: u64,
 }
 
 #[derive(Codec)]
@@ -132,7 +140,7 @@ impl Call for Export {
     type Reply = Exported;
 
     async fn serve(self, job: &JobContext) -> Exported {
-        let limit = job.with(|ctx| time_limit(&ctx.rt.config.tier)).await;
+        let limit = self.time_limit(&job.with(|ctx| ctx.rt.config.tier).await);
         let result = job.timeout(limit, Box::pin(self.run(job))).await;
         let result = result.unwrap_or_else(|| Err(failure("the location is too slow")));
         result.unwrap_or_else(|error| Exported::Failed(error.detail))
@@ -155,11 +163,6 @@ impl Call for Written {
         })
         .await;
     }
-}
-
-/// Leaves time for the exports after the packs.
-pub(super) fn time_limit(config: &TierConfig) -> Duration {
-    pack::time_limit(config).saturating_mul(4)
 }
 
 /// Returns a state that refuses uploads from before `round - 1`.
@@ -246,9 +249,14 @@ impl Cut {
             let drafts = now
                 .iter()
                 .flat_map(|(vnode, state)| Draft::all(&cluster, &defaults, *vnode, &begun[vnode], state));
-            is_complete.then(|| Vec::from_iter(drafts))
+            is_complete.then(|| {
+                let drafts = Vec::from_iter(drafts);
+                let producer_bytes: u64 =
+                    drafts.iter().map(|draft| draft.export.producer_bytes() as u64).sum();
+                (drafts, producer_bytes)
+            })
         });
-        let Some(drafts) = drafts.await else { return Ok(CutOutcome::Moved) };
+        let Some((drafts, producer_bytes)) = drafts.await else { return Ok(CutOutcome::Moved) };
         let drafts = ends::find_promptly(job, &self.vnodes, drafts, pause::length(self.failures) / 4).await?;
         job.with_env(move |env| {
             let attempt = &mut env.state.rounds.attempt;
@@ -257,11 +265,21 @@ impl Cut {
             }
         })
         .await;
-        Ok(CutOutcome::Done)
+        Ok(CutOutcome::Done { producer_bytes })
     }
 }
 
 impl Export {
+    /// Leaves time for the exports after the packs. Unlike those, exports cannot be left for the next round, so
+    /// large ones get the time that a slow store needs to read the previous ones, and to write and verify the new.
+    pub(super) fn time_limit(&self, config: &TierConfig) -> Duration {
+        let spans = self.previous.iter().flat_map(|shard| &shard.exports.spans);
+        let previous_bytes: u64 = spans.map(|span| u64::from(span.len)).sum();
+        let bytes = self.producer_bytes.saturating_mul(2).saturating_add(previous_bytes);
+        let transfer = Duration::from_secs(bytes / SLOW_STORE_BYTES_PER_SECOND).min(TRANSFER_TIME_MAX);
+        pack::time_limit(config).saturating_mul(4).saturating_add(transfer)
+    }
+
     async fn run(self, job: &JobContext) -> Result<Exported> {
         let Self { nonce, epoch, round, .. } = self;
         let cut = job.with_env(move |env| {

@@ -171,7 +171,7 @@ impl Draft {
     ) -> Vec<Self> {
         let draft = |id| {
             let topic = state.stored(id).filter(|it| !it.name.is_internal())?;
-            let mut export = state.export_for_backup(id)?;
+            let mut export = state.export(id)?;
             let is_tiered = topic.layers(cluster, defaults).resolve().tier.value;
             export.use_positions_in(begun);
             let active = state.active_segments_of(id).filter(|_| is_tiered);

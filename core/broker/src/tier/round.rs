@@ -176,7 +176,8 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
     let nonce = manifest.nonce;
 
     let vnodes = job.with(|ctx| ctx.meta.all_vnodes()).await;
-    let Census { leaders, mut problem, is_atomic } = cut(job, &tier, nonce, &vnodes, failures).await?;
+    let Census { leaders, mut problem, is_atomic, producer_bytes } =
+        cut(job, &tier, nonce, &vnodes, failures).await?;
     if let Some(problem) = problem.take_if(|_| is_strict) {
         return Err(failure(problem));
     } else if is_strict && !is_atomic {
@@ -193,8 +194,9 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
         previous,
         missing,
         rewrite_before: manifest.rewrite_before,
+        producer_bytes,
     };
-    let timeout = job.with(|ctx| export::time_limit(&ctx.rt.config.tier) + CALL_TIMEOUT).await;
+    let timeout = request.time_limit(&job.with(|ctx| ctx.rt.config.tier).await) + CALL_TIMEOUT;
     let calls = leaders
         .iter()
         .map(|(node, vnodes)| job.call(*node, Export { vnodes: vnodes.clone(), ..request.clone() }, timeout));
@@ -250,6 +252,8 @@ struct Census {
     problem: Option<String>,
     /// Whether all were cut while no transaction committed.
     is_atomic: bool,
+    /// See [`Export::producer_bytes`].
+    producer_bytes: u64,
 }
 
 /// Fixes the group positions, and then the ends.
@@ -280,7 +284,9 @@ async fn find_ends(job: &JobContext, mut census: Census, nonce: u128, failures: 
     });
     for (node, reply) in asked.keys().zip(join_all(calls).await) {
         match reply.unwrap_or_else(|| CutOutcome::Failed("no answer".to_owned())) {
-            CutOutcome::Done => {}
+            CutOutcome::Done { producer_bytes } => {
+                census.producer_bytes = census.producer_bytes.max(producer_bytes);
+            }
             CutOutcome::Moved => return Err(failure("topics moved between vnodes during the round")),
             CutOutcome::Failed(error) => {
                 census.problem = Some(format!("{}: {error}", name_of(job, *node).await));
@@ -348,7 +354,7 @@ async fn begin(job: &JobContext, tier: &Tier, nonce: u128, vnodes: &[VnodeId]) -
     if job.with(|ctx| ctx.meta.all_vnodes()).await != vnodes {
         return Err(failure("the ring changed during the round"));
     }
-    Ok(Census { leaders, problem, is_atomic: false })
+    Ok(Census { leaders, problem, is_atomic: false, producer_bytes: 0 })
 }
 
 /// Returns a manifest without topics, and the shards whose objects it may share.

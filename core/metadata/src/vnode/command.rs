@@ -156,6 +156,10 @@ pub enum Command {
     InsertStaged { lease: FenceToken, topic: TopicId, name: types::TopicName, parts: u32 } = 234,
     /// Creates a topic with its ranges, sealed segments and positions.
     RestoreTopic(Box<Export>) = 22,
+    /// Stores an encoded [`ProducerPage`](super::ProducerPage) of a topic that is about to be restored. Idempotent.
+    StageProducers { name: types::TopicName, part: super::PartId, page: Bytes } = 145,
+    /// Like `RestoreTopic`, for an export whose producers are in this many staged pages.
+    RestoreStaged { pages: u32, export: Box<Export> } = 146,
     /// Sets the token range that the vnode owns.
     SetOwnership(SetOwnership) = 17,
     /// Raises the effective version; a lower one changes nothing.
@@ -195,7 +199,9 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> Version {
         match self {
-            Self::InsertTopic { export, .. } | Self::RestoreTopic(export) => export.version(),
+            Self::InsertTopic { export, .. }
+            | Self::RestoreTopic(export)
+            | Self::RestoreStaged { export, .. } => export.version(),
             _ => Version::FIRST,
         }
     }

@@ -116,8 +116,12 @@ impl Vnode {
                     ranges(0)
                 }
             }
-            Command::RestoreTopic(export) if self.stored(export.topic().0).is_some() => ranges(0),
-            Command::RestoreTopic(export) => {
+            Command::RestoreTopic(export) | Command::RestoreStaged { export, .. }
+                if self.stored(export.topic().0).is_some() =>
+            {
+                ranges(0)
+            }
+            Command::RestoreTopic(export) | Command::RestoreStaged { export, .. } => {
                 topic_with(export.ranges().filter(|(_, range)| range.is_leaf()).count())
             }
             Command::AddPartitions { topic, total, .. } | Command::GrowImport { topic, total, .. } => {

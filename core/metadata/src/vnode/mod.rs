@@ -56,6 +56,7 @@ mod partial;
 mod partitions;
 mod pending_offsets;
 mod position;
+mod producer_pages;
 mod producers;
 mod range;
 mod range_removal;
@@ -114,6 +115,7 @@ pub use partial::Audience;
 pub use partitions::Partition;
 pub use pending_offsets::{OffsetsStep, TransactionKey};
 pub use position::{Commit, ExpireGroup, PositionUsage};
+pub use producer_pages::{PageEnd, ProducerPage};
 pub use producers::{AdvanceProducers, ForgetProducers, ProducerRow, ProducerRows, ProducerSnapshot};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
@@ -163,6 +165,8 @@ pub struct Vnode {
     migrating: SortedMap<TopicId, MigrationId>,
     /// The exports that are arriving in parts. A change of ownership discards them.
     staged: SortedMap<PartId, Bytes>,
+    /// The encoded [`ProducerPage`]s of the one topic that is about to be restored.
+    staged_producers: SortedMap<PartId, Bytes>,
     tables: tables::Tables,
     /// The most recently deleted topics.
     tombstones: SortedMap<TopicId, Tombstone>,
@@ -185,6 +189,7 @@ impl Vnode {
             lease: FenceToken::ZERO,
             migrating: SortedMap::new(),
             staged: SortedMap::new(),
+            staged_producers: SortedMap::new(),
             tables: tables::Tables::default(),
             tombstones: SortedMap::new(),
             policy_epoch: 0,
@@ -399,6 +404,8 @@ impl Vnode {
             Command::StageTopic { lease, part, bytes } => self.stage_topic(lease, part, &bytes),
             Command::InsertStaged { lease, topic, parts, .. } => self.insert_staged(lease, topic, parts),
             Command::RestoreTopic(export) => self.restore_topic(*export),
+            Command::StageProducers { name, part, page } => self.stage_producers(&name, part, &page),
+            Command::RestoreStaged { pages, export } => self.restore_staged(*export, pages),
             Command::SetOwnership(set) => self.set_ownership(set),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);

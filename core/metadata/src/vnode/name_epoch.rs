@@ -38,7 +38,11 @@ impl Command {
     pub fn name_taker(&self) -> Option<TopicId> {
         match self {
             Self::CreateTopic(create) => Some(create.id),
-            Self::RestoreTopic(export) if !export.topic().1.is_trashed() => Some(export.topic().0),
+            Self::RestoreTopic(export) | Self::RestoreStaged { export, .. }
+                if !export.topic().1.is_trashed() =>
+            {
+                Some(export.topic().0)
+            }
             Self::Trash { topic, step: TrashStep::Undelete { .. } } => Some(*topic),
             _ => None,
         }

@@ -33,11 +33,15 @@ impl Vnode {
     /// The partial state with the rows or tombstones of `topics`.
     #[must_use]
     pub fn restricted_to(&self, topics: impl IntoIterator<Item = TopicId>) -> Self {
-        let migrating = SortedMap::new();
-        let tables = Tables::default();
-        let tombstones = SortedMap::new();
-        let staged = SortedMap::new();
-        let mut partial = Self { is_partial: true, staged, migrating, tables, tombstones, ..*self };
+        let mut partial = Self {
+            is_partial: true,
+            staged: SortedMap::new(),
+            staged_producers: SortedMap::new(),
+            migrating: SortedMap::new(),
+            tables: Tables::default(),
+            tombstones: SortedMap::new(),
+            ..*self
+        };
         for topic in topics {
             partial.copy_rows(self, topic);
             partial.tombstones.extend(self.tombstones.get_key_value(&topic));
@@ -110,8 +114,8 @@ impl Vnode {
             return None;
         }
         let scope = match Command::read(entry)? {
-            Command::StageTopic { .. } => return None,
-            Command::InsertStaged { .. } => return Some(Audience::Reload),
+            Command::StageTopic { .. } | Command::StageProducers { .. } => return None,
+            Command::InsertStaged { .. } | Command::RestoreStaged { .. } => return Some(Audience::Reload),
             command => command.scope(),
         };
         match scope {

@@ -11,16 +11,12 @@
 use std::sync::Arc;
 
 use types::codec::Codec;
-use types::collections::{SharedSort, SortedMap, SortedSet};
-use types::{Offset, ProducerId, ProducerKey, RangeId, RangeSeq, TopicId, UserTag, WallTime};
+use types::collections::{SortedMap, SortedSet};
+use types::{Offset, ProducerId, ProducerKey, RangeId, RangeSeq, UserTag, WallTime};
 
 use super::tables::Tables;
-use super::{Export, Range, Refusal, Reply, Vnode};
+use super::{Range, Refusal, Reply, Vnode};
 
-/// A topic's rows travel in one request when it is restored, and every backup stores them again.
-const BACKUP_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The size of a row without its state.
-const ROW_HEADER_BYTES: usize = 42;
 const ROWS_PER_BLOCK: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
@@ -172,6 +168,20 @@ impl ProducerRows {
         self.newest_use
     }
 
+    /// The rows with higher keys than `key`.
+    pub(super) fn after(&self, key: Option<ProducerKey>) -> impl Iterator<Item = ProducerRow<'_>> {
+        let first = self.starts.partition_point(|start| Some(self.row_at(*start).key()) <= key);
+        self.starts[first..].iter().map(|start| self.row_at(*start))
+    }
+
+    /// Leaves the batches from `through` on to be read from the log again. An earlier batch that no row has is
+    /// followed by five others of its producer, which therefore has its acknowledgement.
+    fn push_below(&mut self, rows: &Self, through: Offset) {
+        for row in rows.iter().filter(|row| row.start < through) {
+            self.push(ProducerRow { end: row.end.min(through), ..row });
+        }
+    }
+
     fn row_at(&self, start: usize) -> ProducerRow<'_> {
         ProducerRow::read(&self.bytes[start..]).expect("`push` wrote a row there")
     }
@@ -229,28 +239,24 @@ impl ProducerSnapshot {
         if self.fits(end) { self.clone() } else { self.rewound_to(last_segment_start) }
     }
 
-    /// Leaves the batches from `through` on to be read from the log again. An earlier batch that no row has is
-    /// followed by five others of its producer, which therefore has its acknowledgement.
     fn rewound_to(&self, through: Offset) -> Self {
         let mut rows = ProducerRows::default();
-        for row in self.rows.iter().filter(|row| row.start < through) {
-            rows.push(ProducerRow { end: row.end.min(through), ..row });
-        }
+        rows.push_below(&self.rows, through);
         Self { through, rows: rows.into_shared() }
     }
 
-    /// Rewinds no further than it must to fit into `bytes_max`.
-    fn shrunk_to(&self, bytes_max: usize) -> Self {
-        let mut oldest_first = Vec::from_iter(self.rows.iter());
-        oldest_first.shared_sort_by_key(|row| row.start);
-        let mut bytes = 0;
-        for row in oldest_first {
-            bytes += ROW_HEADER_BYTES + row.state.len();
-            if bytes > bytes_max {
-                return self.rewound_to(row.start.min(self.through));
-            }
+    pub(super) fn clear(&mut self) {
+        self.rows = Arc::default();
+    }
+
+    /// Adds what it covers of `rows`, whose keys must be above its own.
+    pub(super) fn append(&mut self, rows: &ProducerRows) -> Result<(), Refusal> {
+        let last_key = self.rows.starts.last().map(|start| self.rows.row_at(*start).key());
+        if rows.iter().next().is_some_and(|first| Some(first.key()) <= last_key) {
+            return Err(Refusal::InvalidCommand);
         }
-        self.clone()
+        Arc::make_mut(&mut self.rows).push_below(rows, self.through);
+        Ok(())
     }
 
     pub(super) fn fits(&self, sealed_end: Offset) -> bool {
@@ -298,27 +304,6 @@ impl Vnode {
     pub fn count_forgotten(&self, forget: ForgetProducers) -> usize {
         self.producer_rows(forget.range).count() - self.tables.remembered(forget).count()
     }
-
-    /// Like [`export`](Self::export), but rewinds the producer snapshots if they would make it too large.
-    #[must_use]
-    pub fn export_for_backup(&self, topic: TopicId) -> Option<Export> {
-        self.export_with_producers(topic, BACKUP_BYTES_MAX)
-    }
-
-    /// An export whose producer snapshots take at most `bytes_max`.
-    #[must_use]
-    pub fn export_with_producers(&self, topic: TopicId, bytes_max: usize) -> Option<Export> {
-        let mut export = self.export(topic)?;
-        let total: usize = self.ranges_of(topic).map(|(_, range)| range.producer_rows().byte_size()).sum();
-        for (id, range) in self.ranges_of(topic) {
-            let bytes = range.producer_rows().byte_size();
-            if total > bytes_max && bytes > 0 {
-                let snapshot = export.tables.snapshot_mut(id);
-                *snapshot = snapshot.shrunk_to(bytes.saturating_mul(bytes_max) / total);
-            }
-        }
-        Some(export)
-    }
 }
 
 impl Tables {
@@ -333,7 +318,7 @@ impl Tables {
         self.topics.get(id.topic).is_some_and(|topic| topic.is_fixed()) && self.producers_end(id) < end
     }
 
-    fn snapshot_mut(&mut self, id: RangeId) -> &mut ProducerSnapshot {
+    pub(super) fn snapshot_mut(&mut self, id: RangeId) -> &mut ProducerSnapshot {
         self.ranges.get_mut(id).expect("the caller looked it up").producers.get_or_insert_default()
     }
 

@@ -47,7 +47,8 @@ impl Command {
                 Err(_) => Scope::Vnode,
             },
             Self::OpenCoordinator(open) => Scope::Creates(open.name.clone(), open.id),
-            Self::RestoreTopic(export) => {
+            Self::StageProducers { name, part, .. } => Scope::Creates(name.clone(), part.topic),
+            Self::RestoreTopic(export) | Self::RestoreStaged { export, .. } => {
                 let (id, topic) = export.topic();
                 Scope::Creates(topic.name.clone(), id)
             }

@@ -22,6 +22,7 @@ const FENCES: u16 = 2;
 const TOMBSTONES: u16 = 3;
 const COUNTERS: u16 = 4;
 const STAGED: u16 = 5;
+const STAGED_PRODUCERS: u16 = 6;
 
 impl Vnode {
     /// The canonical encoding of the state.
@@ -32,9 +33,8 @@ impl Vnode {
         put_section(&mut out, FENCES, |out| self.migrating.encode_to(out));
         put_section(&mut out, TOMBSTONES, |out| self.tombstones.encode_to(out));
         put_section(&mut out, COUNTERS, |out| (self.policy_epoch, self.round).encode_to(out));
-        if !self.staged.is_empty() {
-            put_section(&mut out, STAGED, |out| self.staged.encode_to(out));
-        }
+        put_unless_empty(&mut out, STAGED, &self.staged);
+        put_unless_empty(&mut out, STAGED_PRODUCERS, &self.staged_producers);
         self.tables.encode(&mut out);
         end_sections(out)
     }
@@ -62,25 +62,36 @@ impl Vnode {
     pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let Header { version, applied } = Header::decode(&mut reader, MAGIC, supported)?;
-        let is_known = |number| (OWNERSHIP..=STAGED).contains(&number) || Tables::has_section(number);
+        let is_known =
+            |number| (OWNERSHIP..=STAGED_PRODUCERS).contains(&number) || Tables::has_section(number);
         let sections = Sections::split(reader, is_known)?;
         let mut state = Self::empty_at(version, applied);
         (state.ring_view, state.lease) = sections.read(OWNERSHIP)?;
         state.migrating = sections.read(FENCES)?;
         state.tombstones = sections.read(TOMBSTONES)?;
         (state.policy_epoch, state.round) = sections.read(COUNTERS)?;
-        if sections.get(STAGED).is_some() {
-            state.staged = sections.read(STAGED)?;
-            if state.staged.is_empty() {
-                return Err(Error::Inconsistent("a section has no rows"));
-            }
-        }
+        state.staged = read_or_empty(&sections, STAGED)?;
+        state.staged_producers = read_or_empty(&sections, STAGED_PRODUCERS)?;
         state.tables = Tables::decode(&sections)?;
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));
         }
         Ok(state)
     }
+}
+
+fn put_unless_empty<T: Codec + Default + PartialEq>(out: &mut BytesMut, section: u16, value: &T) {
+    if *value != T::default() {
+        put_section(out, section, |out| value.encode_to(out));
+    }
+}
+
+fn read_or_empty<T: Codec + Default + PartialEq>(sections: &Sections, section: u16) -> Result<T, Error> {
+    if sections.get(section).is_none() {
+        return Ok(T::default());
+    }
+    let value: T = sections.read(section)?;
+    if value == T::default() { Err(Error::Inconsistent("a section has no rows")) } else { Ok(value) }
 }
 
 impl Export {

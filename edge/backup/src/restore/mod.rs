@@ -108,7 +108,7 @@ pub async fn restore(
     if !options.dry_run {
         prepared.warnings.extend(settings::restore_groups(cluster, &prepared.additions.groups).await?);
         for plan in &prepared.plans {
-            plan.publish(cluster).await?;
+            plan.publish(cluster, prepared.bytes_max).await?;
         }
         settings::configure(cluster, &prepared.additions.last, false).await?;
     }

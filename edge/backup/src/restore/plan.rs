@@ -3,17 +3,18 @@
 use archive::restore::{self, Row};
 use bytes::Bytes;
 use metadata::cluster::PolicyName;
-use metadata::vnode::{Export, Remote, Settings, TransactionKey};
+use metadata::vnode::{Export, ProducerPage, Remote, Settings, TransactionKey};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 use types::collections::SortedSet;
 use types::settings::{Binding, Defaults, MIN_INSYNC_REPLICAS, REPLICAS};
-use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{Codec as _, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
 use wire::request::SettingChanges;
 
 use super::stage::StagedSegment;
+use crate::cluster::retry;
 use crate::{Cluster, Error, Result};
 
 /// The ids that one restore may give to one topic. They are derived, so that a repeated command finds the replicas
@@ -188,9 +189,14 @@ impl Plan {
         staged.map(|row| StagedSegment { segment: row.id_in(self.id), row })
     }
 
+    /// The part of the topic's metadata that must fit in one request.
     pub(super) fn export(&self) -> Result<Bytes> {
+        Ok(self.restored(&self.original.clone().without_producers())?.encode())
+    }
+
+    fn restored(&self, original: &Export) -> Result<Export> {
         let policy = self.policy.as_ref().map(|name| PolicyName::new(name.as_bytes()).expect("a valid name"));
-        let bytes = self.original.encode_restored(self.id, policy, &restore::segments(&self.rows, self.id));
+        let bytes = original.encode_restored(self.id, policy, &restore::segments(&self.rows, self.id));
         let invalid = || Error::Damaged(vec![format!("the metadata of topic {} is inconsistent", self.name)]);
         let mut export = Export::decode(bytes).map_err(|_| invalid())?;
         let now = crate::wall_time(std::time::SystemTime::now());
@@ -202,7 +208,7 @@ impl Plan {
         if let Some(commits) = &self.commits {
             export.set_commits(commits.iter().copied());
         }
-        Ok(export.encode())
+        Ok(export)
     }
 
     /// Fails if a running Kafka consumer would take the restored topic for the one that it has read.
@@ -218,13 +224,21 @@ impl Plan {
         }
     }
 
-    pub(super) async fn publish(&self, cluster: &Cluster) -> Result<()> {
+    /// `bytes_max` is what fits in one request.
+    pub(super) async fn publish(&self, cluster: &Cluster, bytes_max: usize) -> Result<()> {
         let row = self.original.topic().1;
-        let publish = Request::Publish { topic: row.name.to_string().into(), export: self.export()? };
-        match cluster.call(wire::Request::Backup(publish)).await {
+        let steps = publishing_steps(self.restored(&self.original)?, bytes_max);
+        // A reshard or another restore can displace the staged pages, so every attempt sends them all.
+        let attempt = async || {
+            for step in &steps {
+                cluster.client.call(wire::Request::Backup(step.clone())).await?;
+            }
+            Result::Ok(())
+        };
+        match retry(attempt).await {
             // An attempt whose reply was lost may have succeeded. A trashed topic has no other conflict.
             Err(error) if error.is(Reason::AlreadyExists) => {}
-            result => return result.map(drop),
+            result => return result,
         }
         if row.is_trashed() && !self.undeletes
             || cluster.export(&self.name).await?.is_some_and(|found| found.topic().0 == self.id)
@@ -237,4 +251,24 @@ impl Plan {
     pub(super) fn name_taken(&self) -> Error {
         Error::Target(format!("topic {} was created during the restore", self.name))
     }
+}
+
+/// The producer snapshots go ahead in pages, unless they are small.
+fn publishing_steps(export: Export, bytes_max: usize) -> Vec<Request> {
+    let (topic_id, row) = export.topic();
+    let topic = Bytes::from(row.name.to_string());
+    let bytes_max = bytes_max.saturating_sub(topic.len());
+    if export.producer_bytes() <= ProducerPage::BYTES {
+        let whole = export.encode();
+        if whole.len() <= bytes_max {
+            return vec![Request::Publish { topic, export: whole, pages: 0 }];
+        }
+    }
+    let mut steps = Vec::new();
+    for (index, page) in (0..).zip(export.producer_pages(ProducerPage::BYTES.min(bytes_max / 2))) {
+        steps.push(Request::StageProducers { topic: topic.clone(), topic_id, index, page: page.to_bytes() });
+    }
+    let pages = steps.len() as u32;
+    steps.push(Request::Publish { topic, export: export.without_producers().encode(), pages });
+    steps
 }

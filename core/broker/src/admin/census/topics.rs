@@ -269,7 +269,8 @@ impl Question for ExportTopic {
         _budget: &mut usize,
         found: &mut Self::Answer,
     ) -> bool {
-        *found = ctx.meta.vnode_state(vnode).export_for_backup(self.topic).map(|export| export.encode());
+        *found =
+            ctx.meta.vnode_state(vnode).export(self.topic).map(|export| export.without_producers().encode());
         true
     }
 

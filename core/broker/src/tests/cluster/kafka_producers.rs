@@ -1,7 +1,7 @@
 //! A range remembers its Kafka producers whatever becomes of their records, and keeps those of each user apart.
 
 use ::kafka::batch::{self, Codec, NATIVE_BYTES_MAX};
-use metadata::vnode::{Export, Vnode};
+use metadata::vnode::{Export, ProducerPage, Vnode};
 use types::{Offset, limits};
 use wire::backup;
 
@@ -243,13 +243,11 @@ fn retry_fails_while_the_tail_is_unreadable() {
     assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
 }
 
-/// Another broker, which has restored the first `segments`, with at most `bytes_max` of producer snapshots.
-fn restored(original: &mut TestBroker, segments: usize, bytes_max: usize) -> TestBroker {
+/// Another broker, which has restored the first `segments`, and their producers in pages of `page_bytes`.
+fn restored(original: &mut TestBroker, export: &Export, segments: usize, page_bytes: usize) -> TestBroker {
     let topic = original.root_range().topic;
-    let export = state(original).export_with_producers(topic, bytes_max).unwrap();
     let rows = export.segments().take(segments).map(|(id, row)| (id, row.clone())).collect();
     let export = Export::decode(export.encode_restored(topic, None, &rows)).unwrap();
-    assert!(export.ranges().all(|(_, range)| range.producer_rows().byte_size() <= bytes_max));
     let mut broker = TestBroker::with(|config| config.orphans = crate::OrphanPolicy::Known);
     let node = broker.config.node;
     for (segment, row) in export.segments() {
@@ -264,8 +262,53 @@ fn restored(original: &mut TestBroker, segments: usize, bytes_max: usize) -> Tes
             assert!(matches!(reply, Reply::Ok(_)), "{reply:?}");
         }
     }
-    broker.apply_command(&Command::RestoreTopic(Box::new(export)));
+    let publish = wire::Request::Backup(backup::Request::Publish {
+        topic: "t".into(),
+        export: export.clone().without_producers().encode(),
+        pages: export.producer_pages(page_bytes).count() as u32,
+    });
+    for (index, page) in (0..).zip(export.producer_pages(page_bytes)) {
+        assert_eq!(broker.call(publish.clone()), Reply::Failed(Reason::Unavailable), "a page is missing");
+        assert_eq!(broker.call(stage(topic, index, &page)), Reply::DONE);
+    }
+    assert_eq!(broker.call(publish), Reply::DONE);
     broker
+}
+
+fn stage(topic_id: types::TopicId, index: u32, page: &ProducerPage) -> wire::Request {
+    let page = types::Codec::to_bytes(page);
+    wire::Request::Backup(backup::Request::StageProducers { topic: "t".into(), topic_id, index, page })
+}
+
+#[test]
+fn pages_that_are_read_after_the_cut_add_no_later_batch() {
+    let mut original = TestBroker::with_topic();
+    let topic = original.root_range().topic;
+    assert_eq!(offset(original.call(from(1, 0))), Ok(0));
+    roll(&mut original);
+    let mut export = state(&original).export(topic).unwrap().without_producers();
+    assert_eq!(offset(original.call(from(1, 1))), Ok(1));
+    assert_eq!(offset(original.call(from(2, 0))), Ok(2));
+    roll(&mut original);
+    let page = state(&original).producer_page(topic, None, 1000);
+    export.add_producers(&page).unwrap();
+    assert!(export.add_producers(&page).is_err(), "its keys do not ascend");
+    let mut broker = restored(&mut original, &export, 1, 1000);
+    let offsets = [from(2, 0), from(1, 0), from(1, 1)].map(|request| offset(broker.call(request)));
+    assert_eq!(offsets, [1, 0, 2].map(Ok));
+}
+
+#[test]
+fn staged_pages_outlast_a_snapshot_and_give_way_to_a_later_restore() {
+    let mut broker = TestBroker::with(|config| config.orphans = crate::OrphanPolicy::Known);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    let page = ProducerPage::default();
+    for topic in [7, 8] {
+        assert_eq!(broker.call(stage(types::TopicId(topic), 0, &page)), Reply::DONE);
+    }
+    assert_eq!(&Vnode::decode_snapshot(state(&broker).encode_snapshot()).unwrap(), state(&broker));
+    assert_eq!(broker.call(stage(types::TopicId(7), 1, &page)), Reply::Failed(Reason::Unavailable));
+    assert_eq!(broker.call(stage(types::TopicId(8), 1, &page)), Reply::DONE);
 }
 
 #[test]
@@ -276,11 +319,12 @@ fn restored_topic_recognizes_exactly_the_batches_within_its_cut() {
         assert!(offset(original.call(request.clone())).is_ok());
         roll(&mut original);
     }
-    for (segments, bytes_max) in [(4, 1000), (3, 1000), (4, 100), (3, 100), (4, 0)] {
+    let export = state(&original).export(original.root_range().topic).unwrap();
+    for (segments, page_bytes) in [(4, 1000), (3, 1000), (4, 100), (3, 100), (4, 0)] {
         for wait in [Duration::ZERO, PASS] {
-            let mut broker = restored(&mut original, segments, bytes_max);
+            let mut broker = restored(&mut original, &export, segments, page_bytes);
             broker.advance(wait);
-            let case = format!("{segments} segments, {bytes_max} bytes, after {wait:?}");
+            let case = format!("{segments} segments, pages of {page_bytes} bytes, after {wait:?}");
             assert_eq!(offset(broker.call(from(9, 0))), Ok(segments as u64), "{case}");
             let last = if segments == 4 { 3 } else { 4 };
             let offsets = requests.clone().map(|request| offset(broker.call(request)));

@@ -264,8 +264,12 @@ fn of_backup(step: &backup::Request) -> Needs<'_> {
     let of_segment = |segment: SegmentId| Needs { topic: Topic::Id(segment.range.topic), ..any };
     match step {
         Step::Topics => any.vnode(Vnode::AllLoaded),
-        Step::Export { topic } => Needs { topic: Topic::Name(topic), ..any }.fresh(Metadata::Topic),
-        Step::Publish { topic, .. } => Needs { topic: Topic::Name(topic), ..any }.vnode(Vnode::AllLoaded),
+        Step::Export { topic } | Step::Producers { topic, .. } => {
+            Needs { topic: Topic::Name(topic), ..any }.fresh(Metadata::Topic)
+        }
+        Step::Publish { topic, .. } | Step::StageProducers { topic, .. } => {
+            Needs { topic: Topic::Name(topic), ..any }.vnode(Vnode::AllLoaded)
+        }
         Step::Read { segment, .. } => of_segment(*segment).fresh(Metadata::UnknownSegment(*segment)),
         Step::GapEnd { segment, .. } => of_segment(*segment).fresh(Metadata::SegmentCopies(*segment)),
         Step::Place { segment, .. } | Step::Stage { segment, .. } => {

@@ -242,6 +242,12 @@ fn other_commands() -> Vec<Command> {
         Command::RestoreTopic(Box::new(sample_export())),
         Command::StageTopic { lease, part: PartId { topic, index: 6 }, bytes: "part".into() },
         Command::InsertStaged { lease, topic, name: TopicName::new(b"t").unwrap(), parts: 7 },
+        Command::StageProducers {
+            name: TopicName::new(b"t").unwrap(),
+            part: PartId { topic, index: 6 },
+            page: "page".into(),
+        },
+        Command::RestoreStaged { pages: 7, export: Box::new(sample_export()) },
         Command::RecordDoubt(Doubt {
             segment,
             end: Offset(9),

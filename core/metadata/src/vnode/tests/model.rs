@@ -184,6 +184,8 @@ impl Model {
             | Command::Testify { .. }
             | Command::SummarizeSegment { .. }
             | Command::StageTopic { .. }
+            | Command::StageProducers { .. }
+            | Command::RestoreStaged { .. }
             | Command::InsertStaged { .. }
             | Command::BeginRound { .. }
             | Command::AttachRemote(_)

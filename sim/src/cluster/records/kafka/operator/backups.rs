@@ -5,7 +5,7 @@
 
 use broker::Reply;
 use rand::Rng;
-use types::{RangeId, RangeSeq};
+use types::{Codec as _, RangeId, RangeSeq, TopicId};
 use wire::Payload;
 use wire::backup::{Request, Response, Write};
 
@@ -23,7 +23,7 @@ impl World {
             let Reply::Ok(Payload::Backup(response)) = reply else { return Ok(()) };
             let next = match response {
                 Response::Export(export) if world.chance(0.5) => {
-                    Request::Publish { topic: bytes(&topic_name(to.topic)), export: export.clone() }
+                    Request::Publish { topic: bytes(&topic_name(to.topic)), export: export.clone(), pages: 0 }
                 }
                 Response::Export(export) => Request::PreviewExpiry {
                     export: export.clone(),
@@ -50,12 +50,17 @@ impl World {
             Request::PauseCommits { failures: 0 },
             Request::FindKafkaReader { topic: topic.clone() },
             Request::CheckRoom { topics: 1, ranges: 2 },
-            Request::Export { topic },
+            Request::Export { topic: topic.clone() },
         ];
         let seq = RangeSeq(self.pick_range(to));
         let Some(stored) = &state(self).model.topics[to.topic].stored else { return requests };
         let range = RangeId { topic: stored.id, seq };
         requests.push(Request::PauseCompaction { range });
+        // A restore that is abandoned after its first page.
+        let page = stored.vnode.producer_page(stored.id, None, 100).to_bytes();
+        let unused = TopicId(!stored.id.0);
+        requests.push(Request::StageProducers { topic: topic.clone(), topic_id: unused, index: 0, page });
+        requests.push(Request::Producers { topic, topic_id: stored.id, after: None });
         let Some((segment, row)) = stored.vnode.segments_of(range).next() else { return requests };
         let write = Write::Seal { end: row.start, at: row.opened_at };
         requests.extend([
