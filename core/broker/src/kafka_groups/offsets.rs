@@ -50,6 +50,9 @@ pub(crate) const COMMIT_METADATA_BYTES_MAX: usize = 1024 * 1024;
 /// Each expired group is a proposal.
 const EXPIRY_CHECKS_PER_STEP: usize = 16;
 
+const NO_MEMBER: &str = "This elastic topic has split, so a transaction can commit its offsets only for a member of \
+    the group. Use `subscribe`, and pass the consumer's group metadata to `sendOffsetsToTransaction`.";
+
 #[derive(Debug)]
 pub(super) struct Commits {
     last_sequence: u64,
@@ -128,16 +131,18 @@ impl KafkaGroups {
         if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > COMMIT_METADATA_BYTES_MAX {
             return Err(GroupError::CommitTooLarge);
         }
-        let ticket = self.begin_commit(ctx, session, group, by, name)?;
         let is_from_member = by.generation >= 0;
+        if by.transaction.is_some() && !is_from_member {
+            self.check_never_split(ctx, session, name)?;
+        }
+        let ticket = self.begin_commit(ctx, session, group, by, name)?;
         if by.transaction.is_some() && is_from_member && self.evict_if_split(ctx, group, name) {
             self.end_commit(ctx, &ticket);
             return Err(GroupError::UnknownMember);
         }
         let partitions_seen = match by.transaction {
             None => self.groups[group].splits.fewest_partitions(name),
-            Some(_) if is_from_member => partitions,
-            Some(_) => 0,
+            Some(_) => partitions,
         };
         let question = by.transaction.map(|InTransaction { id, producer, may_add }| {
             let write = Some(Write { epoch: producer.epoch, user: session.user.clone(), may_add, id });
@@ -162,6 +167,35 @@ impl KafkaGroups {
             offsets.into_iter().map(|(at, offset)| (at, Some(offset))),
         );
         Ok(())
+    }
+
+    /// Nothing shows whether a consumer that is no member has read across a split, or can make it read again.
+    fn check_never_split(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        name: &TopicName,
+    ) -> Result<(), GroupError> {
+        if !ctx.meta.resolve_for_kafka(name).is_ok_and(|topic| topic.has_split_beyond(0)) {
+            return Ok(());
+        }
+        if self.may_log_refusal(ctx) {
+            let topic = name.to_string();
+            ctx.log(LogEvent::ElasticTopicRefused {
+                topic,
+                user: session.user.to_string(),
+                reason: NO_MEMBER,
+            });
+        }
+        Err(GroupError::Transaction(transactions::Error::NotWritable))
+    }
+
+    fn may_log_refusal(&mut self, ctx: &Context) -> bool {
+        let is_due = self.stale_logged_at.is_none_or(|at| ctx.rt.now.since(at) >= REFUSAL_LOG_INTERVAL);
+        if is_due {
+            self.stale_logged_at = Some(ctx.rt.now);
+        }
+        is_due
     }
 
     /// Removes the members that may have read a pinned topic before its last split, and returns whether it did.
@@ -232,8 +266,7 @@ impl KafkaGroups {
         if !is_stale {
             return Ok(());
         }
-        if self.stale_logged_at.is_none_or(|at| ctx.rt.now.since(at) >= REFUSAL_LOG_INTERVAL) {
-            self.stale_logged_at = Some(ctx.rt.now);
+        if self.may_log_refusal(ctx) {
             let change = Box::new(Change::StaleCommit { topic: name.clone() });
             ctx.log(LogEvent::KafkaGroup { group: group.clone(), change });
         }

@@ -290,8 +290,7 @@ impl Vnode {
         let tables = self.writable_tables(topic)?;
         let row = tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
         let deleted_at = row.offset_deletions.last(&group);
-        let seen = changes.partitions_seen.max(row.initial_splits.saturating_add(1));
-        let has_split = !row.is_fixed() && row.partition_count() > seen as usize;
+        let has_split = row.has_split_beyond(changes.partitions_seen);
         let mut is_partial = false;
         let old = tables.positions.get(topic, &group);
         let order = changes.order;

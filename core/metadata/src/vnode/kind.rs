@@ -73,6 +73,13 @@ impl Topic {
         !self.is_fixed() && self.pin.is_none() && self.life.accepts_appends()
     }
 
+    /// Whether splits since the topic's creation have given it more than `partitions`.
+    #[must_use]
+    pub fn has_split_beyond(&self, partitions: u32) -> bool {
+        let seen = partitions.max(self.initial_splits.saturating_add(1));
+        !self.is_fixed() && self.partition_count() > seen as usize
+    }
+
     /// The number of key positions, from 0, that the topic's ranges cover.
     #[must_use]
     pub fn covered_size(&self) -> u64 {

@@ -20,7 +20,10 @@ fn topic() -> TopicName {
 
 /// Native requests ask the Kafka coordinator only if some node has the port.
 pub(super) fn cluster_with_kafka_port() -> Cluster {
-    let mut cluster = cluster_with_outsider();
+    with_kafka_port(cluster_with_outsider())
+}
+
+fn with_kafka_port(mut cluster: Cluster) -> Cluster {
     let ctx = &mut cluster.nodes[0].node.ctx;
     ctx.rt.config.kafka.address = Some("n0:9092".into());
     ctx.emit(crate::runtime::InternalEvent::ClusterChanged);
@@ -56,7 +59,11 @@ pub(super) fn commit_offset(cluster: &mut Cluster, group: &str, offset: i64) -> 
 
 /// Returns the leader of the topic's vnode, and a group at offset 1 that another node coordinates.
 pub(super) fn cluster_with_remote_coordinator() -> (Cluster, usize, String) {
-    let mut cluster = cluster_with_kafka_port();
+    with_remote_coordinator(cluster_with_outsider())
+}
+
+pub(super) fn with_remote_coordinator(cluster: Cluster) -> (Cluster, usize, String) {
+    let mut cluster = with_kafka_port(cluster);
     cluster.reshard(4);
     cluster.advance(Duration::from_secs(5));
     let leader = cluster.leader(cluster.nodes[0].node.ctx.meta.vnode_for_name(&topic())).unwrap();

@@ -11,7 +11,10 @@ pub(super) const OUTSIDER: usize = 3;
 
 /// Three members with 40 records in `t`, and [`OUTSIDER`].
 pub(super) fn cluster_with_outsider() -> Cluster {
-    let mut cluster = cluster_with_four_ranges(InMemory);
+    with_records_and_outsider(cluster_with_four_ranges(InMemory))
+}
+
+pub(super) fn with_records_and_outsider(mut cluster: Cluster) -> Cluster {
     produce_numbered(&mut cluster, 0, 0..40);
     cluster.join();
     cluster.wait_until("the new node is ready with a partial state", |cluster| {

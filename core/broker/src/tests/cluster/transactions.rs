@@ -4,7 +4,8 @@ use peer::Message;
 use types::GroupName;
 
 use super::kafka_groups::{self, group_name};
-use super::kafka_offsets::cluster_with_remote_coordinator;
+use super::kafka_offsets::with_remote_coordinator;
+use super::remote_positions::with_records_and_outsider;
 use super::*;
 use crate::api::kafka::Exchange;
 use crate::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply};
@@ -99,7 +100,17 @@ impl Client {
 
 impl Fixture {
     fn new() -> (Self, Producer) {
-        let (cluster, leader, group) = cluster_with_remote_coordinator();
+        // The offsets come from no member, which a topic that has split would refuse.
+        let mut cluster = Cluster::with_nodes_on(InMemory, 3);
+        let create = wire::Request::CreateTopicWith {
+            topic: name("t"),
+            keyspace_bits: 16,
+            ranges: 4,
+            settings: Default::default(),
+        };
+        assert_eq!(cluster.call(0, create), Reply::DONE);
+        cluster.advance(Duration::from_secs(15));
+        let (cluster, leader, group) = with_remote_coordinator(with_records_and_outsider(cluster));
         let mut ids = (0..100).map(|it| group_name(&format!("x{it}")));
         let id = ids.find(|id| coordinator(&cluster, id) != leader).unwrap();
         let mut it = Self { cluster, leader, group, id };

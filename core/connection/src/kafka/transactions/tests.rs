@@ -348,3 +348,18 @@ fn a_reset_of_one_partition_drops_only_its_own_pending_offset() {
         assert_eq!(it.offsets(true), expected);
     }
 }
+
+#[test]
+fn offsets_without_a_member_are_refused_once_their_topic_has_split() {
+    let pin = |pinned| wire::Request::PinTopic { topic: t(), pinned };
+    let forced = vec![pin(true), wire::Request::ForceSplitRange { topic: t(), range: 0 }];
+    let unpinned = vec![wire::Request::SplitRange { topic: t(), range: 0 }, pin(true)];
+    let refused = Some(ErrorCode::InvalidTopicException);
+    for (requests, expected) in [(vec![pin(true)], None), (forced, refused), (unpinned, refused)] {
+        let mut it = Fixture::elastic();
+        for request in requests {
+            assert!(matches!(it.broker.native(request), broker::Reply::Ok(_)));
+        }
+        assert_eq!(it.send_offset(5, -1), expected);
+    }
+}
