@@ -110,6 +110,7 @@ pub fn next_step<'a>(
     };
     let next = install_fence_token(&transfer, fence, donor, recipient)
         .or_else(|| carry_round(&transfer, donor, recipient))
+        .or_else(|| carry_names(&transfer, donor, recipient))
         .or_else(|| finish(&transfer, fence, direction, topology.version, donor, recipient))
         .or_else(|| narrow_ownership(&transfer, fence, donor, recipient))
         .or_else(|| fence_topics(&transfer, fence, donor))
@@ -227,6 +228,15 @@ fn install_fence_token(
 fn carry_round(transfer: &Transfer, donor: &Vnode, recipient: &Vnode) -> Option<NextStep> {
     let begin = Command::BeginRound { round: donor.round() };
     (recipient.round() < donor.round()).then(|| propose(transfer.recipient, vec![begin]))
+}
+
+/// Tells the recipient the epochs of the purged topics, once the donor can purge no more of them.
+fn carry_names(transfer: &Transfer, donor: &Vnode, recipient: &Vnode) -> Option<NextStep> {
+    if !transfer.has_ownership(donor, transfer.donor_narrowed) {
+        return None;
+    }
+    let names = donor.used_names_for(recipient, transfer.token_range)?;
+    Some(propose(transfer.recipient, vec![Command::InheritNames(names)]))
 }
 
 /// Once all topics have moved: unfences them, assigns the token range to the recipient and finishes the

@@ -41,6 +41,8 @@ struct World {
     last_topic_id: u128,
     /// The topics that clients know to exist, with their number of active ranges.
     topics: SortedMap<&'static str, (TopicId, usize)>,
+    /// How many topics have had each name.
+    creations: SortedMap<&'static str, u32>,
     history: Vec<Proposal>,
     /// The change that each fence token was used for. As in the broker, a holder uses it for no other.
     changes: SortedMap<FenceToken, u64>,
@@ -68,6 +70,7 @@ impl World {
             holder_index: 0,
             last_topic_id: 0,
             topics: SortedMap::new(),
+            creations: SortedMap::new(),
             history: Vec::new(),
             changes: SortedMap::new(),
         };
@@ -218,6 +221,10 @@ impl World {
         let reply = apply(self.owner(name), &command);
         if let Reply::TopicCreated { .. } = reply {
             assert!(self.topics.insert(name, (id, 1)).is_none());
+            let epoch = self.owner(name).stored(id).unwrap().name_epoch;
+            let creations = self.creations.entry(name).or_default();
+            assert_eq!(epoch, *creations, "the name epoch of {name}");
+            *creations += 1;
         } else if let Reply::TopicDeleted { .. } = reply {
             assert!(self.topics.remove(name).is_some());
         } else if let Reply::RangeSplit { .. } = reply {

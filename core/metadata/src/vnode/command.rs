@@ -160,6 +160,8 @@ pub enum Command {
     StageProducers { name: types::TopicName, part: super::PartId, page: Bytes } = 145,
     /// Like `RestoreTopic`, for an export whose producers are in this many staged pages.
     RestoreStaged { pages: u32, export: Box<Export> } = 146,
+    /// Adds the epochs of names that were used in another vnode. Idempotent.
+    InheritNames(super::UsedNames) = 147,
     /// Sets the token range that the vnode owns.
     SetOwnership(SetOwnership) = 17,
     /// Raises the effective version; a lower one changes nothing.

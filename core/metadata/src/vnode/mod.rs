@@ -109,6 +109,7 @@ pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use life::{Former, Life, LifeProgress};
 pub use live::{Absent, Live};
 pub use migration::{Export, Migration, MigrationId, PartId};
+pub use name_epoch::UsedNames;
 pub use overview::TopicOverview;
 pub use ownership::{Ownership, SetOwnership};
 pub use partial::Audience;
@@ -170,6 +171,7 @@ pub struct Vnode {
     tables: tables::Tables,
     /// The most recently deleted topics.
     tombstones: SortedMap<TopicId, Tombstone>,
+    used_names: UsedNames,
     /// See [`Vnode::policy_epoch`].
     policy_epoch: u64,
     /// See [`Vnode::round`].
@@ -192,6 +194,7 @@ impl Vnode {
             staged_producers: SortedMap::new(),
             tables: tables::Tables::default(),
             tombstones: SortedMap::new(),
+            used_names: UsedNames::default(),
             policy_epoch: 0,
             round: 0,
         }
@@ -233,9 +236,10 @@ impl Vnode {
         }
         self.applied = index;
         let name_taker = command.as_ref().ok().and_then(Command::name_taker);
+        let was_trashed = name_taker.is_some_and(|topic| self.is_trashed(topic));
         let result = command.and_then(|command| self.execute_within(command, ceiling));
         if let (Ok(_), Some(topic)) = (&result, name_taker) {
-            self.on_name_taken(topic);
+            self.on_name_taken(topic, was_trashed);
         }
         result.unwrap_or_else(Reply::Refused)
     }
@@ -267,8 +271,7 @@ impl Vnode {
         let reply = self.writable_tables(topic)?.delete_topic(topic)?;
         self.tombstones.insert(topic, tombstone);
         if self.tombstones.len() > TOMBSTONES_MAX {
-            let oldest = self.tombstones.values().map(|tombstone| tombstone.index).min();
-            self.tombstones.retain(|_, tombstone| Some(tombstone.index) != oldest);
+            self.drop_oldest_tombstone();
         }
         Ok(reply)
     }
@@ -406,6 +409,7 @@ impl Vnode {
             Command::RestoreTopic(export) => self.restore_topic(*export),
             Command::StageProducers { name, part, page } => self.stage_producers(&name, part, &page),
             Command::RestoreStaged { pages, export } => self.restore_staged(*export, pages),
+            Command::InheritNames(names) => Ok(self.inherit_names(names)),
             Command::SetOwnership(set) => self.set_ownership(set),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);

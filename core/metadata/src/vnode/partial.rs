@@ -10,7 +10,7 @@ use types::{NodeId, RaftIndex, TopicId, TopicName};
 
 use super::command::Kind;
 use super::tables::Tables;
-use super::{Command, Scope, TOMBSTONES_MAX, Vnode};
+use super::{Command, Scope, TOMBSTONES_MAX, UsedNames, Vnode};
 use crate::machine::Envelope;
 
 /// The partial states that need an entry.
@@ -40,6 +40,7 @@ impl Vnode {
             migrating: SortedMap::new(),
             tables: Tables::default(),
             tombstones: SortedMap::new(),
+            used_names: UsedNames::default(),
             ..*self
         };
         for topic in topics {

@@ -74,6 +74,7 @@ pub enum Reply {
     TopicExtracted(Option<Box<Export>>),
     TopicInserted,
     PartStaged,
+    NamesInherited,
     OwnershipSet,
     /// The effective version now.
     Upgraded(Version),

@@ -113,6 +113,7 @@ impl Command {
             Self::PoliciesChanged
             | Self::StageTopic { .. }
             | Self::BeginRound { .. }
+            | Self::InheritNames(_)
             | Self::SetOwnership(_)
             | Self::Upgrade { .. } => Scope::Vnode,
         }

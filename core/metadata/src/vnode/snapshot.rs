@@ -23,6 +23,7 @@ const TOMBSTONES: u16 = 3;
 const COUNTERS: u16 = 4;
 const STAGED: u16 = 5;
 const STAGED_PRODUCERS: u16 = 6;
+const USED_NAMES: u16 = 7;
 
 impl Vnode {
     /// The canonical encoding of the state.
@@ -35,6 +36,7 @@ impl Vnode {
         put_section(&mut out, COUNTERS, |out| (self.policy_epoch, self.round).encode_to(out));
         put_unless_empty(&mut out, STAGED, &self.staged);
         put_unless_empty(&mut out, STAGED_PRODUCERS, &self.staged_producers);
+        put_unless_empty(&mut out, USED_NAMES, &self.used_names);
         self.tables.encode(&mut out);
         end_sections(out)
     }
@@ -43,7 +45,7 @@ impl Vnode {
     #[must_use]
     pub fn capped_lists(&self) -> Vec<CappedList> {
         let entries = self.tombstones.len();
-        let bytes = self.tombstones.encoded_len();
+        let bytes = self.tombstones.encoded_len() + self.used_names.by_hash.len() * size_of::<(u32, u32)>();
         let mut lists =
             vec![CappedList { name: "deleted_topics", entries, entries_max: TOMBSTONES_MAX, bytes }];
         for (_, topic) in self.tables.topics.iter() {
@@ -62,8 +64,7 @@ impl Vnode {
     pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let Header { version, applied } = Header::decode(&mut reader, MAGIC, supported)?;
-        let is_known =
-            |number| (OWNERSHIP..=STAGED_PRODUCERS).contains(&number) || Tables::has_section(number);
+        let is_known = |number| (OWNERSHIP..=USED_NAMES).contains(&number) || Tables::has_section(number);
         let sections = Sections::split(reader, is_known)?;
         let mut state = Self::empty_at(version, applied);
         (state.ring_view, state.lease) = sections.read(OWNERSHIP)?;
@@ -72,6 +73,7 @@ impl Vnode {
         (state.policy_epoch, state.round) = sections.read(COUNTERS)?;
         state.staged = read_or_empty(&sections, STAGED)?;
         state.staged_producers = read_or_empty(&sections, STAGED_PRODUCERS)?;
+        state.used_names = read_or_empty(&sections, USED_NAMES)?;
         state.tables = Tables::decode(&sections)?;
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));

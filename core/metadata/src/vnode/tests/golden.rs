@@ -248,6 +248,7 @@ fn other_commands() -> Vec<Command> {
             page: "page".into(),
         },
         Command::RestoreStaged { pages: 7, export: Box::new(sample_export()) },
+        Command::InheritNames(crate::vnode::UsedNames { by_hash: [(6, 7)].into(), floor: 3 }),
         Command::RecordDoubt(Doubt {
             segment,
             end: Offset(9),

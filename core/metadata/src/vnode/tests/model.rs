@@ -188,6 +188,7 @@ impl Model {
             | Command::RestoreStaged { .. }
             | Command::InsertStaged { .. }
             | Command::BeginRound { .. }
+            | Command::InheritNames(_)
             | Command::AttachRemote(_)
             | Command::EvictSegments { .. }
             | Command::OpenCoordinator(_)

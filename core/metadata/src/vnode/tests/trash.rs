@@ -165,3 +165,24 @@ fn every_command_that_passes_a_name_on_raises_its_epoch() {
     run_all(&mut vnode, &[UNDELETE, create("unrelated", TopicId(0x1dd), 4)]);
     assert_eq!([epoch(&vnode, TOPIC), epoch(&vnode, TopicId(0x1dd))], [3, 0]);
 }
+
+#[test]
+fn name_keeps_its_epoch_when_its_tombstone_is_gone() {
+    let epoch = |vnode: &Vnode, topic: TopicId| vnode.stored(topic).unwrap().name_epoch;
+    for (purged, undeleted_epoch, recreated_epoch) in [("orders", 2, 2), ("other", 0, 1)] {
+        for is_folded in [false, true] {
+            let mut vnode = vnode();
+            run_all(&mut vnode, &[BEGIN, ENTER, create(purged, OTHER, 4)]);
+            delete_topic(&mut vnode, OTHER);
+            vnode.drop_oldest_tombstone();
+            if is_folded {
+                vnode.fold_used_names();
+            }
+            let mut undeleted = vnode.clone();
+            run_all(&mut undeleted, &[FORCE]);
+            assert_eq!(epoch(&undeleted, TOPIC), undeleted_epoch);
+            run_all(&mut vnode, &[create(purged, TopicId(0x1dd), 4)]);
+            assert_eq!(epoch(&vnode, TopicId(0x1dd)), recreated_epoch);
+        }
+    }
+}
