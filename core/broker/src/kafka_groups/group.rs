@@ -52,21 +52,28 @@ pub(crate) struct Group {
 pub(super) struct UsedTopics {
     pub(super) names: SortedSet<TopicName>,
     bytes: u32,
+    /// Whether another one has not fitted.
+    is_incomplete: bool,
 }
 
 impl UsedTopics {
-    /// Adds those that fit in `room` bytes. Returns whether any is new.
+    /// Adds those that fit in `room` bytes. Returns whether anything has changed.
     pub(super) fn add<'a>(&mut self, topics: impl IntoIterator<Item = &'a TopicName>, room: usize) -> bool {
         let before = self.bytes();
+        let was_incomplete = self.is_incomplete;
         for topic in topics {
+            if self.names.contains(topic) {
+                continue;
+            }
             let after = self.bytes() + USED_TOPIC_BYTES + topic.as_str().len();
             if self.names.len() >= USED_TOPICS_MAX || after - before > room {
+                self.is_incomplete = true;
                 break;
-            } else if self.names.insert(topic.clone()) {
-                self.bytes = after as u32;
             }
+            self.names.insert(topic.clone());
+            self.bytes = after as u32;
         }
-        self.bytes() > before
+        self.bytes() > before || self.is_incomplete != was_incomplete
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -162,7 +169,11 @@ impl Group {
     }
 
     pub(crate) fn describe(&self) -> Description {
-        Description { used_topics: self.used.names.clone(), ..self.machine.describe() }
+        Description {
+            used_topics: self.used.names.clone(),
+            has_used_others: self.used.is_incomplete,
+            ..self.machine.describe()
+        }
     }
 
     pub(super) fn mark_changed(&mut self, now: WallTime) {

@@ -7,7 +7,10 @@ mod native_groups;
 mod tests;
 
 use futures_util::future::join_all;
-use interface::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply, GroupRequest, Request};
+use interface::api::kafka::admin;
+use interface::api::kafka::groups::{
+    Committer, Description, GroupError, GroupOp, GroupReply, GroupRequest, Request,
+};
 use interface::api::kafka::offsets::CommittedOffset;
 use kafka::messages::delete_groups_response::DeletableGroupResult;
 use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
@@ -213,14 +216,9 @@ pub(super) async fn delete_groups(cx: &Call, request: DeleteGroupsRequest) -> De
 /// Deletes the group on each of its topics as a native client would, and then at the coordinator. A retry
 /// finishes a deletion that has failed halfway.
 async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
-    let used = check_deletion(cx, group, None).await?;
+    let description = check_deletion(cx, group, None).await?;
     // A first commit that is still in flight has no row yet, so the search below would miss its topic.
-    let fence = |topic| GroupOp::DeleteOffsets { topic, partitions: SortedSet::new() };
-    let fenced = join_all(used.iter().map(|topic| change(cx, group, topic.as_str(), fence))).await;
-    let retriable = [GroupError::NotCoordinator, GroupError::Unavailable];
-    if let Some(error) = retriable.into_iter().find(|it| fenced.contains(&Err(code(*it)))) {
-        return Err(error);
-    }
+    fence_commits(cx, group, description).await?;
     let fetched = fetch::read(cx, group, None).await?;
     // The topics that the user cannot see go first, so that a denial for them has deleted nothing.
     let hidden = Vec::from_iter(fetched.hidden);
@@ -244,20 +242,39 @@ async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
     if let GroupReply::Failed(error) = ask(cx, group, GroupOp::Delete).await { Err(error) } else { Ok(()) }
 }
 
+/// Has every topic that the group may have used refuse its earlier commits.
+async fn fence_commits(cx: &Call, group: &GroupId, description: Description) -> Result<(), GroupError> {
+    let mut used = description.used_topics;
+    if description.has_used_others {
+        let Ok(admin::Reply::AllTopics(all)) = cx.send(admin::Request::AllTopics).await else {
+            return Err(GroupError::Unavailable);
+        };
+        used.extend(all.iter().map(|visible| visible.topic.name.clone()));
+    }
+    let fence = |topic| GroupOp::DeleteOffsets { topic, partitions: SortedSet::new() };
+    for topics in Vec::from_iter(used).chunks(FAN_OUT) {
+        let fenced = join_all(topics.iter().map(|topic| change(cx, group, topic.as_str(), fence))).await;
+        let retriable = [GroupError::NotCoordinator, GroupError::Unavailable];
+        if let Some(error) = retriable.into_iter().find(|it| fenced.contains(&Err(code(*it)))) {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
 /// Fails unless the group exists, and is empty or has members of the `tolerated` protocol type.
-/// Returns the topics that it has used.
 async fn check_deletion(
     cx: &Call,
     group: &GroupId,
     tolerated: Option<&str>,
-) -> Result<SortedSet<TopicName>, GroupError> {
+) -> Result<Description, GroupError> {
     authorize(cx, Operation::Delete, group).await?;
     match native_groups::describe_group(cx, group).await {
         GroupReply::Failed(error) => Err(error),
         GroupReply::Described { description: it, .. }
             if it.members.is_empty() || tolerated == Some(&it.protocol_type) =>
         {
-            Ok(it.used_topics)
+            Ok(it)
         }
         _ => Err(GroupError::NonEmpty),
     }

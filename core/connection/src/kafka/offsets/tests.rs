@@ -253,7 +253,17 @@ fn deletion_covers_all_topics_and_groups_with_only_offsets_and_frees_the_name() 
 
 #[test]
 fn deletion_stores_a_fence_on_a_topic_whose_first_commit_may_be_in_flight() {
+    check_fence_after_commits_to(0);
+    check_fence_after_commits_to(128);
+}
+
+fn check_fence_after_commits_to(other_topics: usize) {
     let mut client = Client::start();
+    for number in 0..other_topics {
+        let topic = format!("other{number}");
+        client.broker.native(Native::CreateTopic { topic: name(&topic), keyspace_bits: 0 });
+        assert_eq!(client.commit("g", &topic, 1), 0);
+    }
     // The row is gone, as if the commit had not arrived yet.
     client.commit("g", "t", 1);
     client.broker.native(Native::DeleteGroup { topic: name("t"), group: name("g"), force: false });

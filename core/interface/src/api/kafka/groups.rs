@@ -324,6 +324,8 @@ pub struct Description {
     pub members: Vec<DescribedMember>,
     /// The topics that a commit may still reach. Not for the client, which may have no access to them.
     pub used_topics: SortedSet<TopicName>,
+    /// Whether `used_topics` has had no room for some.
+    pub has_used_others: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
