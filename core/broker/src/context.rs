@@ -1,9 +1,11 @@
 //! The three lowest layers, which every owner above them needs, bundled into one argument.
 
+use std::time::Duration;
+
 use metadata::{cluster, vnode};
 use peer::Message;
 use storage::store::{self, SegmentStore};
-use types::{NodeId, Offset, SegmentId, TopicId, VnodeId};
+use types::{NodeId, Offset, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::api::action::LogEvent;
 use crate::api::config::Config;
@@ -203,9 +205,16 @@ impl Context {
         self.rt.is_serving() && self.meta.is_topic_loaded(topic)
     }
 
-    /// Whether this node would know of a change of the cluster's settings, unless that was made a moment ago.
-    pub(crate) fn has_recent_settings(&self) -> bool {
-        self.raft.has_cluster_leader()
-            || self.barriers.cluster_metadata_age(self.rt.now) < self.rt.config.permissions_age_max
+    /// Whether `period`, which is a setting of the cluster, has certainly passed since `at`. The time for which this
+    /// node has been cut off does not count, because the others may have lengthened it.
+    pub(crate) fn has_period_passed(&self, at: WallTime, period: Duration) -> bool {
+        let unconfirmed = if self.raft.has_cluster_leader() {
+            Duration::ZERO
+        } else {
+            self.barriers.cluster_metadata_age(self.rt.now)
+        };
+        unconfirmed < self.rt.config.permissions_age_max
+            && self.rt.confirmed_age_ms(at).map(Duration::from_millis)
+                >= Some(period.saturating_add(unconfirmed))
     }
 }

@@ -145,12 +145,7 @@ fn schedule(ctx: &mut Context) {
 }
 
 fn expired(ctx: &Context) -> Vec<TopicId> {
-    // The other nodes may have lengthened the period.
-    if !ctx.has_recent_settings() {
-        return Vec::new();
-    }
-    let is_over =
-        |at| ctx.rt.confirmed_age_ms(at).map(Duration::from_millis) >= Some(ctx.rt.config.retention.trash);
+    let is_over = |at| ctx.has_period_passed(at, ctx.rt.config.retention.trash);
     let led = ctx.raft.led_groups().map(|vnode| ctx.meta.vnode_state(vnode));
     let over = led.flat_map(|state| state.trash().take_while(|(at, _)| is_over(*at)));
     over.map(|(_, topic)| topic).take(BATCH_MAX).collect()

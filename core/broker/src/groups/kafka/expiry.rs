@@ -81,11 +81,7 @@ fn expired_commit(ctx: &Context, key: &GroupKey) -> Option<WallTime> {
 /// Whether the retention time of groups has certainly passed since `at`. A node that is cut off
 /// would not learn of a longer one.
 pub(crate) fn has_expired(ctx: &Context, at: WallTime) -> bool {
-    ctx.has_recent_settings()
-        && ctx
-            .rt
-            .confirmed_age_ms(at)
-            .is_some_and(|age| Duration::from_millis(age) >= ctx.rt.config.kafka.group_retention)
+    ctx.has_period_passed(at, ctx.rt.config.kafka.group_retention)
 }
 
 /// The pause between two searches for expired groups.

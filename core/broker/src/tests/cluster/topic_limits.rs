@@ -138,7 +138,7 @@ fn sweep_that_cannot_confirm_the_defaults_expires_only_by_own_limits() {
 #[test]
 fn trash_does_not_expire_while_its_period_cannot_be_confirmed() {
     let cluster = &mut five_nodes(|_| {});
-    run(cluster, 0, [create("t"), set(ConfigScope::Cluster, "trash.retention.ms", "45000")]);
+    run(cluster, 0, [create("t"), set(ConfigScope::Cluster, "trash.retention.ms", "20000")]);
     let topic = cluster.nodes[0].root_range().topic;
     run(cluster, 0, [wire::Request::DeleteTopic { topic: name("t") }.into()]);
     let leader = cut_off_vnode(cluster, topic);
