@@ -16,9 +16,6 @@ BROKER = {
     "sasl.mechanism": "PLAIN",
     "sasl.username": "admin",
     "sasl.password": "admin123",
-    "socket.timeout.ms": 10_000,
-    "reconnect.backoff.max.ms": 2000,
-    "topic.metadata.refresh.interval.ms": 10_000,
 }
 CLASSIC = {"session.timeout.ms": 20_000}
 COOPERATIVE = CLASSIC | {"partition.assignment.strategy": "cooperative-sticky"}
@@ -49,10 +46,11 @@ def rounds(name, count, pause):
 
 def send(producer, topic, writer, count):
     records = call("send", topic, writer, count)
+    # Neither deduplication nor retention may depend on a record's own timestamp.
+    yesterday_ms = int(time.time() - 86_400) * 1000
     for key, number, is_tombstone in records:
-        producer.produce(
-            topic, None if is_tombstone else value(key, number), key, headers={"number": str(number)}
-        )
+        payload = None if is_tombstone else value(key, number)
+        producer.produce(topic, payload, key, headers={"number": str(number)}, timestamp=yesterday_ms)
     return records
 
 

@@ -103,10 +103,11 @@ const NODE_EVENTS: [&str; 16] = [
 const CLIENT_EVENTS: [&str; 4] =
     ["records aborted", "scans after a tombstone expired", "native groups deleted", "Kafka topics deleted"];
 /// Gauges that must return to zero once the clients and topics are gone.
-const LEFTOVERS: [&str; 6] = [
+const LEFTOVERS: [&str; 7] = [
     "malachi_store_replicas",
     "malachi_ranges",
     "malachi_producers",
+    "malachi_kafka_producers",
     "malachi_consumer_groups",
     "malachi_kafka_groups",
     "malachi_kafka_transactional_ids",
@@ -273,7 +274,7 @@ impl Soak {
         metadata::assert_equal(&self.rig.nodes);
         self.keep_data("data-after-load");
         for topic in self.rig.nodes[0].topics(&self.rig.runtime) {
-            self.command(&format!("topic delete {topic} --purge --force --yes"));
+            self.command(&format!("topic delete {topic} --purge --yes"));
         }
         self.wait("an empty bucket", |soak| {
             // The kept backups still have their metadata.

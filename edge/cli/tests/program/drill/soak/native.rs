@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::{Batch, Client, Error, Event, Header, Options, Producer, Record, StreamConsumer};
+use client::{Batch, Client, Error, Event, Header, LossCause, Options, Producer, Record, StreamConsumer};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -189,7 +189,15 @@ impl Worker {
 
     async fn read(&self, consumer: &mut StreamConsumer) -> Result<(), Error> {
         while let Some(event) = consumer.next().await {
-            let Event::Records(records) = event? else { continue };
+            let records = match event? {
+                Event::Records(records) => records,
+                // No fault destroys a majority, so even a report that skips no record is wrong.
+                Event::Lost(loss) if loss.cause == LossCause::Damage => {
+                    self.shared.lock().check(&self.name, Err(loss.to_string()));
+                    continue;
+                }
+                _ => continue,
+            };
             let mut checker = self.shared.lock();
             for record in records.iter() {
                 match decode(&record) {
