@@ -59,6 +59,32 @@ fn secured() -> Fixture {
         .with("MALACHI_KAFKA_SCRAM", "true")
 }
 
+/// Runs a check of `saved_data.py`, which starts its own broker, on each archive in `tests/saved`.
+fn open_saved(what: &str) {
+    let mut script = install::python();
+    script.args(["-I", &format!("{SOURCES}/saved_data.py"), what, env!("CARGO_BIN_EXE_malachi")]);
+    let output = script.args(ports::allocate::<3>().map(|port| port.to_string())).output().unwrap();
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
+#[test]
+#[ignore = "needs python"]
+fn saved_data_directory_opens_with_all_its_contents() {
+    open_saved("directory");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn saved_backup_restores_with_all_its_contents() {
+    open_saved("backup");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn saved_bucket_is_taken_over_with_all_its_contents() {
+    open_saved("bucket");
+}
+
 #[test]
 #[ignore = "needs kcat, python"]
 fn kcat_lists_writes_reads_and_resumes_as_a_group() {
