@@ -27,6 +27,9 @@ settings:
   log_format: json
   # Gives new nodes their share of the metadata. Records move in any case.
   auto_rebalance: true
+  # Users other than administrators need a grant for each topic, consumer group and transactional id.
+  acl_strict: true
+  group_acl_strict: true
 
 # More variables, volumes and mounts for the broker's container, as in a pod.
 extraEnv: []

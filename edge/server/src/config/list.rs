@@ -204,7 +204,7 @@ const USERS: &[Setting] = &[
     advanced("OIDC_ROLES", Pairs, "", "Role for each value of the role claim, as in `sre=admin,dev=viewer`. The highest applies.").needs("OIDC_CLIENT_ID"),
     advanced("OIDC_LOCAL_USERS", List, "", "Local users as whom single sign-on may log in, or `*` for all.").needs("OIDC_CLIENT_ID"),
     advanced("PERMISSIONS_MAX_AGE_MS", MILLIS_FROM_1, "30s", "A node that has not confirmed its users and grants with a majority for this long refuses new logins with `stale_permissions`. Open sessions continue."),
-    advanced("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group and a `transaction` grant for every transactional id, and not only for those that a grant reserves."),
+    basic("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group and a `transaction` grant for every transactional id, and not only for those that a grant reserves."),
     basic("ACL_STRICT", Bool, "false", "Requires an ACL grant for topic access, ignoring the global `produce` and `consume` permissions."),
 ];
 
