@@ -19,6 +19,7 @@ done
 bundle=/etc/ssl/certs/ca-certificates.crt
 install -D -m 644 "${CA_BUNDLE:-$bundle}" "$root$bundle"
 install -D -m 644 "$(dirname "$0")/../../LICENSE" "$root/usr/share/doc/malachi/LICENSE"
+install -m 644 "$(dirname "$0")/dev.toml" "$root/dev.toml"
 echo 'hosts: files dns' > "$root/etc/nsswitch.conf"
 echo 'malachi:x:10001:10001::/var/lib/malachi:/sbin/nologin' > "$root/etc/passwd"
 echo 'malachi:x:10001:' > "$root/etc/group"

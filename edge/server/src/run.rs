@@ -38,8 +38,8 @@ use crate::telemetry;
 use crate::tls::{self, Tls};
 use crate::traces::{self, Traces};
 
-const DEVELOPMENT_HINT: &str =
-    "\nTo try Malachi on this machine without any settings, run `malachi server --dev`.";
+const DEVELOPMENT_HINT: &str = "\nTo try Malachi on this machine without any settings, run `malachi server --dev`. \
+                                For the container image, see docs/operators/containers.md.";
 const RECOVER_HINT: &str = "run `malachi data recover --dry-run` to see what can be rebuilt";
 
 /// Options for [`run`].
