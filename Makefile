@@ -18,6 +18,9 @@ make fix            Apply clippy's fixes and format the code
 make docs           Build the searchable documentation site and check its links (needs mdbook and Python 3)
 make dist           Build a stripped binary and a separate symbols file
 make check-deploy   Run the image and the Helm chart (needs root, Podman and Kubernetes binaries): BINARY=path
+make check-kubelet  Restart the chart's pods under load, on a real kubelet (also needs containerd): BINARY=path
+make check-arm64    Cross-build, then produce, kill and read under qemu-user: BINARY=path ARM64_BINARY=path
+make check-move     Follow the upgrade guide from a broker before 0.4: OLD_BINARY=path BINARY=path
 make sim            Simulate every world, for about ten minutes: FROM=n
                     Or select a run: WORLD=name SEED=n SEEDS=n ARGS=...
 make mutants        Show that the simulator detects each bug in sim/mutants: ONLY=name,name
@@ -59,6 +62,7 @@ NAME = speed
 
 .PHONY: help run check check-deploy test lint test-sim test-console screenshots certify fix docs dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
+.PHONY: check-kubelet check-arm64 check-move
 .PHONY: soak compare test-python test-kafka drill-kafka drill-restore drill-tier drill-config drill-upgrade
 
 help:
@@ -84,6 +88,15 @@ BINARY ?= target/dist/package/malachi
 
 check-deploy:
 	@unshare --net --mount python3 -B deploy/check/main.py $(BINARY)
+
+check-kubelet:
+	@unshare --net --mount-proc --pid --kill-child python3 -B deploy/check/kubelet.py $(BINARY)
+
+check-arm64:
+	@CARGO='$(CARGO)' python3 -B deploy/check/arm64.py $(BINARY) $(ARM64_BINARY)
+
+check-move:
+	@python3 -B deploy/check/move.py $(BINARY) $(OLD_BINARY)
 
 # The benchmarks open thousands of connections.
 bench:

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tools import create, get, run, wait
+from tools import create, get, run, spawn, wait
 
 API_HOST = "10.77.0.1"
 # Three nodes share a zone, so that a spread over hosts does not pass for a spread over zones.
@@ -20,33 +20,35 @@ HOST_TOOLS = [f"--volume={path}:{path}:ro" for path in ["/usr", "/lib", "/lib64"
 
 def start_control_plane(cleanup):
     """Starts the servers in the working directory. The ExitStack `cleanup` stops them."""
-
-    def spawn(command):
-        words = command.split()
-        process = subprocess.Popen(words, stdout=open(f"{words[0]}.log", "w"), stderr=subprocess.STDOUT)
-        cleanup.callback(lambda: (process.kill(), process.wait()))
-
     token = secrets.token_hex()
     Path("tokens").write_text(f"{token},admin,admin,system:masters\n")
     run(f"ip address add {API_HOST}/32 dev lo")
-    run(f"""openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=api -addext subjectAltName=IP:{API_HOST}
-        -keyout api.key -out api.crt""")
+    run(f"""openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=api -keyout api.key -out api.crt
+        -addext subjectAltName=IP:{API_HOST},IP:10.96.0.1""")
     run(f"kubectl config set-cluster check --server=https://{API_HOST}:6443 --certificate-authority=api.crt")
     run(f"kubectl config set-credentials admin --token={token}")
     run("kubectl config set-context check --cluster=check --user=admin")
     run("kubectl config use-context check")
-    spawn("etcd --unsafe-no-fsync")
-    spawn(f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address={API_HOST}
+    spawn(cleanup, "etcd --unsafe-no-fsync")
+    spawn(
+        cleanup,
+        f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address={API_HOST}
         --tls-cert-file=api.crt --tls-private-key-file=api.key --token-auth-file=tokens
         --authorization-mode=RBAC --service-account-issuer=check --service-account-key-file=api.key
         --service-account-signing-key-file=api.key --service-cluster-ip-range=10.96.0.0/24
-        --disable-admission-plugins=TaintNodesByCondition""")
+        --disable-admission-plugins=TaintNodesByCondition --kubelet-preferred-address-types=InternalIP""",
+    )
     wait(lambda: run("kubectl get --raw /readyz"))
     common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
-    controllers = "statefulset,disruption,persistentvolume-binder,pvc-protection,root-ca-cert-publisher"
-    spawn(f"kube-controller-manager {common} --root-ca-file=api.crt --controllers={controllers}")
-    spawn(f"kube-scheduler {common}")
+    controllers = (
+        "statefulset,disruption,persistentvolume-binder,pvc-protection,root-ca-cert-publisher,endpointslice"
+    )
+    spawn(cleanup, f"kube-controller-manager {common} --root-ca-file=api.crt --controllers={controllers}")
+    spawn(cleanup, f"kube-scheduler {common}")
 
+
+def create_stand_ins():
+    """Creates the nodes, volumes and network of `kubelet`, and the Prometheus Operator's resource types."""
     for name, zone in ZONES.items():
         labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}
         create("Node", name, labels=labels, status={"capacity": {"cpu": 8, "memory": "32Gi", "pods": 10}})

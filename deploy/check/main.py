@@ -4,88 +4,36 @@ Needs root and new network and mount namespaces. It pulls no image and uses no e
 """
 
 import json
-import os
-import re
-import shutil
-import sys
-import tempfile
 import threading
-from contextlib import ExitStack
 from pathlib import Path
 
 import cluster
+from sandbox import build_image, follow, shell, workspace
 from tools import get, run, wait
 
-ROOT = Path(__file__).resolve().parents[2]
-TOOLS = """ps podman runc helm kubectl etcd kube-apiserver kube-controller-manager kube-scheduler promtool
-    curl openssl ip strip kcat""".split()
-# These settings also work inside a container, without systemd or the right to raise limits.
-CONTAINERS_CONF = """
-[containers]
-default_ulimits = ["nofile=16384:16384", "nproc=4096:4096"]
-log_driver = "k8s-file"
-[network]
-network_backend = "netavark"
-network_config_dir = "{0}/networks"
-[engine]
-runtime = "runc"
-cgroup_manager = "cgroupfs"
-events_logger = "file"
-tmp_dir = "{0}/podman"
-"""
-STORAGE_CONF = '[storage]\ndriver = "vfs"\ngraphroot = "{0}/storage"\nrunroot = "{0}/run"\n'
-# `kubectl exec` needs a real kubelet. The guide's own functions are carried from one section to the next.
-SHELL = """
-docker() { podman "$@"; }
-kubectl() { if [ "${3-}" = exec ]; then podman exec -i "$5" "${@:7}"; else command kubectl "$@"; fi; }
-repository=malachi
-touch functions; . ./functions; trap 'declare -f > functions' EXIT
-"""
+# `kubectl exec` needs a real kubelet.
+KUBECTL = (
+    'kubectl() { if [ "${3-}" = exec ]; then podman exec -i "$5" "${@:7}"; else command kubectl "$@"; fi; }'
+)
 
 
-def shell(script):
-    return run("timeout 400 bash -euo pipefail -c", SHELL + script)
+def check_development(image):
+    assert follow("containers.md", "Run a development broker").count("hello") == 2
+    # The first broker still has port 9092, and would answer a client that was given the wrong address.
+    assert "bonjour" in follow("containers.md", "Use another port")
+    assert run("podman exec dev2 malachi consume greetings") == "bonjour\n"
+    run("podman healthcheck run dev")
+    run("podman kill dev")
+    run("podman wait dev")
+    wait(lambda: run("podman start dev"))
+    assert wait(lambda: run("kcat -b 127.0.0.1:9092 -C -t greetings -e")) == "hello\n"
+    run("podman rm --force --volumes dev dev2")
+    refusal = shell(f"! podman run --rm -e MALACHI_CONFIG_FILE=/dev.toml {image} 2>&1")
+    assert "is not allowed in production" in refusal, refusal
 
 
-def follow(guide, heading):
-    """Runs the shell blocks under a heading of a guide, and returns their output."""
-    print(f"{guide}: {heading}", flush=True)
-    text = (ROOT / "docs/operators" / guide).read_text()
-    blocks = re.findall(r"```sh\n(.*?)```", text.split(f"\n## {heading}\n")[1].split("\n## ")[0], re.S)
-    assert blocks, "the section has no commands"
-    return shell("".join(blocks))
-
-
-def enter(work, binary):
-    """Makes `work` the working directory, and the only place where the tools keep state."""
-    os.chdir(work)
-    (work / "bin").mkdir()
-    shutil.copy(binary, work / "bin/malachi")
-    shutil.copy(ROOT / "Dockerfile", work)
-    (work / "deploy").symlink_to(ROOT / "deploy")
-    (work / "containers.conf").write_text(CONTAINERS_CONF.format(work))
-    (work / "storage.conf").write_text(STORAGE_CONF.format(work))
-    path = f"{work}/bin:{os.environ['PATH']}"
-    os.environ.clear()
-    os.environ.update(
-        PATH=path,
-        HOME=str(work),
-        KUBECONFIG=f"{work}/kubeconfig",
-        CONTAINERS_CONF=f"{work}/containers.conf",
-        CONTAINERS_STORAGE_CONF=f"{work}/storage.conf",
-        BUILDAH_FORMAT="docker",
-        BUILDAH_ISOLATION="chroot",
-    )
-    run("ip link set lo up")
-    # Podman finds its DNS server here, and must not share one with another network namespace.
-    os.makedirs("/run/containers", exist_ok=True)
-    run("mount -t tmpfs check /run/containers")
-
-
-def check_image():
-    follow("containers.md", "Build from a local binary")
-    version = run("malachi --version").split()[1]
-    [image] = json.loads(run(f"podman image inspect malachi:{version}"))
+def check_image(name):
+    [image] = json.loads(run("podman image inspect", name))
     print(f"the image has {image['Size'] / 1e6:.1f} MB")
     assert image["Size"] < 80e6, "the image is too large; is this a debug build?"
     assert follow("containers.md", "Run one broker").count("hello") == 2, "each protocol reads the record"
@@ -95,8 +43,10 @@ def check_image():
 
 
 def check_kafka(service, port_name, domain, size):
-    """Checks that a service's port gives Kafka clients an address in `domain` for each pod, and the records."""
-    [port] = [port["port"] for port in get(f"service {service}")["spec"]["ports"] if port["name"] == port_name]
+    """A service's port must give Kafka clients an address in `domain` for each pod, and the records."""
+    [port] = [
+        port["port"] for port in get(f"service {service}")["spec"]["ports"] if port["name"] == port_name
+    ]
     addresses = [f"malachi-{number}.{domain}:{port}" for number in range(size)]
     brokers = json.loads(cluster.kcat(addresses[0], "-L -J"))["brokers"]
     assert sorted(broker["name"] for broker in brokers) == addresses, brokers
@@ -117,10 +67,22 @@ def check_cluster(size):
     return {pod["metadata"]["uid"] for pod in pods}
 
 
+def check_application():
+    """The guide's user can use its own consumer group, and no other."""
+    follow("kubernetes.md", "Connect an application")
+    login = f"--env=MALACHI_USER=shop --env=MALACHI_PASS={cluster.secret('shop')['password']}"
+    consume = f"podman exec {login} malachi-0 malachi consume orders --ca /etc/malachi/tls/ca.crt"
+    assert len(run(f"{consume} --group shop").splitlines()) == 1000
+    refusal = shell(f"! {consume} --group other 2>&1")
+    assert "denied" in refusal, refusal
+
+
 def check_chart(cleanup):
     run("helm lint --strict deploy/helm/malachi")
     assert "9092" not in run("helm template deploy/helm/malachi --set kafka.enabled=false")
     cluster.start_control_plane(cleanup)
+    cluster.create_stand_ins()
+    shell(KUBECTL)
     stop = threading.Event()
     kubelet = threading.Thread(target=cluster.kubelet, args=[stop])
     kubelet.start()
@@ -135,6 +97,7 @@ def check_chart(cleanup):
     first_pods = check_cluster(3)
     assert len(json.loads(shell("admin ring --json"))["vnodes"]) == 3, "each pod has a vnode"
     wait(lambda: get("poddisruptionbudget malachi")["status"]["disruptionsAllowed"] == 1)
+    check_application()
     follow("kubernetes.md", "Scale up")
     assert first_pods < check_cluster(4), "scaling up restarted a pod"
     follow("kubernetes.md", "Scale down")
@@ -161,22 +124,12 @@ def remove_containers():
 
 
 def main():
-    binary = Path(sys.argv[1]).resolve()
-    if missing := [tool for tool in [*TOOLS, str(binary)] if not shutil.which(tool)]:
-        sys.exit(f"error: not found: {', '.join(missing)}; see docs/internals/certification.md")
-    if run("ip address show up").strip():
-        sys.exit("error: this needs a new network namespace; run `make check-deploy`")
-    work = Path(tempfile.mkdtemp(prefix="malachi-"))
-    print(f"after a failure, the logs stay in {work}")
-    enter(work, binary)
-    with ExitStack() as cleanup:
+    with workspace("promtool") as cleanup:
         cleanup.callback(remove_containers)
-        check_image()
+        image = build_image()
+        check_development(image)
+        check_image(image)
         check_chart(cleanup)
-    # Each container's monitor runs `podman container cleanup` as it exits, which creates files there again.
-    wait(lambda: str(work) not in run("ps -eww -o args"))
-    shutil.rmtree(work)
-    print("passed")
 
 
 if __name__ == "__main__":
