@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use types::codec::Codec;
-use types::quota::Client;
+use types::quota::{Client, NAME_BYTES_MAX};
 
 /// A row names this many of its client's topics.
 pub const TOPICS_MAX: usize = 8;
@@ -23,6 +23,17 @@ pub struct Query {
     pub order: Order,
     /// 0 selects the default.
     pub max: u32,
+}
+
+impl Query {
+    /// Says why a broker would refuse it.
+    pub fn check(&self) -> Result<(), String> {
+        let texts = [&self.user, &self.topic, &self.search];
+        if texts.into_iter().flatten().any(|text| text.len() > NAME_BYTES_MAX) {
+            return Err(format!("a user, topic or search text has at most {NAME_BYTES_MAX} bytes"));
+        }
+        Ok(())
+    }
 }
 
 /// What a list has the largest of first.

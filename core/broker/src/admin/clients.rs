@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use types::Codec;
 use types::collections::{SharedSort, SortedMap};
-use types::quota::{self, Kind};
+use types::quota::Kind;
 use wire::clients::{Identity, List, Origin, Query, Row, TOPICS_MAX};
 use wire::{Payload, Reason};
 
@@ -37,10 +37,7 @@ impl Admin {
         session: &Session,
         mut query: Query,
     ) -> Outcome {
-        let texts = [&query.user, &query.topic, &query.search];
-        if texts.into_iter().flatten().any(|text| text.len() > quota::NAME_BYTES_MAX) {
-            return Err(Reason::MalformedRequest);
-        }
+        query.check().map_err(|_| Reason::MalformedRequest)?;
         if !sees_all(ctx, session) {
             if query.user.as_deref().is_some_and(|user| user != &*session.user) {
                 return Err(Reason::PermissionDenied);

@@ -9,7 +9,10 @@ use views::clients::{ClientList, ClientTraffic};
 
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
-use crate::units;
+use crate::{failure, units};
+
+/// One client must not widen every row of the table. The JSON has the whole id.
+const ID_CHARS_MAX: usize = 100;
 
 /// Subcommands of `client`.
 #[derive(Debug, clap::Subcommand)]
@@ -61,6 +64,7 @@ pub(crate) async fn run(Command::List(args): Command) -> anyhow::Result<ExitCode
         order: args.sort,
         max: args.limit,
     };
+    query.check().map_err(failure::usage)?;
     let list = ClientList::from(client.list_clients(query).await?);
     if !list.missing.nodes.is_empty() {
         let nodes = print::printable(&list.missing.nodes.join(", "));
@@ -93,12 +97,16 @@ pub(crate) async fn run(Command::List(args): Command) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
+fn shorten(id: String) -> String {
+    if id.chars().count() > ID_CHARS_MAX { format!("{id:.ID_CHARS_MAX$}...") } else { id }
+}
+
 fn cells(item: ClientTraffic) -> Vec<String> {
     let state = item.throttled.then_some("throttled").into_iter().chain(item.last_error.as_deref());
     let state = Vec::from_iter(state).join(",");
     let cells = [
         item.user,
-        item.client_id.unwrap_or_else(|| "(several)".to_owned()),
+        item.client_id.map_or_else(|| "(several)".to_owned(), shorten),
         item.address.unwrap_or_default(),
         item.software.filter(|software| !software.is_empty()).or(item.protocol).unwrap_or_default(),
         item.connections.to_string(),

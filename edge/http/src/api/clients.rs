@@ -58,6 +58,7 @@ async fn list_clients(
         return Err(ApiError::invalid(format!("limit must be between 1 and {LIST_ITEMS_MAX}")));
     }
     let query = wire::clients::Query { user, topic, search, by_user, order, max };
+    query.check().map_err(ApiError::invalid)?;
     let list = ask!(caller, Request::ListClients(Box::new(query)), Clients)?;
     Ok(Json(ClientList::from(*list)))
 }

@@ -89,6 +89,18 @@ fn native_producers_and_consumers_show_their_throttling() {
 }
 
 #[test]
+fn long_id_is_cut_in_the_table_only() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let id = "w".repeat(1000);
+    let mut client = RawClient::logged_in(&fixture, "app");
+    call(&mut client, &hello(&id));
+    wait_for("the whole id", || list(&fixture, &id)["items"][0]["client_id"] == id.as_str());
+    assert!(fixture.run("client list www").unwrap().len() < 400);
+    assert!(fixture.run(&format!("client list {id}{id}")).unwrap_err().contains("at most 1024 bytes"));
+}
+
+#[test]
 fn failed_logins_are_listed_by_address_and_blame_no_user() {
     let (fixture, api) = with_console(Fixture::new());
     let mut broker = fixture.start();
