@@ -32,7 +32,9 @@ pub(super) async fn run(args: Add) -> anyhow::Result<()> {
             return Err(failure::usage(format!("the cluster already has a node {name}")));
         }
         let responder = super::find_node(&status, &status.responder.to_string())?;
-        let model = super::setup::Model { name: short_name(responder), seeds, settings };
+        let running = status.nodes.iter().filter(|node| node.connected);
+        let peers_in_use = running.map(|node| String::from_utf8_lossy(&node.peer).into_owned()).collect();
+        let model = super::setup::Model { name: short_name(responder), seeds, peers_in_use, settings };
         return super::setup::add(&args.new_node, name, subject, model);
     }
 

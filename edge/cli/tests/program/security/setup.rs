@@ -116,6 +116,8 @@ fn one_command_sets_up_a_secure_cluster_and_another_adds_a_node() {
     }
 
     assert!(run(dir, "cluster add n2=127.0.0.1").unwrap_err().contains("already has a node n2"));
+    let taken = run(dir, "cluster add n0=127.0.0.1 --set node_attributes=rack=b").unwrap_err();
+    assert!(taken.contains("already has the address"), "{taken}");
     let add = format!("cluster add n0=127.0.0.1 {}", own_ports("n0"));
     assert!(run(dir, &add).unwrap_err().contains("--set node_attributes=..."));
     run(dir, &format!("{add} --set node_attributes=rack=b")).unwrap();
@@ -143,6 +145,9 @@ fn given_certificates_are_checked_and_bad_input_writes_nothing() {
         ("a=10.0.0.1 --set kafka_advertised_address=outside", "does not cover outside"),
         ("a=10.0.0.1 a=10.0.0.2", "two nodes have the name a"),
         ("a=10.0.0.1 b=10.0.0.1", "both advertise"),
+        ("a=10.0.0.1,b=10.0.0.2", "separate nodes with spaces"),
+        ("a=0.0.0.0", "at which others reach the node"),
+        ("a=localhost b=10.0.0.2", "could not reach the one at 127.0.0.1"),
         ("../a=10.0.0.1", "cannot be a node's name"),
         ("a=10.0.0.1 --set kafka_prot=1", "did you mean kafka_port"),
         ("a=10.0.0.1 --set kafka_port=0", "needs a kafka_port"),

@@ -102,6 +102,8 @@ struct Plan {
 pub(super) struct Model {
     pub(super) name: String,
     pub(super) seeds: Vec<String>,
+    /// The peer addresses of the nodes that run. A replacement may take over that of a dead one.
+    pub(super) peers_in_use: Vec<String>,
     pub(super) settings: Vec<JoinSetting>,
 }
 
@@ -168,6 +170,13 @@ impl Init {
                 return Err(format!("two nodes have the name {name}"));
             }
         }
+        let addresses =
+            Vec::from_iter(self.nodes.iter().filter_map(|(_, subject)| node::advertised_ip(subject)));
+        if let Some(local) = addresses.iter().find(|ip| ip.is_loopback())
+            && let Some(remote) = addresses.iter().find(|ip| !ip.is_loopback())
+        {
+            return Err(format!("the node at {remote} could not reach the one at {local}"));
+        }
         if let Some(set) = self.set.iter().find(|set| RESERVED.contains(&set.name.as_str())) {
             return Err(format!(
                 "the written files depend on {}; edit them afterwards to change it",
@@ -206,7 +215,11 @@ pub(super) fn add(args: &NewNode, name: &str, subject: &Subject, model: Model) -
         }
     }
     anyhow::ensure!(missing.is_empty(), failure::usage(format!("{name} also needs {}", missing.join(", "))));
-    node.validate()?;
+    let peer = node.validate()?.peer;
+    anyhow::ensure!(
+        !model.peers_in_use.contains(&peer),
+        failure::usage(format!("a running node already has the address {peer}"))
+    );
     files.extend(node.files(&args.dir)?);
     let environment = args.dir.join(name).join("secrets.env");
     if !store_variables.is_empty() {

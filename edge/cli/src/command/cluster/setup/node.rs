@@ -1,6 +1,7 @@
 //! One node's settings and files.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use server::config::Preview;
@@ -111,11 +112,30 @@ pub(super) fn parse_override(text: &str) -> Result<Override, &'static str> {
 
 /// The name becomes that of a directory, and of files beside the CA's.
 pub(super) fn parse_node(text: &str) -> Result<(String, Subject), String> {
+    if text.contains(',') && text.matches('=').count() != 1 {
+        return Err(
+            "separate nodes with spaces; commas separate the hosts of one node, as in NAME=HOST,HOST"
+                .to_owned(),
+        );
+    }
     let (name, subject) = cert::parse_node(text)?;
+    if advertised_ip(&subject).is_some_and(|ip| ip.is_unspecified()) {
+        return Err(
+            "give the address at which others reach the node; it listens on all interfaces anyway".to_owned()
+        );
+    }
     let is_plain = name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if !is_plain || name == cert::CA || name == CERTS_DIR || name.ends_with("-key") {
         return Err(format!("{name:?} cannot be a node's name; write NAME=HOST with a name such as n1"));
     }
     Ok((name, subject))
+}
+
+/// `None` for a name that only the node's own network can resolve.
+pub(super) fn advertised_ip(subject: &Subject) -> Option<IpAddr> {
+    match subject.peer_host()?.trim_matches(['[', ']']) {
+        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+        host => host.parse().ok(),
+    }
 }
