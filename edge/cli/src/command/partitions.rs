@@ -26,6 +26,7 @@ pub(super) async fn list(args: TopicArgs) -> anyhow::Result<()> {
     if args.json {
         return Ok(print::json(&rows)?);
     }
+    let legend = legend(&rows);
     let mut table = Table::new(&["PARTITION", "START", "END", "STABLE", "LEADER", "REPLICAS", "IN SYNC"]);
     for row in rows {
         table.row(vec![
@@ -38,7 +39,17 @@ pub(super) async fn list(args: TopicArgs) -> anyhow::Result<()> {
             broker_ids(row.replicas.iter().filter(|replica| replica.in_sync)),
         ]);
     }
-    Ok(table.print("")?)
+    table.print("")?;
+    print::note(&legend);
+    Ok(())
+}
+
+/// Broker ids follow the order in which the nodes have joined, so broker 2 need not be the node `n2`.
+fn legend(rows: &[Partition]) -> String {
+    let replicas = rows.iter().flat_map(|row| &row.replicas);
+    let names: BTreeMap<_, _> = replicas.map(|replica| (replica.broker_id, &replica.name)).collect();
+    let entries: Vec<String> = names.iter().map(|(id, name)| format!("{id} is {name}")).collect();
+    format!("broker ids: {}", print::printable(&entries.join(", ")))
 }
 
 fn broker_ids<'a>(replicas: impl Iterator<Item = &'a PartitionReplica>) -> String {

@@ -70,6 +70,8 @@ fn a_viewer_gets_the_partition_table_but_no_record() {
     assert!(
         ok(&fixture, "topic partitions t").ends_with(&format!("3\t0\t5\t5\t{leader}\t{leader}\t{leader}\n"))
     );
+    let notes = backup::command(&fixture, "topic partitions t").output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&notes).contains(&format!("broker ids: {leader} is ")));
     assert_eq!(viewer.get(&format!("{PARTITIONS}/3/offsets/2")).error(), FORBIDDEN);
 }
 
