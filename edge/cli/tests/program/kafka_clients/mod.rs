@@ -129,6 +129,12 @@ fn running_producer_loses_nothing_in_a_restored_topic() {
 
 #[test]
 #[ignore = "needs python"]
+fn restored_topic_recognizes_the_retries_of_80_000_producers() {
+    python(Fixture::new().with("MALACHI_RETENTION_INTERVAL_MS", "1000"), "restored_producers");
+}
+
+#[test]
+#[ignore = "needs python"]
 fn restored_transactions_are_whole_and_have_their_offsets() {
     python(Fixture::new(), "restored_transactions");
 }

@@ -3,6 +3,8 @@
 import faulthandler
 import json
 import os
+import socket
+import struct
 import subprocess
 import sys
 import threading
@@ -262,6 +264,61 @@ def restored_topic():
     malachi("restore backup --topic t")
     write("t", "de")
     equal(malachi("consume t").split(), list("abcde"))
+
+
+def restored_producers():
+    """The snapshots take over 4 MiB, and are all that is left of their batches."""
+    producers = range(2500)
+    partitions = range(32)
+    malachi(f"topic create t --partitions {len(partitions)}")
+    send_first_batches("t", producers, partitions)
+    malachi("topic alter t --retention 1s --yes")
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while any(segment["start"] == 0 for segment in json.loads(malachi("segment list t --json"))):
+        assert time.monotonic() < deadline, "the segments stay"
+        time.sleep(0.5)
+    malachi("topic alter t --retention off")
+    malachi("backup create backup")
+    malachi(f"tier enable {make_directory('rounds')}")
+    malachi("tier backup")
+    stored_again = {}
+    for source in ["backup", "rounds"]:
+        malachi(f"restore {source} --topic t --as {source}")
+        send_first_batches(source, producers[::-50], partitions)
+        stored_again[source] = len(malachi(f"consume {source}").split())
+    equal(stored_again, {"backup": 0, "rounds": 0})
+
+
+def send_first_batches(topic, producers, partitions):
+    """Sends one Produce v3 for each producer. A client cannot be made to repeat a batch."""
+
+    def request(producer):
+        record = b"\x0e\x00\x00\x00\x01\x02v\x00"
+        checked = struct.pack(">hiqqqhii", 0, 0, 1, 1, producer + 1, 0, 0, 1) + record
+        batch = struct.pack(">qiibI", 0, 9 + len(checked), -1, 2, crc32c(checked)) + checked
+        header = struct.pack(">hhihhhiih", 0, 3, producer, 0, -1, -1, 60_000, 1, len(topic)) + topic.encode()
+        batches = b"".join(struct.pack(">ii", it, len(batch)) + batch for it in partitions)
+        body = header + struct.pack(">i", len(partitions)) + batches
+        return struct.pack(">i", len(body)) + body
+
+    with socket.create_connection(BOOTSTRAP.rsplit(":", 1), DEADLINE_SECONDS) as connection:
+        responses = connection.makefile("rb")
+        for start in range(0, len(producers), 50):
+            pipelined = producers[start : start + 50]
+            connection.sendall(b"".join(map(request, pipelined)))
+            for _ in pipelined:
+                response = responses.read(int.from_bytes(responses.read(4), "big"))
+                results = struct.iter_unpack(">ihqq", response[14 + len(topic) : -4])
+                equal({error for _, error, _, _ in results}, {0})
+
+
+def crc32c(data):
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = (crc >> 1) ^ (0x82F63B78 if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
 
 
 def restored_transactions():
