@@ -190,6 +190,10 @@ async fn list(args: List) -> anyhow::Result<()> {
 
 /// Measures the group now. If that fails, the row keeps the last measurement.
 async fn refresh(client: &Client, row: &mut GroupRow) {
+    // Its coordinator has just failed to answer, and each further request would be retried for seconds.
+    if row.members.is_none() {
+        return;
+    }
     let Ok(lag) = client.group_lag(&row.topic, &row.group).await else { return };
     let measured = client.group_progress(&row.topic, &row.group).await.ok();
     let progress = measured.or(row.progress.take()).unwrap_or_default();

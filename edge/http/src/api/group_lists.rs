@@ -167,7 +167,11 @@ async fn describe_consumer_group(
             break;
         }
     }
-    if rows.is_empty() { Err(Reason::NoSuchGroup.into()) } else { Ok(Json(ConsumerGroup::new(&rows))) }
+    if rows.is_empty() {
+        let message = "The group has not committed in any topic that you may see.";
+        return Err(ApiError::from(Reason::NoSuchGroup).with_message(message));
+    }
+    Ok(Json(ConsumerGroup::new(&rows)))
 }
 
 /// `name` gives what stands for a row in the page's `next`.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::client::{Http, enable_console, with_console};
 use super::cluster::eventually;
 use super::topics::{all, column};
-use crate::process::node::{Node, wait_ready};
+use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_ready};
 use crate::process::{Fixture, wait_for};
 
 /// In name order. Topic `n` gets `RECORDS[n]` records, of fewer bytes in all the more there are.
@@ -155,4 +155,24 @@ fn group_of_three_topics_is_one_item_and_the_list_is_sorted_by_group() {
     let table = crate::backup::ok(&fixture, "group list");
     assert!(table.starts_with("audit\tt3\t") && table.contains("\nbilling\tt1,t2,t3\t0\t3\t"), "{table}");
     assert_eq!(crate::backup::ok(&fixture, "group list --group billing").lines().count(), 3);
+}
+
+#[test]
+fn group_list_does_not_retry_the_groups_of_a_missing_coordinator() {
+    let nodes = three_nodes();
+    let mut brokers = start_cluster(&nodes);
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
+    let runtime = runtime();
+    create_topic(&nodes[0], "t", &runtime);
+    let fixture = &nodes[0].fixture;
+    fixture.run("group create t g").unwrap();
+    wait_for("the group", || fixture.run("group list").is_ok_and(|table| table.starts_with("g\t")));
+    for broker in &mut brokers[1..] {
+        broker.take().unwrap().kill();
+    }
+    wait_for("the coordinator to be missed", || fixture.run("group list").is_err());
+    let error = fixture.run("group list").unwrap_err();
+    assert!(error.contains("a coordinator did not answer") && !error.contains("Retry 1 "), "{error}");
 }
