@@ -285,8 +285,10 @@ impl NestedDecoded {
 
 /// Encodes a record as one line, without the newline.
 #[must_use]
-pub fn encode(record: &Record) -> String {
-    JsonRecord::from(record).into_line()
+pub fn encode(record: &Record, place: Option<crate::partition::Place>) -> String {
+    let partition = place.map(|place| place.partition);
+    let offset = place.map(|place| place.offset.to_string());
+    JsonRecord { partition, offset, ..JsonRecord::from(record) }.into_line()
 }
 
 impl NewRecord {
@@ -385,14 +387,14 @@ mod tests {
         let line = br#"{"key":"k","value":"a\nb","timestamp":5,"headers":[["n","v"]]}"#;
         let record = parse(line, 0).unwrap();
         assert_eq!((&record.key.as_deref(), &record.value[..]), (&Some(&b"k"[..]), &b"a\nb"[..]));
-        assert_eq!(encode(&record).as_bytes(), line);
+        assert_eq!(encode(&record, None).as_bytes(), line);
     }
 
     #[test]
     fn tombstone_round_trips_and_has_no_value() {
         let record = parse(br#"{"key":"k","tombstone":true}"#, 9).unwrap();
         assert_eq!(record, Record::tombstone("k", 9));
-        assert_eq!(parse(encode(&record).as_bytes(), 0).unwrap(), record);
+        assert_eq!(parse(encode(&record, None).as_bytes(), 0).unwrap(), record);
         assert!(parse(br#"{"key":"k","value":"v","tombstone":true}"#, 9).is_err());
     }
 
@@ -457,7 +459,7 @@ mod tests {
         ) {
             let headers = headers.into_iter().map(|(name, value)| Header { name, value }).collect();
             let record = Record { key, value, timestamp, headers };
-            let line = encode(&record);
+            let line = encode(&record, None);
             prop_assert!(!line.contains('\n'));
             prop_assert_eq!(parse(line.as_bytes(), 0).unwrap(), record);
         }

@@ -138,6 +138,11 @@ impl SalvagedCatalog {
         self.vnodes.values().any(|vnode| vnode.stored(topic).is_some_and(|row| row.is_trashed()))
     }
 
+    #[must_use]
+    pub fn is_fixed(&self, topic: TopicId) -> bool {
+        self.vnodes.values().any(|vnode| vnode.stored(topic).is_some_and(|row| row.is_fixed()))
+    }
+
     /// Whether the segment is known to be deleted or discarded. A damaged log proves neither.
     #[must_use]
     pub fn is_deleted(&self, segment: SegmentId) -> bool {

@@ -14,7 +14,8 @@ use storage::salvage::{Item, Replica, Salvage};
 use storage::segment::layout;
 use types::collections::SharedSort;
 use types::record::Record;
-use types::{Offset, SegmentId};
+use types::{Offset, RecordId, SegmentId};
+use views::partition::Place;
 
 use super::files::{self, Source};
 use super::{NodeData, Topic};
@@ -157,11 +158,13 @@ fn drop_replaced(plans: &mut Vec<Plan<'_>>) {
 
 impl NodeData {
     /// Passes the topic's committed records to `sink`, each key's in order. Fails only if `sink` does.
+    /// A record has a place if the metadata says that its topic is fixed.
     pub fn export(
         &self,
         topic: &Topic,
-        mut sink: impl FnMut(&Record) -> io::Result<()>,
+        mut sink: impl FnMut(&Record, Option<Place>) -> io::Result<()>,
     ) -> io::Result<Vec<SegmentReport>> {
+        let is_fixed = self.catalog.is_fixed(topic.id);
         let mut outcomes: Option<Outcomes> = None;
         self.read(topic, Depth::All, &mut |segment, batch, records| {
             let outcome = match &outcomes {
@@ -171,7 +174,10 @@ impl NodeData {
                 None => outcomes.insert(self.outcomes(topic)?).of(segment.range, batch),
             };
             if outcome == Outcome::Committed {
-                records.iter().try_for_each(|(_, record)| sink(record))?;
+                for (offset, record) in records {
+                    let id = RecordId { topic: topic.id, range: segment.range.seq, offset: *offset };
+                    sink(record, is_fixed.then(|| Place::in_fixed_topic(id)))?;
+                }
             }
             Ok(outcome)
         })

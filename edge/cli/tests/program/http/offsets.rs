@@ -133,6 +133,18 @@ fn a_reset_of_one_partition_leaves_the_others() {
     assert!(described.lines().any(is_last), "{described}");
 }
 
+#[test]
+fn an_offline_export_has_partitions_and_offsets() {
+    let (fixture, broker, api) = start();
+    fill(&fixture, &api);
+    assert!(broker.stop().success());
+    let path = fixture.dir.path().join("export");
+    ok(&fixture, &format!("data export t --output {}", path.display()));
+    let export = std::fs::read_to_string(path).unwrap();
+    let line = export.lines().find(|line| line.starts_with(r#"{"partition":3,"offset":"2","#)).unwrap();
+    assert_eq!(views::record::parse(line.as_bytes(), 0).unwrap().value, "32");
+}
+
 /// Returns the partitions that got a tombstone.
 fn delete_key(api: &Http, key: &str, dry_run: bool) -> Vec<u64> {
     let mut partitions = Vec::new();
