@@ -121,6 +121,8 @@ fn one_command_sets_up_a_secure_cluster_and_another_adds_a_node() {
     let add = format!("cluster add n0=127.0.0.1 {}", own_ports("n0"));
     assert!(run(dir, &add).unwrap_err().contains("--set node_attributes=..."));
     run(dir, &format!("{add} --set node_attributes=rack=b")).unwrap();
+    let copied = fs::read_to_string(dir.join("cluster/n0/malachi.toml")).unwrap();
+    assert!(copied.contains("kafka_broker_config = \"min.insync.replicas=2\""));
     let bucket = fs::read_to_string(dir.join("cluster/n0/secrets.env")).unwrap();
     assert_eq!(bucket, "AWS_REGION=\"eu-west-1\"\n# AWS_SECRET_ACCESS_KEY=\n");
     brokers.push(start(dir, "n0"));

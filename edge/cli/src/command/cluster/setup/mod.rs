@@ -136,6 +136,9 @@ pub(super) fn init(args: &Init) -> anyhow::Result<()> {
         node.settings.extend(shared.clone());
         node.settings.extend(plan.paths(name));
         node.apply(&args.set);
+        if args.nodes.len() >= 3 {
+            node.require_two_replicas();
+        }
         let peer = node.preview()?.peer;
         seeds.push(if peer.starts_with(&format!("{name}:")) { peer } else { format!("{name}@{peer}") });
         nodes.push(node);

@@ -52,6 +52,14 @@ impl Node {
         }
     }
 
+    /// Otherwise a cluster that is recovered or shrunk to one node would acknowledge writes from one disk.
+    pub(super) fn require_two_replicas(&mut self) {
+        let config = self.settings.entry("kafka_broker_config".to_owned()).or_default();
+        if !config.contains("min.insync.replicas=") {
+            *config = format!("min.insync.replicas=2 {config}").trim_end().to_owned();
+        }
+    }
+
     /// Like [`Self::preview`], and prints the warnings.
     pub(super) fn validate(&self) -> anyhow::Result<Preview> {
         let preview = self.preview()?;
