@@ -93,8 +93,15 @@ fn costly_produce_is_denied_without_validating_its_records() {
         let producer = ProducerId(1);
         let epoch = ProducerEpoch(0);
         let first_sent_at = WallTime(1);
-        let sequence =
-            ProducerSequence { after, producer, epoch, first: 1, resolved_below: 0, first_sent_at };
+        let sequence = ProducerSequence {
+            after,
+            producer,
+            epoch,
+            first: 1,
+            resolved_below: 0,
+            first_sent_at,
+            is_retry: false,
+        };
         Request::ProduceIdempotent(ProduceIdempotent {
             sequence,
             routing: wire::request::Routing::Count(count),

@@ -238,7 +238,7 @@ fn message() -> impl Strategy<Value = Message> {
                 let producer = ProducerId(a.max(1));
                 let epoch = ProducerEpoch(count);
                 let first = u32::from(selector);
-                let first_sent_at = WallTime(b.max(1));
+                let first_sent_at = WallTime((b >> 1).max(1));
                 let sequence = ProducerSequence {
                     producer,
                     epoch,
@@ -246,6 +246,7 @@ fn message() -> impl Strategy<Value = Message> {
                     resolved_below: first / 2,
                     first_sent_at,
                     after: first.checked_sub(3),
+                    is_retry: b & 1 == 1,
                 };
                 let sequence = (b % 3 > 0 && sequence.is_valid_for(count)).then_some(sequence);
                 let sub_batch = SubBatch {

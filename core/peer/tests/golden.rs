@@ -219,9 +219,10 @@ const SEQUENCE: ProducerSequence = ProducerSequence {
     resolved_below: 6,
     first_sent_at: WallTime(5),
     after: Some(6),
+    is_retry: true,
 };
 /// The encoding of `SEQUENCE` after the producer id, and of its user.
-const SEQUENCE_TAIL_HEX: &str = "0000000100000007000000060000000000000005000000060000000000000008";
+const SEQUENCE_TAIL_HEX: &str = "0000000100000007000000068000000000000005000000060000000000000008";
 
 fn primary_vectors() -> Vec<(Message, String)> {
     let segment = SegmentId { range: RANGE, seq: SegmentSeq(3) };

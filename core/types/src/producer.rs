@@ -65,7 +65,7 @@ pub struct ProducerEpoch(pub u32);
 
 /// Identifies one request of an idempotent producer. Requests with the same producer, epoch and `first` are
 /// duplicates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerSequence {
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
@@ -77,11 +77,52 @@ pub struct ProducerSequence {
     /// When the request was first sent, by the broker-supplied clock. Never later than the append time of any
     /// of its frames.
     pub first_sent_at: WallTime,
+    /// Whether an earlier attempt may have been stored. After a clock was corrected, times alone cannot show that.
+    pub is_retry: bool,
     /// The `first` of an earlier request that must precede this one: a range accepts this request only if it
     /// already has that one. May differ between retries. Each protocol encodes it in its own way.
-    #[codec(absent = None)]
     pub after: Option<u32>,
 }
+
+/// `is_retry` travels in the top bit of `first_sent_at`, so that clients without it keep working.
+const RETRY_BIT: u64 = 1 << 63;
+
+#[derive(Codec)]
+struct EncodedSequence {
+    producer: ProducerId,
+    epoch: ProducerEpoch,
+    first: u32,
+    resolved_below: u32,
+    time_and_retry: u64,
+}
+
+impl EncodedSequence {
+    #[inline]
+    fn of(sequence: &ProducerSequence) -> Self {
+        let ProducerSequence { producer, epoch, first, resolved_below, first_sent_at, is_retry, .. } =
+            *sequence;
+        let retry = if is_retry { RETRY_BIT } else { 0 };
+        Self {
+            producer,
+            epoch,
+            first,
+            resolved_below,
+            time_and_retry: first_sent_at.0.min(!RETRY_BIT) | retry,
+        }
+    }
+
+    #[inline]
+    fn into_sequence(self) -> ProducerSequence {
+        let Self { producer, epoch, first, resolved_below, time_and_retry } = self;
+        let first_sent_at = WallTime(time_and_retry & !RETRY_BIT);
+        let is_retry = time_and_retry & RETRY_BIT != 0;
+        ProducerSequence { producer, epoch, first, resolved_below, first_sent_at, is_retry, after: None }
+    }
+}
+
+crate::encode_as!(ProducerSequence => EncodedSequence, EncodedSequence::of, |encoded| {
+    Some(EncodedSequence::into_sequence(encoded))
+});
 
 impl ProducerSequence {
     /// Kafka's sequence numbers wrap to 0 here.
@@ -93,7 +134,15 @@ impl ProducerSequence {
     /// neither `resolved_below` nor `first_sent_at`.
     #[must_use]
     pub fn kafka(producer: ProducerId, epoch: ProducerEpoch, first: u32) -> Self {
-        Self { producer, epoch, first, resolved_below: 0, first_sent_at: WallTime(0), after: None }
+        Self {
+            producer,
+            epoch,
+            first,
+            resolved_below: 0,
+            first_sent_at: WallTime(0),
+            is_retry: false,
+            after: None,
+        }
     }
 
     /// The `first` of the Kafka batch that follows this one, which has `count` records.
@@ -154,6 +203,7 @@ mod tests {
             first,
             resolved_below: 0,
             first_sent_at: WallTime(1),
+            is_retry: false,
         }
     }
 

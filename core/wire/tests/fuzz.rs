@@ -287,11 +287,18 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
             let producer = ProducerId(x.max(1));
             let epoch = ProducerEpoch(m);
             let first = n.clamp(1, u32::MAX - batch.count);
-            let first_sent_at = WallTime(y.max(1));
+            let first_sent_at = WallTime((y >> 1).max(1));
             let is_routed = api_key == ApiKey::ProduceRouted;
             let after = (api_key == ApiKey::ProduceAfter || is_routed && m > n).then_some(first - 1);
-            let sequence =
-                ProducerSequence { producer, epoch, first, resolved_below: first / 2, first_sent_at, after };
+            let sequence = ProducerSequence {
+                producer,
+                epoch,
+                first,
+                resolved_below: first / 2,
+                first_sent_at,
+                after,
+                is_retry: y & 1 == 1,
+            };
             let routing = [Routing::Current, Routing::Count(m.max(2)), Routing::Partition(m)][n as usize % 3];
             let routing = if is_routed { routing } else { Routing::Unstated };
             Request::ProduceIdempotent(ProduceIdempotent { sequence, routing, batch })

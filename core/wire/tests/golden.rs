@@ -442,6 +442,7 @@ fn idempotent_producers() {
         first: 7,
         resolved_below: 5,
         first_sent_at: WallTime(1_700_000_000_001),
+        is_retry: false,
     };
     let batch = ProduceBatch::from_produce(Produce::new(b"orders", &[keyless()]));
     check_request("PP1", 25, Request::ProducePartition { partition: 3, batch: batch.clone() });

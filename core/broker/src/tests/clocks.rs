@@ -200,6 +200,35 @@ fn retries_across_a_correction_are_stored_once() {
 }
 
 #[test]
+fn retry_across_a_correction_is_new_only_if_the_whole_history_lacks_it() {
+    for (is_readable, restarts) in [(true, false), (true, true), (false, false), (false, true)] {
+        let broker = &mut TestBroker::with_topic_on(OnDisk);
+        jump(broker, 90_000);
+        let wrong = Producer::new(broker);
+        assert_eq!(broker.call(wrong.send(0, &["a"])), produced(1));
+        jump(broker, -89_000);
+        if !is_readable {
+            let range = broker.root_range();
+            let (segment, _) = broker.node.ctx.meta.state_for(range.topic).segments_of(range).next().unwrap();
+            broker.apply_command(&Command::DeleteSegment { segment });
+        }
+        store(broker, "b");
+        // The clock has nearly caught up, so a new primary sees no time in the future.
+        jump(broker, 70_000);
+        if restarts {
+            broker.restart();
+            jump(broker, 0);
+        }
+        let expected = if is_readable { produced(1) } else { failed(Reason::ProducerForgotten) };
+        assert_eq!(broker.call(wrong.retry(0, &["a"])), expected);
+        assert_eq!(broker.call(wrong.retry(1, &["c"])), expected);
+        assert_eq!(broker.call(wrong.send(2, &["d"])), produced(1));
+        let values = broker.fetch_page(fetch("t")).values.concat();
+        assert_eq!(values, if is_readable { "abcd" } else { "bd" });
+    }
+}
+
+#[test]
 fn explain_tells_of_skew_and_held_retention() {
     let broker = &mut TestBroker::with_topic();
     let node = broker.config.node;

@@ -33,6 +33,7 @@ impl Producer {
                 first,
                 resolved_below: acked_below,
                 first_sent_at: created_at,
+                is_retry: false,
             },
         }
     }
@@ -41,6 +42,11 @@ impl Producer {
     pub(super) fn request(&self, first: u32, request: Request) -> Request {
         let Request::Produce(produce) = request else { unreachable!() };
         Request::Produce(Produce { sequence: Some(ProducerSequence { first, ..self.sequence }), ..produce })
+    }
+
+    /// Like `send`, after an attempt whose outcome is unknown.
+    pub(super) fn retry(&self, first: u32, values: &[&str]) -> Request {
+        Self { sequence: ProducerSequence { is_retry: true, ..self.sequence } }.send(first, values)
     }
 
     pub(super) fn send(&self, first: u32, values: &[&str]) -> Request {

@@ -323,6 +323,7 @@ mod tests {
             first: 3,
             resolved_below: 2,
             first_sent_at: types::WallTime(4),
+            is_retry: false,
         };
         let idempotent = |batch| {
             decode(

@@ -284,6 +284,9 @@ impl<R> Pipeline<R> {
 
     fn send(&mut self, mut delivery: Delivery<R>, prepared: Result<(), Error>) -> Action<R> {
         delivery.unsent = prepared.is_err();
+        if let Some(sequence) = &mut delivery.sequence {
+            sequence.is_retry = delivery.maybe_stored;
+        }
         let request = prepared.and_then(|()| {
             self.encoding.request(delivery.produce.clone(), delivery.sequence, delivery.routing)
         });
@@ -652,8 +655,9 @@ mod tests {
     #[test]
     fn refused_retry_leaves_the_outcome_unknown() {
         let pipeline = &mut with_requests(1);
-        for error in [Error::TimedOut, Error::Refused(Reason::ProducerForgotten)] {
-            assert_eq!(send_all(pipeline).len(), 1);
+        for (is_retry, error) in [(false, Error::TimedOut), (true, Error::Refused(Reason::ProducerForgotten))]
+        {
+            assert_eq!(Vec::from_iter(send_all(pipeline).iter().map(|sent| sent.is_retry)), [is_retry]);
             pipeline.on_response(Err(error), Instant(0));
         }
         assert!(send_all(pipeline).is_empty(), "a new sequence number could store the record twice");

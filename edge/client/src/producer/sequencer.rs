@@ -45,6 +45,7 @@ impl Sequencer {
             first,
             resolved_below: oldest_unacked.map_or(first, |oldest_unacked| oldest_unacked.min(first)),
             first_sent_at: WallTime(self.issued_at_ms.saturating_add(elapsed)),
+            is_retry: false,
         })
     }
 

@@ -43,8 +43,10 @@ async fn retry_after_connection_loss_is_stored_once() {
         let first_sequences: Vec<u32> =
             fake.with(|state| state.sequences.iter().map(|sequence| sequence.first).collect());
         assert_eq!(first_sequences, [0, 1, 1, 2], "the retry reuses the sequence number");
-        let sequences = fake.with(|state| (state.sequences[1], state.sequences[2]));
-        assert_eq!(sequences.0, sequences.1, "the retry reuses the timestamp");
+        let (mut first, retry) = fake.with(|state| (state.sequences[1], state.sequences[2]));
+        assert!(!first.is_retry);
+        first.is_retry = true;
+        assert_eq!(first, retry, "the retry reuses the timestamp");
         assert_eq!(fake.with(|state| state.producers), 1);
     }
 }
@@ -94,7 +96,8 @@ async fn producer_fails_over_to_a_fallback_address() {
     producer.send(batch(&["a"])).await.unwrap();
     producer.flush().await.unwrap();
     assert_eq!(other.values("t"), ["a"]);
-    let sent = failing.with(|state| state.sequences[0]);
+    let mut sent = failing.with(|state| state.sequences[0]);
+    sent.is_retry = true;
     assert_eq!(other.with(|state| state.sequences[0]), sent);
 }
 

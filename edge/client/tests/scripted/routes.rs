@@ -130,7 +130,8 @@ async fn lost_request_is_retried_via_bootstrap_with_the_same_sequence() {
     producer.flush().await.unwrap();
     assert_eq!(failing.values("t").len(), 3);
     assert_eq!(named.try_recv(), Ok(Some(failing.address.clone())));
-    let retried = failing.with(|state| state.sequences[2]);
+    let mut retried = failing.with(|state| state.sequences[2]);
+    retried.is_retry = true;
     assert!(
         bootstrap.with(|state| state.sequences.contains(&retried)),
         "the retry reuses the sequence number"

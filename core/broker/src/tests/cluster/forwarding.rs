@@ -595,6 +595,7 @@ fn fast_clock_neither_skews_append_times_nor_blocks_producers() {
             first: 0,
             resolved_below: 0,
             first_sent_at: created_at,
+            is_retry: false,
         };
         cluster.call(entry_node, Request::Produce(Produce { sequence: Some(sequence), ..request }))
     };

@@ -8,7 +8,7 @@
 //! - The next segment opens at once, so that its opening time tells seeks when the wrong times ended.
 
 use metadata::vnode::Segment;
-use types::collections::SortedSet;
+use types::collections::{SortedMap, SortedSet};
 use types::{RangeId, RangeSeq, SegmentId, TopicId, WallTime, limits};
 
 use super::{Env, FollowUp, RangeWriter, Ranges, WriterState, placement};
@@ -114,6 +114,43 @@ pub(crate) fn find_rewind(ctx: &Context, id: RangeId, present: WallTime) -> Opti
             .all(|entry| entry.opened_at.0.saturating_add(limits::PRODUCER_IDLE_MS) > present.0);
         Rewind { from, is_recent }
     })
+}
+
+/// Whether a request that was first sent at `sent_at` may have been appended before a rewind of the range or of an
+/// ancestor. Linear in their segments.
+pub(super) fn may_precede_rewind(ctx: &Context, id: RangeId, sent_at: WallTime) -> bool {
+    if ctx.rt.clock.is_none() {
+        return false;
+    }
+    let is_within_window =
+        |earlier: WallTime, later: WallTime| earlier.0.saturating_add(limits::PRODUCER_IDLE_MS) > later.0;
+    // Either the rewind is recent, or the wrong clock has dated the request shortly before it.
+    let hides_request = |from: WallTime, to: WallTime| {
+        from.0 > to.0.saturating_add(FUTURE_MS / 2)
+            && sent_at <= from
+            && (is_within_window(to, ctx.rt.wall) || is_within_window(sent_at, from))
+    };
+    let vnode = ctx.meta.state_for(id.topic);
+    // Each range has the earliest time of all that follows it.
+    let mut pending = SortedMap::from([(id.seq, ctx.rt.wall)]);
+    while let Some((seq, mut next)) = pending.pop_last() {
+        let range = RangeId { seq, ..id };
+        let Some(row) = vnode.range(range) else { continue };
+        for (_, segment) in vnode.segments_of(range).rev() {
+            if segment.sealed_at().is_some_and(|sealed| hides_request(sealed, next)) {
+                return true;
+            }
+            next = next.min(segment.opened_at);
+        }
+        if hides_request(row.removed_until, next) {
+            return true;
+        }
+        for parent in &row.parents {
+            let earliest = pending.entry(*parent).or_insert(next);
+            *earliest = next.min(*earliest);
+        }
+    }
+    false
 }
 
 /// Whether a segment that is dated in the future really ended before `at`, as a successor's opening time

@@ -81,6 +81,7 @@ impl Workload {
             first,
             resolved_below,
             first_sent_at,
+            is_retry: false,
         })
     }
 

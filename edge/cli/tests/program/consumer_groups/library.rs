@@ -181,6 +181,7 @@ fn sequence_numbers_do_not_carry_over_to_a_recreated_topic() {
         first: 0,
         resolved_below: 0,
         first_sent_at: WallTime(now_ms),
+        is_retry: false,
     };
     let first = ProduceBatch::from_produce(batch(0).into_produce(Some("t".into())));
     let request = Request::ProduceIdempotent(ProduceIdempotent {

@@ -85,6 +85,11 @@ impl ProducerState {
         self.table.classify(sequence, self.recovery.unknown_until())
     }
 
+    /// Whether all frames are recovered, and none from the future is evicted. Those count as of `started_at`.
+    fn has_whole_history(&self) -> bool {
+        self.recovery.is_complete() && self.table.horizon() < self.started_at
+    }
+
     /// The parts of a request that are in the parents of a merge, and then `last`.
     pub(super) fn batches_of(&self, records: &Records, last: Option<StoredBatch>) -> Vec<StoredBatch> {
         let native = records.native_sequence();
@@ -169,7 +174,10 @@ impl RangeWriter {
                 env.shared.dedup.clock_ahead += 1;
                 env.complete(&request, Err(Error::ClockAhead(wall.0)));
             }
-            Some(sequence) if !producers.table.is_next(&sequence, producers.recovery.unknown_until()) => {
+            Some(sequence)
+                if sequence.is_retry
+                    || !producers.table.is_next(&sequence, producers.recovery.unknown_until()) =>
+            {
                 return self.deduplicate(env, sequence, request);
             }
             _ => self.append_batch(env, request, None),
@@ -189,6 +197,14 @@ impl RangeWriter {
             // Recovery may have reached the start of a range, or the unread segments may have expired.
             self.producers.recovery.advance_frontiers(&env.ctx.meta, self.id);
             status = self.producers.classify(&sequence);
+        }
+        if sequence.is_retry
+            && matches!(status, RequestStatus::New | RequestStatus::PartlyStored(_))
+            && !self.producers.has_whole_history()
+            && append_times::may_precede_rewind(env.ctx, self.id, sequence.first_sent_at)
+        {
+            // Its time does not prove it new, so recovery must read on.
+            status = RequestStatus::Forgotten;
         }
         let mut replicated = Ok(());
         for segment in segments_with_original(&env.ctx.meta, self.id, &sequence, &status) {

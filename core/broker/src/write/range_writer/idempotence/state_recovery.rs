@@ -131,6 +131,10 @@ impl StateRecovery {
         self.pending.is_some()
     }
 
+    pub(super) fn is_complete(&self) -> bool {
+        self.frontiers.is_empty()
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.failed
     }
@@ -322,6 +326,7 @@ impl RangeWriter {
                 first: producer.first_sequence,
                 resolved_below: 0,
                 first_sent_at: header.append_time,
+                is_retry: false,
             };
             let base = header.base_offset;
             let count = header.record_count;

@@ -111,6 +111,10 @@ impl ProducerTable {
         (self.producers.len(), self.requests)
     }
 
+    pub(super) fn horizon(&self) -> WallTime {
+        self.horizon
+    }
+
     /// Notes that requests which were appended until `at` may be missing from the log.
     pub(crate) fn forget_until(&mut self, at: WallTime) {
         self.horizon = self.horizon.max(at);
@@ -307,6 +311,7 @@ mod tests {
             first,
             resolved_below: 0,
             first_sent_at: WallTime(first_sent_at),
+            is_retry: false,
         }
     }
 

@@ -139,6 +139,7 @@ fn idempotent(after: Option<u32>, routing: Routing) -> Request {
         first: 1,
         resolved_below: 0,
         first_sent_at: WallTime(1),
+        is_retry: false,
     };
     let batch = ProduceBatch::from_produce(Produce::new(b"t", &[record]));
     Request::ProduceIdempotent(ProduceIdempotent { sequence, routing, batch })

@@ -93,6 +93,7 @@ impl World {
             resolved_below: first,
             first_sent_at,
             after: None,
+            is_retry: false,
         });
         let produce = Produce {
             compression,

@@ -257,6 +257,7 @@ impl World {
             resolved_below: first,
             first_sent_at: WallTime(clock_base_ms + writes[batch[0]].sent_at / 1000),
             after: None,
+            is_retry: false,
         };
         let produce = Produce {
             sequence: Some(sequence),
