@@ -168,11 +168,19 @@ impl Selection {
 
 fn selects(query: &Query, row: &Row) -> bool {
     let Identity { user, origin } = &row.identity;
-    let has_text =
-        |text: &str| user.contains(text) || origin.as_ref().is_some_and(|origin| mentions(origin, text));
+    let has_text = |text: &str| {
+        user.contains(text)
+            || has_state(row, text)
+            || origin.as_ref().is_some_and(|origin| mentions(origin, text))
+    };
     query.user.as_deref().is_none_or(|wanted| wanted == &**user)
         && query.topic.as_deref().is_none_or(|wanted| row.topics.iter().any(|topic| wanted == &**topic))
         && query.search.as_deref().is_none_or(has_text)
+}
+
+/// A throttled client is no longer among the largest, so only a search finds it.
+fn has_state(row: &Row, state: &str) -> bool {
+    (row.is_throttled && state == "throttled") || row.last_error.as_deref() == Some(state)
 }
 
 fn mentions(origin: &Origin, text: &str) -> bool {

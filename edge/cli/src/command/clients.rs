@@ -28,7 +28,7 @@ pub(crate) enum Command {
 /// Arguments of `client list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Only the clients whose user, id, address or software contains this text
+    /// Only the clients whose user, id, address or software contains this text, or whose state is this
     #[arg(value_name = "TEXT")]
     search: Option<String>,
     /// Only this user's clients (--user is the one who logs in)

@@ -24,7 +24,8 @@ struct Selection {
     user: Option<String>,
     /// Only the clients that have this among their busiest topics. Their rates still cover all topics.
     topic: Option<String>,
-    /// Only the clients whose user, id, address or software contains this text.
+    /// Only the clients whose user, id, address or software contains this text, or whose state is this: `throttled`,
+    /// or the name of an error.
     search: Option<String>,
     /// Sum each user's clients into one item.
     #[serde(default)]

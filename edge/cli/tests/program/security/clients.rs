@@ -60,7 +60,9 @@ fn flooding_kafka_client_is_first_among_a_thousand_and_shows_its_throttling() {
     fixture.run("quota set --for-client test producer_byte_rate=1000").unwrap();
     flooder.call(kafka_produce(Codec::None)).unwrap();
     wait_for("the throttling", || fixture.run("client list hose").unwrap().contains("throttled"));
-    assert_eq!(list(&fixture, "hose")["items"][0]["producer_byte_rate"], 1000);
+    let throttled = list(&fixture, "throttled");
+    assert_eq!(throttled["items"].as_array().unwrap().len(), 1);
+    assert_eq!(throttled["items"][0]["producer_byte_rate"], 1000);
 }
 
 #[test]
