@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use types::RangeId;
-use types::mirror::BEHIND_AFTER_MS;
+use types::mirror::{BEHIND_AFTER_MS, StopCause};
 
 use super::cause::{Cause, Facts};
 use super::view::View;
@@ -18,8 +18,7 @@ pub(super) fn explain_mirror(view: &View<'_>, id: RangeId, facts: &mut Facts) ->
     facts.push(("mirror_records_age", describe(origin.progress.records_age_ms(now))));
     if let Some(stop) = &origin.progress.stop {
         let text = format!("the mirror has stopped ({}): {}", stop.cause.name(), stop.detail);
-        let next =
-            "save the records that the source lacks, and run `malachi topic delete` to have it copied again";
+        let next = next_step(stop.cause);
         let since = Duration::from_millis(now.0.saturating_sub(stop.at.0));
         return Some(Cause::stalled("mirror_stopped", text, next).since(Some(since)));
     }
@@ -30,4 +29,18 @@ pub(super) fn explain_mirror(view: &View<'_>, id: RangeId, facts: &mut Facts) ->
     }
     let text = format!("the topic is importing from {}; producers and retention must wait", origin.source);
     Some(Cause::progressing("topic_importing", text, "to switch over, run `malachi import kafka --finish`"))
+}
+
+fn next_step(cause: StopCause) -> &'static str {
+    match cause {
+        StopCause::Deleted | StopCause::Replaced => {
+            "keep this topic, which may be the only copy; it resumes if the importer can see the original again"
+        }
+        StopCause::Stale => "run the importer with `--allow-stale`, if deleted keys may stay in this copy",
+        StopCause::Gap => "run the importer with `--allow-gaps` to go on without those records",
+        StopCause::InvalidBatch => "remove the cause, and restart the importer",
+        StopCause::Diverged | StopCause::Truncated | StopCause::DataLoss => {
+            "save the records that the source lacks, and run `malachi topic delete` to have it copied again"
+        }
+    }
 }
