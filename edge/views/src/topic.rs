@@ -134,6 +134,9 @@ pub struct MeasuredTopic {
     /// Their stored bytes, before replication.
     pub bytes_per_s: f64,
     pub retention: Retention,
+    /// Only while the topic is being imported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Mirror>,
 }
 
 /// The limits in effect on a topic, from its policy, its own settings or the defaults. Null is no limit.

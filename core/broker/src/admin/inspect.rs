@@ -85,14 +85,18 @@ pub(super) fn describe_setup(ctx: &Context, topic: &Str) -> Outcome {
         partitions: count(topic.partition_count()),
         pin: topic.pin.as_deref().map(attribution),
         fixed_by: topic.fixed_by.as_deref().map(attribution),
-        import: topic.origin.as_ref().map(|origin| ImportInfo {
-            source: origin.source.clone(),
-            is_finished: !topic.is_importing(),
-            progress: origin.progress.clone(),
-            now: ctx.rt.wall,
-        }),
+        import: import_info(ctx, topic),
         settings: topic.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
     })))
+}
+
+pub(super) fn import_info(ctx: &Context, topic: &Topic) -> Option<ImportInfo> {
+    topic.origin.as_ref().map(|origin| ImportInfo {
+        source: origin.source.clone(),
+        is_finished: !topic.is_importing(),
+        progress: origin.progress.clone(),
+        now: ctx.rt.wall,
+    })
 }
 
 pub(super) fn remote_bytes(ctx: &Context, state: &vnode::Vnode, topic: TopicId) -> Option<RemoteBytes> {

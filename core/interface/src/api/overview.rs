@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use types::collections::SortedMap;
 use types::{Codec, GroupName, TopicId, TopicName, VnodeId, WallTime};
-use wire::response::{GroupProgress, GroupRow, TopicKind, TopicSummary};
+use wire::response::{GroupProgress, GroupRow, ImportInfo, TopicKind, TopicSummary};
 
 /// Samples of its activity that a node keeps.
 pub const ACTIVITY_SAMPLES_MAX: usize = 900;
@@ -80,6 +80,8 @@ pub struct TopicRow {
     pub range_bytes_max: Option<u64>,
     pub partition_bytes_min: Option<u64>,
     pub remote: Option<wire::tier_status::RemoteBytes>,
+    /// Only while the topic is being imported.
+    pub mirror: Option<ImportInfo>,
 }
 
 /// A question for each node. Its answer is a sequence of items without a count, whose type is given here.

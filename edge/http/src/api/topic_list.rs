@@ -9,7 +9,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::SortedPage;
 use views::group::per_second;
-use views::topic::{ListedTopic, MeasuredTopic, Retention, Topic};
+use views::topic::{ListedTopic, MeasuredTopic, Mirror, Retention, Topic};
 
 use super::listing::{Lister, Order, Selection, SortKey, merge, missing};
 use super::params::{Paging, Prefix};
@@ -22,7 +22,8 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Sorting {
-    /// `rate` is in records. Figures change, so a topic can move between two pages while they are read.
+    /// `rate` is in records. `mirror` puts stopped mirrors first, and then those furthest behind.
+    /// Figures change, so a topic can move between two pages while they are read.
     #[serde(default)]
     #[param(inline)]
     sort: Sort,
@@ -36,6 +37,7 @@ enum Sort {
     Size,
     Rate,
     ByteRate,
+    Mirror,
 }
 
 /// List topics
@@ -75,6 +77,7 @@ async fn list_topics(
             Sort::Name | Sort::Size => size(&row, &load),
             Sort::Rate => load.record_rate,
             Sort::ByteRate => load.byte_rate,
+            Sort::Mirror => mirror_rank(&row),
         };
         selected.push((key.clone(), Some(figure.into()), (row, load)));
     }
@@ -83,6 +86,14 @@ async fn list_topics(
 
 fn size(row: &TopicRow, load: &Load) -> u64 {
     row.summary.bytes.saturating_add(load.active_bytes)
+}
+
+fn mirror_rank(row: &TopicRow) -> u64 {
+    match &row.mirror {
+        None => 0,
+        Some(mirror) if mirror.progress.stop.is_some() => u64::MAX,
+        Some(mirror) => mirror.progress.age_ms(mirror.now).unwrap_or(0).max(1),
+    }
 }
 
 fn view(row: &TopicRow, load: &Load) -> (String, MeasuredTopic) {
@@ -100,6 +111,7 @@ fn view(row: &TopicRow, load: &Load) -> (String, MeasuredTopic) {
         records_per_s: per_second(load.record_rate),
         bytes_per_s: per_second(load.byte_rate),
         retention,
+        mirror: row.mirror.as_ref().map(Mirror::from),
     };
     (name, view)
 }

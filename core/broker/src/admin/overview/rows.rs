@@ -111,5 +111,6 @@ fn topic_row(ctx: &Context, state: &Vnode, id: TopicId, topic: &Topic) -> TopicR
         bytes_max: limits.budgets.topic,
         range_bytes_max: limits.bytes_max,
         partition_bytes_min: limits.bytes_min,
+        mirror: inspect::import_info(ctx, topic).filter(|import| !import.is_finished),
     }
 }
