@@ -45,7 +45,10 @@ def judge(name: str, value: float, low: float = 0, high: float = float("inf")) -
 
 
 def produce(source: str, records: int, per_second: int = -1) -> str:
-    options = [f"--record-size={RECORD_BYTES}", f"--throughput={per_second}"]
+    # Making up each value would take the processor that the clusters need. Nothing is compressed.
+    payload = LOGS / "payload"
+    payload.write_text("v" * RECORD_BYTES)
+    options = [f"--payload-file={payload}", f"--throughput={per_second}"]
     return tool("ProducerPerformance", source, records, *options, "--command-property", "batch.size=131072")
 
 
@@ -163,8 +166,10 @@ def delay_p99(source: str, env: dict, per_second: int) -> float:
         finally:
             consumer.terminate()
     reached = float(re.search(r"([\d.]+) records/sec", summary)[1])
-    require(reached >= 0.9 * per_second, f"the producer missed {per_second} records a second: {summary}")
-    return statistics.quantiles(delays.result(), n=100)[-1]
+    p99 = statistics.quantiles(delays.result(), n=100)[-1]
+    print(f"delay: median {statistics.median(delays.result()):.2f} s, p99 {p99:.2f} s; {summary}", flush=True)
+    require(reached >= 0.9 * per_second, f"the producer missed {per_second} records a second")
+    return p99
 
 
 def delay() -> bool:
@@ -181,10 +186,11 @@ def delay() -> bool:
 def finish_seconds(megabytes: int) -> float:
     with loaded_kafka(megabytes * RECORDS_PER_MB) as source, standby() as env:
         command = [env["BINARY"], "import", "kafka", source, "--json"]
-        measure(command, env)
+        _, seconds, memory_mb = measure(command, env)
+        print(f"copy of {megabytes} MB: {seconds:.1f} s, {memory_mb:.0f} MB of memory", flush=True)
         report, seconds, _ = measure([*command, "--finish", "--compare=tail"], env)
     require(report["finished"] and report["compared_records"], f"nothing was compared: {report}")
-    print(f"--finish --compare tail with {megabytes} MB: {seconds:.1f} s")
+    print(f"--finish --compare tail with {megabytes} MB: {seconds:.2f} s", flush=True)
     return seconds
 
 
@@ -201,7 +207,9 @@ def partitions() -> bool:
             cluster.create_topic(source["BOOTSTRAP"], name, 100)
             kcat.write(source["BOOTSTRAP"], name, lines)
         with follower(source["BOOTSTRAP"], env) as importer:
+            began = time.monotonic()
             wait_for("a checkpoint", lambda: importer.check() or mirror_of(env, "t0").get("age_ms"))
+            print(f"first checkpoint after {time.monotonic() - began:.0f} s", flush=True)
             return judge(f"MB for {len(names)}00 partitions", usage(importer).memory_mb, high=MEMORY_MB_MAX)
 
 
