@@ -182,3 +182,32 @@ fn cut_off_vnode(cluster: &mut Cluster, topic: types::TopicId) -> usize {
     }
     leader
 }
+
+#[test]
+fn node_outside_the_vnode_restores_a_topic_in_pages() {
+    use wire::backup::Request::{Publish, StageProducers};
+    let cluster = &mut five_nodes(|_| {});
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.orphans = crate::OrphanPolicy::Known;
+    }
+    run(cluster, 0, [create("t")]);
+    let original = cluster.nodes[0].root_range().topic;
+    let meta = &cluster.nodes[0].node.ctx.meta;
+    let copy = types::TopicName::new(b"copy").unwrap();
+    let vnode = meta.vnode_for_name(&copy);
+    let mut export = meta.state_for(original).export(original).unwrap();
+    export.rename(copy);
+    let outsider = (0..5).find(|node| cluster.nodes[*node].node.ctx.raft.group(vnode).is_none()).unwrap();
+    let topic_id = types::TopicId(7);
+    let page = types::Codec::to_bytes(&::metadata::vnode::ProducerPage::default());
+    let export = export.encode_restored(topic_id, None, &types::collections::SortedMap::new());
+    let stage = wire::Request::Backup(StageProducers { topic: "copy".into(), topic_id, index: 0, page });
+    // The node first has to learn that no vnode has the id.
+    if cluster.call(outsider, stage.clone()) == failed(Reason::Unavailable) {
+        cluster.advance(Duration::from_secs(1));
+    }
+    assert_eq!(cluster.call(outsider, stage), Reply::DONE);
+    let publish = wire::Request::Backup(Publish { topic: "copy".into(), export, pages: 1 });
+    assert_eq!(cluster.call(outsider, publish), Reply::DONE);
+    assert!(cluster.nodes[outsider].node.ctx.meta.stored(topic_id).is_some());
+}
