@@ -43,6 +43,8 @@ pub(crate) struct Topic {
 struct Mark {
     listed_at: Moment,
     high_watermarks: Vec<u64>,
+    /// Whether there has been another listing since.
+    is_old: bool,
 }
 
 #[derive(Clone)]
@@ -189,12 +191,12 @@ impl Topic {
         let copied = self.copied();
         let high_watermarks = self.partitions.iter().map(|partition| partition.log.high_watermark).collect();
         let mut pending = None;
-        for mark in self.mark.take().into_iter().chain([Mark { listed_at, high_watermarks }]) {
+        for mark in self.mark.take().into_iter().chain([Mark { listed_at, high_watermarks, is_old: false }]) {
             if reaches(&copied, &mark.high_watermarks) {
                 self.caught_up_at.set(Some(mark.listed_at));
                 pending = None;
             } else if pending.is_none() {
-                pending = Some(mark);
+                pending = Some(Mark { is_old: mark.listed_at < listed_at, ..mark });
             }
         }
         *self.mark.borrow_mut() = pending;
@@ -202,7 +204,8 @@ impl Topic {
 
     /// A partition in which only an open transaction keeps the copy from its mark.
     pub(crate) fn open_transaction(&self) -> Option<&Log> {
-        let mark = self.mark.borrow().clone()?;
+        // Within one listing, any write can come between the last stable offset and the high watermark.
+        let mark = self.mark.borrow().clone().filter(|mark| mark.is_old)?;
         for (partition, end) in self.partitions.iter().zip(mark.high_watermarks) {
             let log = &partition.log;
             if log.error.is_none() && (log.last_stable..end).contains(&partition.copied.get()) {
@@ -257,6 +260,18 @@ pub(crate) fn sum(counts: impl Iterator<Item = u64>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transaction_is_open_only_if_it_outlasts_a_listing() {
+        let logs = vec![Log { high_watermark: 1, ..Log::default() }];
+        let topic = Topic::new(&Original { logs, ..Original::default() }, &SourceSettings::default());
+        let first = Moment::now();
+        let second = std::iter::repeat_with(Moment::now).find(|moment| *moment > first).expect("time passes");
+        for (listed_at, is_open) in [(first, false), (first, false), (second, true)] {
+            topic.settle(listed_at);
+            assert_eq!(topic.open_transaction().is_some(), is_open);
+        }
+    }
 
     #[test]
     fn copy_that_is_always_behind_catches_up_with_earlier_listings() {
