@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use client::{Client, ImportInfo};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep_until};
+use types::collections::SharedSort;
 
 use crate::attach::describe;
 use crate::compare::Pair;
@@ -180,6 +181,8 @@ pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Pro
         topics.push(Promoted { name, import, ends: ends.ok() });
     }
     expiry::check(losses, options.allow_expiry || options.dry_run, warn)?;
+    // The fence of an unavailable partition takes its whole timeout, for which the other topics must not wait.
+    topics.shared_sort_by_key(|topic| (topic.ends.is_none(), topic.name.clone()));
     let mut unfenced = Vec::new();
     if options.dry_run {
         return Ok(Promotion { topics, unfenced });

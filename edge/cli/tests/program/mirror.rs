@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::import::{admin, append, assert_fails, parse};
-use crate::process::node::{Node, start_cluster, three_nodes};
+use crate::process::node::{Node, runtime, start_cluster, three_nodes};
 use crate::process::{Fixture, ports, wait_for, write};
 use crate::security::authentication::kafka_port;
 use crate::shell;
@@ -356,6 +356,36 @@ fn follower_goes_on_with_the_new_leaders_while_a_broker_is_silent() {
     follower.wait_for_warning("retrying");
     produce_and_wait("after");
     assert_eq!(regions.describe("t")["mirror"].get("stopped"), Some(&Value::Null));
+}
+
+#[test]
+fn promotion_opens_an_unavailable_topic_last_and_fails_until_that_is_fenced() {
+    let nodes = three_nodes();
+    let mut brokers = start_cluster(&nodes);
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
+    let standby = &nodes[0].fixture;
+    runtime().block_on(async {
+        let client = admin(standby).await;
+        create(&client, "replicated", &[]).await;
+        let fragile = client.import("fragile", "test");
+        let settings = [("replication.factor".to_owned(), "1".to_owned())];
+        fragile.create(&[0; 6], &settings, false).await.unwrap();
+        for partition in 0..6 {
+            fragile.append(partition, 0..1, bytes::Bytes::new()).await.unwrap();
+        }
+    });
+    brokers[2].take().unwrap().kill();
+    wait_for("the available topic to come first", || {
+        let plan = standby.run("import force-finish --dry-run --json");
+        plan.is_ok() && parse(plan)["topics"] == json!(["replicated", "fragile"])
+    });
+    assert_fails(standby.run("import force-finish --yes"), "timeout", "1 of them are not fenced");
+    assert_eq!(parse(standby.run("import force-finish --dry-run --json"))["topics"], json!([]));
+    let mut restarted = nodes[2].start();
+    restarted.allow_log(" WARN ");
+    wait_for("the fence", || standby.run("import force-finish --yes").is_ok());
 }
 
 /// Sits before the source. It holds up the fetches of the topic `hanging`, and damages the value `fragile`.
