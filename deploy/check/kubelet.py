@@ -10,6 +10,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -70,6 +71,7 @@ KUBELET = {
 }
 # Three brokers have to fit on one small node.
 VALUES = "onePodPerNode=false,resources.requests.cpu=250m,resources.requests.memory=512Mi"
+PODS = ["malachi-0", "malachi-1", "malachi-2"]
 KCAT = "kcat -F kcat.conf -b malachi.malachi.svc:9092 -m 30 -t load"
 
 
@@ -194,18 +196,33 @@ def crash():
     wait(lambda: all(status["ready"] for status in broker_statuses()))
 
 
+def is_reachable(pod):
+    """Whether a client finds the pod by its name, which a DNS cache may still map to its previous address."""
+    try:
+        socket.create_connection((f"{pod}.malachi-headless.malachi.svc", 9092), timeout=0.5).close()
+    except OSError:
+        return False
+    return True
+
+
 def check_restarts(cleanup):
     """A Kafka producer writes through the service. Each record must be there once, in its key's order."""
-    producer = spawn(cleanup, f"{KCAT} -P -K: -X enable.idempotence=true", stdin=subprocess.PIPE, text=True)
+    # librdkafka counts a restarted broker as down until it needs it. Without -E, kcat exits once all are.
+    command = f"{KCAT} -P -E -K: -X enable.idempotence=true"
+    producer = spawn(cleanup, command, stdin=subprocess.PIPE, text=True)
+    wait(lambda: all(map(is_reachable, PODS)))
     sent = []
     with ThreadPoolExecutor() as pool:
         for fault in [roll, crash]:
             running = pool.submit(fault)
             while not running.done():
-                # kcat reads its input in blocks, so short lines would wait there.
-                sent.append(f"{len(sent) % 32}:{len(sent):01024}")
-                print(sent[-1], file=producer.stdin, flush=True)
-                time.sleep(0.05)
+                for key in range(32):
+                    # kcat reads its input in blocks, so short lines would wait there.
+                    sent.append(f"{key}:{len(sent):01024}")
+                    print(sent[-1], file=producer.stdin, flush=True)
+                away = [pod for pod in PODS if not is_reachable(pod)]
+                assert len(away) <= 1, f"{away} are unreachable at the same time"
+                time.sleep(0.5)
             running.result()
     producer.stdin.close()
     assert producer.wait(timeout=180) == 0, "a record was not acknowledged; see kcat.log"

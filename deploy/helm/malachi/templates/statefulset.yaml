@@ -105,6 +105,9 @@ spec:
             httpGet: { path: /ready, port: dashboard, scheme: {{ $scheme }} }
             periodSeconds: 5
             timeoutSeconds: 5
+            # Cluster DNS may give out the pod's previous address for this long. If the next pod stopped meanwhile,
+            # clients and peers could reach neither.
+            initialDelaySeconds: 30
             # Gives a restarted node time to catch up before a rollout or an eviction stops the next one.
             successThreshold: 3
           terminationMessagePolicy: FallbackToLogsOnError
