@@ -1,5 +1,5 @@
 import { catchUp, produce } from "./support/seed";
-import { button, confirm, expect, expectAccessible, test } from "./support/test";
+import { button, capture, confirm, expect, expectAccessible, test } from "./support/test";
 
 test("a group of three topics is one row and one page, in a list sorted by group", async ({
   page,
@@ -26,6 +26,7 @@ test("a group of three topics is one row and one page, in a list sorted by group
   await expect(page.getByText("3 topics · total lag 7")).toBeVisible();
   await expect(page.getByRole("heading", { name: "On topic trio.b" })).toBeVisible();
   await expectAccessible(page);
+  await capture(page, "three-topics");
   await page
     .getByRole("table", { name: "Topics of the group" })
     .getByRole("link", { name: "trio.c" })
@@ -59,14 +60,17 @@ test("the overview leads from a blocked group to the transaction, which is abort
   await page.goto(`/topics/${topic}/records`);
   await expect(page.getByText("Open transactions withhold up to 5 records")).toBeVisible();
   await expect(page.getByText("partition 0 from offset 0")).toBeVisible();
+  await capture(page, "withheld");
 
   await page.goto("/");
   await expect(page.getByRole("row", { name: "dispatch" })).toContainText(/Blocked.*≈ 5/);
   await page.getByRole("link", { name: "dispatch" }).click();
   await expect(page.getByRole("region", { name: "Diagnosis" })).toContainText("Blocked for");
+  await capture(page, "blocked");
   await page.getByRole("link", { name: "Show the transactions" }).click();
   await page.getByRole("row", { name: "till-9" }).getByRole("button", { name: "Abort" }).click();
   await expectAccessible(page);
+  await capture(page, "abort");
   await confirm(page, "Abort transaction");
   await expect(page.getByText("No open transactions")).toBeVisible();
 

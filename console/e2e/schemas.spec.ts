@@ -2,7 +2,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Cluster } from "./support/cluster";
-import { test as base, button, expect, expectAccessible } from "./support/test";
+import { test as base, button, capture, expect, expectAccessible } from "./support/test";
 
 const fields = [
   { name: "id", type: "long" },
@@ -28,7 +28,9 @@ const test = base.extend({
   cluster: [
     async ({}, use) => {
       const registry = createServer(({ url = "" }, response) =>
-        response.writeHead(url in SCHEMAS ? 200 : 404).end(JSON.stringify(SCHEMAS[url])),
+        response
+          .writeHead(url in SCHEMAS ? 200 : 404)
+          .end(JSON.stringify(SCHEMAS[url] ?? { error_code: 40403 })),
       );
       await once(registry.listen(0, "127.0.0.1"), "listening");
       const { port } = registry.address() as AddressInfo;
@@ -45,7 +47,7 @@ const test = base.extend({
   ],
 });
 
-test("records are decoded, searched by field, and shown raw on request", async ({ page, cluster }, info) => {
+test("records are decoded, searched by field, and shown raw on request", async ({ page, cluster }) => {
   const rows = page.getByRole("table", { name: "Records" }).locator("tbody tr");
   const drawer = page.getByRole("dialog", { name: "Record", exact: true });
   const value = drawer.getByRole("region", { name: "Value" });
@@ -57,7 +59,7 @@ test("records are decoded, searched by field, and shown raw on request", async (
     '{"city":"Lima"}',
     "Oslo",
   ]);
-  await page.screenshot({ path: info.outputPath("list.png") });
+  await capture(page, "schemas-list");
   await rows.last().click();
   await expect(value).toContainText("Not decoded: the registry has no schema 7");
   await button(drawer, "Close").click();
@@ -76,7 +78,7 @@ test("records are decoded, searched by field, and shown raw on request", async (
   await expect(value).toContainText('"id": 9223372036854775807');
   await expect(value).toContainText("Avro, schema 1");
   await expectAccessible(page);
-  await page.screenshot({ path: info.outputPath("drawer.png") });
+  await capture(page, "schemas-drawer");
   await drawer.getByRole("switch", { name: "Raw bytes" }).click();
   await expect(value).toContainText("\\x08Oslo");
   await button(drawer, "All records with this key").click();

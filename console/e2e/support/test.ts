@@ -89,6 +89,12 @@ export async function expectAccessible(page: Page) {
   expect.soft(serious, `accessibility of ${page.url()}`).toEqual([]);
 }
 
+/** Leaves a picture in the test's results, of a state that `make screenshots` does not reach. */
+export async function capture(page: Page, name: string) {
+  const fullPage = (await page.getByRole("dialog").count()) === 0;
+  await page.screenshot({ path: test.info().outputPath(`${name}.png`), fullPage, animations: "disabled" });
+}
+
 /** The button with exactly this name. */
 export function button(within: Page | Locator, name: string): Locator {
   return within.getByRole("button", { name, exact: true });
