@@ -60,3 +60,12 @@ test("the console says when its own node is gone, and recovers", async ({ page, 
   await logIn(page, ADMIN);
   await expect(page.getByRole("link", { name: "payments" })).toBeVisible();
 });
+
+test("a page that is opened by its address starts at the top", async ({ page }) => {
+  await page.setViewportSize({ width: 1360, height: 400 });
+  await page.goto("/");
+  await page.getByRole("link", { name: "All clients" }).scrollIntoViewIfNeeded();
+  await page.goto("/access/check");
+  await expect(page.getByLabel("Client address")).toBeVisible();
+  await expect(page.locator("h1")).toBeInViewport();
+});

@@ -87,7 +87,8 @@ export function Shell() {
         <Outlet />
       </main>
       <Palette />
-      <ScrollRestoration />
+      {/* Every page that is opened by its address has the same key, and would start at another's position. */}
+      <ScrollRestoration getKey={({ key, pathname }) => `${key} ${pathname}`} />
     </div>
   );
 }
