@@ -16,6 +16,10 @@ interface Props {
 }
 
 const colorOf = (index: number) => `--chart-${index % 6}`;
+/** uPlot's own steps go from one minute to five, which leaves a narrow chart of five minutes without a label. */
+const TIME_STEPS_MS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 86_400].map(
+  (seconds) => seconds * 1000,
+);
 const POWERS_OF_TWO = Array.from({ length: 53 }, (_, exponent) => 2 ** exponent);
 
 /** Lines over time. The legend shows the values under the pointer, or else the latest ones. */
@@ -97,6 +101,7 @@ function appearance(
         ...axis,
         size: 24,
         space: 70,
+        incrs: TIME_STEPS_MS,
         grid: { show: false },
         values: (_plot, ticks, _axis, _space, step) =>
           ticks.map((ms) => formatTime(ms).slice(11, step < 60_000 ? 19 : 16)),
