@@ -1,5 +1,5 @@
 import type { Cluster } from "./support/cluster";
-import { button, confirm, expect, expectAccessible, test } from "./support/test";
+import { button, capture, confirm, expect, expectAccessible, test } from "./support/test";
 
 /** Partitions 1 and 3 of four get five records each, with the same keys. */
 async function fill(cluster: Cluster, topic: string) {
@@ -29,6 +29,7 @@ test("a logged partition and offset lead to the record", async ({ page, cluster 
     /at=3:2$/,
   );
   await expectAccessible(page);
+  await capture(page, "record-at-offset");
   await button(drawer, "Read from here").click();
   await expect(rows).toHaveText([/p3-o2.*32$/, /p3-o3.*33$/, /p3-o4.*34$/]);
 
@@ -36,7 +37,14 @@ test("a logged partition and offset lead to the record", async ({ page, cluster 
   await expect(drawer).toContainText("Offset 9007199254740993 is not written yet");
   await drawer.getByRole("link", { name: "See the partitions" }).click();
   const row = page.getByRole("row", { name: "Partition 1" });
-  await expect(row.getByRole("cell")).toHaveText(["Partition 1", "0", "5", /n\d@/, /(In sync.*){3}/]);
+  await expect(row.getByRole("cell")).toHaveText([
+    "Partition 1",
+    "0",
+    "5",
+    /n\d@/,
+    /(\(n\d\) · In sync.*){3}/,
+  ]);
+  await capture(page, "partitions");
   await row.getByRole("link", { name: "Partition 1" }).click();
   await expect(rows).toHaveCount(5);
   await button(page, "Produce").click();
@@ -56,6 +64,7 @@ test("a key is deleted in the partitions that store it", async ({ page, cluster 
   await expect(dialog).toContainText("Partition 1, offset 2");
   await expect(dialog).toContainText("Partition 3, offset 2");
   await expect(dialog).toContainText("not compacted");
+  await capture(page, "delete-key");
   await confirm(page, "Delete");
   await expect(page.getByRole("cell", { name: "tombstone" })).toHaveCount(2);
   for (const partition of [1, 3]) {
@@ -79,7 +88,11 @@ test("a group is reset in one partition", async ({ page, cluster }) => {
   await expect(button(dialog, "Reset")).toBeDisabled();
   await dialog.getByLabel("Next offset to read").fill("3");
   await expect(dialog).toContainText("the lag goes from 0 to 2");
+  await capture(page, "reset-partition");
   await confirm(page, "Reset");
+  const lagging = page.getByRole("table", { name: "Lag by partition" }).locator("tbody tr").first();
+  await expect(lagging.getByRole("cell")).toContainText(["Partition 3", "3", "5", "2"]);
+  await capture(page, "lag-by-partition");
   const { records } = await cluster.api("GET", `/topics/${topic}/records?group=replay`);
   expect(records).toMatchObject([{ value: "p3-o3" }, { value: "p3-o4" }]);
   await cluster.api("DELETE", `/topics/${topic}`);

@@ -19,7 +19,7 @@ import {
   Verdict,
 } from "@/components";
 import { formatDuration, formatRate, plural } from "@/lib/format";
-import { topicPath, transactionsPath, useUrlState } from "@/lib/url";
+import { partitionPath, topicPath, transactionsPath, useUrlState } from "@/lib/url";
 import { DeleteGroup, EvictMember, ResetGroup, type GroupPath } from "./dialogs";
 import { LagCharts } from "./LagCharts";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
@@ -102,21 +102,61 @@ function describeKafka({ state, protocol, assignor }: Schema<"KafkaGroup">): str
     .join(" · ");
 }
 
-function rangeColumns({ topic, members }: Group): ColumnDef<Schema<"RangeLag">>[] {
+function partitionColumns(topic: string): ColumnDef<Schema<"RangeLag">>[] {
+  return [
+    {
+      header: "Partition",
+      accessorKey: "partition",
+      cell: ({
+        row: {
+          original: { range },
+        },
+      }) => <Link to={partitionPath(topic, range)}>Partition {range}</Link>,
+    },
+    {
+      header: "Committed offset",
+      meta: { numeric: true },
+      cell: ({ row }) => row.original.committed_offset ?? "–",
+    },
+    { header: "End offset", meta: { numeric: true }, cell: ({ row }) => row.original.end_offset ?? "–" },
+  ];
+}
+
+/** The ranges of a fixed topic are its partitions. */
+function unitOf(group?: Group) {
+  return group?.ranges.some((range) => range.partition !== null) ? "partition" : "range";
+}
+
+function LagTable({ group }: { group: Group }) {
+  const { topic, members, ranges } = group;
+  const unit = unitOf(group);
+  const title = `Lag by ${unit}`;
   const owners = new Map(
     members.flatMap(({ member, assignment }) => (assignment ?? []).map((range) => [range, member])),
   );
-  return [
-    {
-      header: "Range",
-      accessorKey: "range",
-      cell: ({ row }) => (
-        <Link to={`${topicPath(topic)}?range=${row.original.range}`}>Range {row.original.range}</Link>
-      ),
-    },
-    { header: "Member", cell: ({ row }) => owners.get(row.original.range) ?? "–" },
+  const rangeColumn: ColumnDef<Schema<"RangeLag">> = {
+    header: "Range",
+    accessorKey: "range",
+    cell: ({ row }) => (
+      <Link to={`${topicPath(topic)}?range=${row.original.range}`}>Range {row.original.range}</Link>
+    ),
+  };
+  const columns: ColumnDef<Schema<"RangeLag">>[] = [
+    ...(unit === "partition" ? partitionColumns(topic) : [rangeColumn]),
     ...lagColumns<Schema<"RangeLag">>(),
+    { header: "Member", cell: ({ row }) => owners.get(row.original.range) ?? "–" },
   ];
+  return (
+    <Panel title={title} flush>
+      <DataTable
+        label={title}
+        columns={columns}
+        rows={ranges.toSorted((a, b) => b.lag - a.lag)}
+        rowId={({ range }) => String(range)}
+        pageSize={10}
+      />
+    </Panel>
+  );
 }
 
 export function GroupPage() {
@@ -211,7 +251,8 @@ export function GroupPage() {
       <Panel title="Diagnosis" query={explanation}>
         {(data) => <Verdict explanation={data} />}
       </Panel>
-      <NextRecords key={topic} path={path} disabledReason={button.disabledReason} />
+      {group && <LagTable group={group} />}
+      <NextRecords key={topic} path={path} unit={unitOf(group)} disabledReason={button.disabledReason} />
       {group && <LagCharts path={path} />}
       <Panel
         title="Members"
@@ -234,17 +275,6 @@ export function GroupPage() {
           />
         )}
       </Panel>
-      {group && (
-        <Panel title="Lag by range" flush>
-          <DataTable
-            label="Lag by range"
-            columns={rangeColumns(group)}
-            rows={group.ranges.toSorted((a, b) => b.lag - a.lag)}
-            rowId={({ range }) => String(range)}
-            pageSize={10}
-          />
-        </Panel>
-      )}
       {Dialog && group && <Dialog path={path} group={group} onClose={() => setDialog(undefined)} />}
     </Page>
   );

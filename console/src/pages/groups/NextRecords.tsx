@@ -5,7 +5,7 @@ import type { ColumnDef } from "@tanstack/react-table";
 import { useState } from "react";
 import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
 import { ActionButton, Confirm, DataTable, Facts, Link, Notice, numberColumn, Panel } from "@/components";
-import { formatBytes, formatTime, plural } from "@/lib/format";
+import { formatBytes, formatTime, humanize, plural } from "@/lib/format";
 import { recordPath } from "@/lib/url";
 import { printable } from "../records/content";
 import classes from "../records/records.module.css";
@@ -37,12 +37,13 @@ function contentColumn(header: string, field: "key" | "value", max: number): Col
 
 interface Props {
   path: GroupPath;
+  unit: "partition" | "range";
   /** Why no record can be skipped now. */
   disabledReason?: string | false;
 }
 
 /** The first uncommitted record of the ranges with the largest lag. */
-export function NextRecords({ path, disabledReason }: Props) {
+export function NextRecords({ path, unit, disabledReason }: Props) {
   const [skipping, setSkipping] = useState<NextRecord>();
   const query = useQuery({
     queryKey: ["next-records", path],
@@ -60,7 +61,7 @@ export function NextRecords({ path, disabledReason }: Props) {
       header: "Record",
       cell: ({ row }) => <Link to={recordPath(path.topic, row.original.id)}>{row.original.id}</Link>,
     },
-    numberColumn("Range", (record) => record.range, String),
+    numberColumn(humanize(unit), (record) => record.range, String),
     numberColumn("Lag", (record) => record.lag),
     { header: "Member", cell: ({ row }) => row.original.member ?? "–" },
     { header: "Appended", cell: ({ row }) => formatTime(row.original.append_time) },
@@ -88,8 +89,8 @@ export function NextRecords({ path, disabledReason }: Props) {
         title="Next uncommitted records"
         description={
           query.data?.more
-            ? "Only the ranges with the largest lag. “malachi group skip” lists all."
-            : "One for each lagging range, largest lag first"
+            ? `Only the ${unit}s with the largest lag. “malachi group skip” lists all.`
+            : `One for each lagging ${unit}, largest lag first`
         }
         flush
         query={query}
@@ -99,13 +100,13 @@ export function NextRecords({ path, disabledReason }: Props) {
             <div className={classes.notices}>
               {unknown.length > 0 && (
                 <Notice tone="warn">
-                  The next record of {plural(unknown.length, "range")} could not be found, such as range{" "}
+                  The next record of {plural(unknown.length, unit)} could not be found, such as {unit}{" "}
                   {unknown[0]}.
                 </Notice>
               )}
               {records.length + unknown.length === 0 && (
                 <Text size="sm" c="dimmed">
-                  The group has committed every record.
+                  The group has committed every record that it can read.
                 </Text>
               )}
             </div>

@@ -147,7 +147,7 @@ export function ResetGroup({ path, group, onClose }: Props) {
   });
   return (
     <Confirm
-      title={`Reset ${group.group}`}
+      title={`Reset ${group.group} on ${group.topic}`}
       confirmLabel="Reset"
       destructive
       disabled={blocked || !preview.isSuccess}

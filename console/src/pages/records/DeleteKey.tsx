@@ -1,10 +1,11 @@
+import { Code } from "@mantine/core";
 import { notifications } from "@mantine/notifications";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { api, unwrap, type Schema } from "@/api/client";
 import { Confirm, Loaded, Notice } from "@/components";
 import { plural } from "@/lib/format";
 import { topicQuery } from "../topics/topicQuery";
-import type { LogRecord } from "./content";
+import { jsonOf, keyOf, printable, type LogRecord } from "./content";
 
 /** Repeats the request until the broker has searched the whole topic. */
 async function deleteKey(topic: string, request: Schema<"DeleteKey">, signal?: AbortSignal) {
@@ -28,7 +29,9 @@ interface Props {
   onClose: () => void;
 }
 
-export function DeleteKey({ topic, record: { key, key_base64 }, onDeleted, onClose }: Props) {
+export function DeleteKey({ topic, record, onDeleted, onClose }: Props) {
+  const { key, key_base64 } = record;
+  const shown = jsonOf(record.key_decoded) ?? keyOf(record);
   const { data: setup } = useQuery(topicQuery(topic));
   const preview = useQuery({
     queryKey: ["delete-key", topic, key, key_base64],
@@ -61,6 +64,7 @@ export function DeleteKey({ topic, record: { key, key_base64 }, onDeleted, onClo
       onConfirm={remove.mutate}
       onClose={onClose}
     >
+      {shown && <Code block>{printable(shown, 200)}</Code>}
       <Loaded query={preview}>
         {({ deleted }) =>
           deleted.length === 0 ? (

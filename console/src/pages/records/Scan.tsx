@@ -96,7 +96,9 @@ export function Scan(props: Props) {
     if (props.query.from) return <Empty title={`No records ${isNewest ? "before" : "since"} that time`} />;
     if (props.query.offset) return <Empty title="No records from that offset on" />;
     return (
-      <Empty title={`This ${scope} has no records`}>Produce one, or choose Live to watch them arrive.</Empty>
+      <Empty title={`This ${scope} has no records to read`}>
+        Produce one, or choose Live to watch them arrive.
+      </Empty>
     );
   }
 

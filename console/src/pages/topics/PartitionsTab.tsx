@@ -28,8 +28,8 @@ export function PartitionsTab() {
         return isElastic ? name : <Link to={partitionPath(topic, row.original.partition)}>{name}</Link>;
       },
     },
-    { header: "First offset", cell: ({ row }) => row.original.start_offset },
-    { header: "Next offset", cell: ({ row }) => <End {...row.original} /> },
+    { header: "Start offset", cell: ({ row }) => row.original.start_offset },
+    { header: "End offset", cell: ({ row }) => <End {...row.original} /> },
     { header: "Leader", cell: ({ row }) => <Leader {...row.original} /> },
     { header: "Replicas", cell: ({ row }) => <Replicas {...row.original} /> },
   ];
@@ -68,15 +68,16 @@ function End({ end_offset, stable_offset }: Partition) {
 function Leader({ leader, replicas }: Partition) {
   if (leader === null) return <Status tone="bad">None</Status>;
   const name = replicas.find(({ broker_id }) => broker_id === leader)?.name;
-  return name ? <Link to={nodePath(name)}>{`${leader} · ${name}`}</Link> : leader;
+  return name ? <Link to={nodePath(name)}>{`${leader} (${name})`}</Link> : leader;
 }
 
+/** Broker 2 need not be the node n2. */
 function Replicas({ replicas }: Partition) {
   return (
     <Group gap={6}>
-      {replicas.map(({ broker_id, in_sync }) => (
+      {replicas.map(({ broker_id, name, in_sync }) => (
         <Status key={broker_id} tone={in_sync ? "good" : "bad"}>
-          {broker_id} · {in_sync ? "In sync" : "Out of sync"}
+          {broker_id} ({name.split("@")[0]}) · {in_sync ? "In sync" : "Out of sync"}
         </Status>
       ))}
     </Group>
