@@ -1,8 +1,8 @@
 import { once } from "node:events";
 import { Cluster } from "./support/cluster";
-import { expect, expectAccessible, test } from "./support/test";
+import { capture, expect, expectAccessible, test } from "./support/test";
 
-test("a mirror shows its age, and why it has stopped", async ({ page, cluster }, info) => {
+test("a mirror shows its age, and why it has stopped", async ({ page, cluster }) => {
   test.slow();
   const topic = "standby.orders";
   const source = new Cluster();
@@ -14,13 +14,20 @@ test("a mirror shows its age, and why it has stopped", async ({ page, cluster },
     expect(await once(cluster.client(...command), "exit")).toEqual([0, null]);
     await page.goto(`/topics/${topic}/`);
     await expect(page.getByText("Committed offsets are at most")).toBeVisible();
-    await page.screenshot({ path: info.outputPath("following.png") });
+    await capture(page, "mirror-following");
 
     await source.api("DELETE", `/topics/${topic}`);
     follower = cluster.client(...command, "--follow");
     await expect(page.getByText("This mirror has stopped: deleted")).toBeVisible({ timeout: 60_000 });
+    await expect(page.getByText("which may be the only copy")).toBeVisible();
     await expectAccessible(page);
-    await page.screenshot({ path: info.outputPath("stopped.png") });
+    await capture(page, "mirror-stopped");
+
+    await page.goto("/");
+    await expect(page.getByText("A mirror has stopped")).toBeVisible();
+    await capture(page, "mirror-overview");
+    await page.getByRole("link", { name: "Show the mirrors" }).click();
+    await expect(page.locator("tbody tr").first()).toContainText(`${topic}Mirror stopped`);
   } finally {
     follower?.kill();
     await source.stop();

@@ -7,6 +7,7 @@ import { useUrlState } from "@/lib/url";
 import { ClientPanel } from "@/pages/clients/ClientPanel";
 import { Health } from "./Health";
 import { TroubledGroups } from "./TroubledGroups";
+import { TroubledMirrors } from "./TroubledMirrors";
 
 type Point = Schema<"MetricsPoint">;
 type History = Schema<"MetricsHistory">;
@@ -53,6 +54,7 @@ export function OverviewPage() {
   return (
     <Page title="Overview">
       <Health />
+      <TroubledMirrors />
       <TroubledGroups />
       <Group justify="space-between">
         <div>

@@ -1,7 +1,13 @@
 import { Code } from "@mantine/core";
 import type { Schema } from "@/api/client";
-import { Message, Notice } from "@/components";
+import { Message, Notice, Status } from "@/components";
 import { formatDuration } from "@/lib/format";
+
+/** Takes the place of an imported topic's state. */
+export function MirrorBadge({ mirror: { stopped, behind } }: { mirror: Schema<"Mirror"> }) {
+  if (stopped) return <Status tone="bad">Mirror stopped</Status>;
+  return behind ? <Status tone="warn">Mirror behind</Status> : <Status tone="info">Mirror</Status>;
+}
 
 /** How far an imported topic is behind its source, and why it has stopped. */
 export function MirrorStatus({ mirror }: { mirror: Schema<"Mirror"> }) {
@@ -21,7 +27,7 @@ export function MirrorStatus({ mirror }: { mirror: Schema<"Mirror"> }) {
       <Notice tone="bad" title={`This mirror has stopped: ${stopped.replace("_", " ")}`}>
         {stop_detail && <Message>{stop_detail}</Message>}
         {ages}
-        Save the records that the source lacks, and delete the topic to have it copied again.
+        Any range on the Keyspace tab names the next step.
       </Notice>
     );
   }

@@ -9,7 +9,7 @@ import { formatBytes, formatDuration, plural } from "@/lib/format";
 import { topicPath } from "@/lib/url";
 import { totals } from "./keyspace/model";
 import { rangesQuery } from "./keyspace/rangesQuery";
-import { MirrorStatus } from "./MirrorStatus";
+import { MirrorBadge, MirrorStatus } from "./MirrorStatus";
 import { ChangePartitioning, describeKind } from "./partitioning";
 import { State } from "./State";
 import { topicQuery } from "./topicQuery";
@@ -53,7 +53,7 @@ export function TopicPage() {
       key={topic}
       title={topic}
       crumbs={crumbs}
-      badge={data && <State state={data.state} />}
+      badge={data?.mirror ? <MirrorBadge mirror={data.mirror} /> : data && <State state={data.state} />}
       description={
         data &&
         describeKind(data) + (data.settings["cleanup.policy"]?.includes("compact") ? " Compacted." : "")

@@ -22,6 +22,7 @@ import {
 import { formatByteRate, formatBytes, formatDuration, formatRate, humanize } from "@/lib/format";
 import { topicPath, usePaging, useSorting, useUrlState } from "@/lib/url";
 import { RANGES_MAX } from "./partitioning";
+import { MirrorBadge } from "./MirrorStatus";
 import { State } from "./State";
 
 type Row = Schema<"MeasuredTopic">;
@@ -44,7 +45,11 @@ const columns: ColumnDef<Row>[] = [
     cell: ({ row }) => <Link to={topicPath(row.original.topic)}>{row.original.topic}</Link>,
     meta: { sort: "name" },
   },
-  { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
+  {
+    header: "State",
+    cell: ({ row: { original: topic } }) =>
+      topic.mirror ? <MirrorBadge mirror={topic.mirror} /> : <State state={topic.state} />,
+  },
   { header: "Kind", cell: ({ row }) => humanize(row.original.kind ?? "–") },
   { header: "Retention", cell: ({ row }) => describeRetention(row.original) },
   numberColumn("Active ranges", (topic) => topic.active_ranges),
@@ -75,7 +80,7 @@ export function TopicsPage() {
   const [search, setSearch] = useUrlState("search");
   const [creating, setCreating] = useState(false);
   const paging = usePaging();
-  const sorting = useSorting(["size", "rate", "byte_rate"]);
+  const sorting = useSorting(["size", "rate", "byte_rate", "mirror"]);
   const { sort, order } = sorting;
   const query = { search, sort, order, partial: true, after: paging.after, limit: paging.limit };
   const topics = useQuery({
@@ -87,7 +92,7 @@ export function TopicsPage() {
   return (
     <Page
       title="Topics"
-      description="A topic keeps the records of each key in order, and splits into ranges as its load grows."
+      description="A topic keeps the records of each key in order, in fixed partitions or in ranges that split with the load."
       actions={
         <>
           <Link to="/trash">Trash</Link>

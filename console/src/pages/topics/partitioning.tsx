@@ -63,7 +63,11 @@ export function ChangePartitioning({ topic }: { topic: Topic }) {
           key={action}
           needs="operator"
           variant="default"
-          disabledReason={topic.state !== "active" && `The topic is ${topic.state}.`}
+          disabledReason={
+            topic.mirror
+              ? "A mirror has the partitions of its source."
+              : topic.state !== "active" && `The topic is ${topic.state}.`
+          }
           onClick={() => setOpened(action)}
         >
           {CHANGES[action].label}
