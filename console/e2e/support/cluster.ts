@@ -147,6 +147,7 @@ export class Cluster {
       // Unset, the tests run against the bundle that is embedded in the binary.
       MALACHI_CONSOLE_DIR: process.env.MALACHI_CONSOLE_DIR && resolve(process.env.MALACHI_CONSOLE_DIR),
       MALACHI_DASHBOARD_AUTH_RATE_LIMIT: "1000",
+      MALACHI_MAX_CONN_PER_IP: "2000",
       ...this.overrides,
     };
   }

@@ -17,6 +17,7 @@ export const VIEWS: Record<string, View> = {
   "topic-produce": { path: "/topics/orders/records", click: "Produce" },
   "topic-segments": { path: "/topics/orders/segments" },
   "topic-groups": { path: "/topics/orders/groups" },
+  "topic-clients": { path: "/topics/orders/clients" },
   "topic-policy": { path: "/topics/orders/policy" },
   "topic-create": { path: "/topics", click: "Create topic" },
   "topic-fixed": { path: "/topics/web.clicks/" },

@@ -54,7 +54,7 @@ export function Page({ title, crumbs, description, badge, actions, children }: P
 }
 
 /** A link within the console. Inside a sentence, add `underline="always"`. */
-export function Link(props: AnchorProps & { to: To; children: ReactNode }) {
+export function Link(props: AnchorProps & { to: To; title?: string; children: ReactNode }) {
   return <Anchor component={RouterLink} inherit fw={500} {...props} />;
 }
 

@@ -23,16 +23,24 @@ type Client = Schema<"ClientTraffic">;
 
 const COLUMNS: ColumnDef<Client>[] = [
   {
-    header: "Client",
+    header: "User and client id",
     cell: ({ row: { original: client } }) => (
-      <Box maw={215}>
-        <Text inherit fw={600} truncate title={client.user}>
-          {client.user || (client.address ? "Not logged in" : "Others")}
+      // As a grid, the cell gives way before the table overflows.
+      <Box display="grid" miw={170} maw={400}>
+        <Text inherit truncate title={`${client.user} ${client.client_id ?? ""}`}>
+          <b>{client.user || (client.address ? "Not logged in" : "Others")}</b>
+          {client.client_id && ` · ${client.client_id}`}
         </Text>
-        <Detail>{client.client_id ?? "several clients"}</Detail>
-        <Detail>{client.address}</Detail>
-        <Detail>{client.software || client.protocol}</Detail>
-        {client.throttled && <Status tone="warn">Throttled</Status>}
+        <Detail>
+          {client.address
+            ? [client.address, client.protocol, client.software].filter(Boolean).join(" · ")
+            : "several clients"}
+        </Detail>
+        {client.throttled && (
+          <div>
+            <Status tone="warn">Throttled</Status>
+          </div>
+        )}
       </Box>
     ),
   },
@@ -40,7 +48,7 @@ const COLUMNS: ColumnDef<Client>[] = [
     header: "Topics",
     cell: ({ row }) =>
       row.original.topics.map((topic) => (
-        <Link key={topic} to={topicPath(topic)} display="block" maw={140} truncate>
+        <Link key={topic} to={topicPath(topic)} display="block" maw={180} truncate title={topic}>
           {topic}
         </Link>
       )),
@@ -55,7 +63,7 @@ const COLUMNS: ColumnDef<Client>[] = [
     header: "Errors",
     meta: { numeric: true, sort: "errors" },
     cell: ({ row: { original: client } }) => (
-      <Box maw={110} ml="auto">
+      <Box display="grid" miw={50}>
         {formatRate(client.errors_per_second)}
         <Detail>{client.last_error}</Detail>
       </Box>
@@ -99,7 +107,7 @@ function Detail({ children }: { children: string | null }) {
 interface Props {
   title: string;
   description?: string;
-  query: { limit: number; search?: string; by_user?: boolean; sort?: string };
+  query: { limit: number; topic?: string; search?: string; by_user?: boolean; sort?: string };
   actions: ReactNode;
   sorting?: Sorting;
 }
@@ -117,7 +125,8 @@ export function ClientPanel({ query, sorting, ...panel }: Props) {
     header: "Actions",
     meta: { numeric: true },
     cell: ({ row: { original: client } }) =>
-      (client.user || client.address) && (
+      // No quota applies to an HTTP request whose login fails.
+      (client.user || (client.address && client.protocol !== "http")) && (
         <ActionButton needs="admin" size="xs" variant="default" onClick={() => setChosen(client)}>
           Set quota
         </ActionButton>
@@ -131,7 +140,8 @@ export function ClientPanel({ query, sorting, ...panel }: Props) {
             <Incomplete missing={missing} effect="some clients are missing and some rates too low" />
             {items.length === 0 ? (
               <Empty icon={Plug} title="No clients found">
-                A client appears a few seconds after it connects.
+                A client appears a few seconds after it{" "}
+                {query.topic ? "writes or reads a record" : "connects"}.
               </Empty>
             ) : (
               <DataTable
@@ -152,7 +162,7 @@ export function ClientPanel({ query, sorting, ...panel }: Props) {
             )}
             {sorting && more && (
               <Text size="xs" c="dimmed" p="md">
-                These are the largest {items.length}. Search to find a smaller one.
+                These are the largest {items.length}. Search to find a smaller one, or search for “throttled”.
               </Text>
             )}
           </>

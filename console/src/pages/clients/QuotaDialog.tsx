@@ -1,4 +1,4 @@
-import { TextInput } from "@mantine/core";
+import { SimpleGrid, TextInput } from "@mantine/core";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { useState, type ReactNode } from "react";
 import { api, unwrap } from "@/api/client";
@@ -57,17 +57,20 @@ export function QuotaDialog({ entity, onClose, disabled, children }: Props) {
         Each rate is per second and node, and applies to open connections too. Clear a field to remove its
         limit.
       </div>
-      {fields.map(({ name, label, hint }, index) => (
-        <TextInput
-          key={name}
-          label={label}
-          description={hint}
-          value={edits[name] ?? current?.[name] ?? ""}
-          error={name in edits && !(name in rates) && "Enter a rate above zero"}
-          onChange={(event) => setEdits({ ...edits, [name]: event.target.value })}
-          data-autofocus={index === 0 || undefined}
-        />
-      ))}
+      <SimpleGrid cols={{ base: 1, xs: 2 }}>
+        {fields.map(({ name, label, hint }, index) => (
+          <TextInput
+            key={name}
+            label={label}
+            description={hint}
+            inputWrapperOrder={["label", "input", "description", "error"]}
+            value={edits[name] ?? current?.[name] ?? ""}
+            error={name in edits && !(name in rates) && "Enter a rate above zero"}
+            onChange={(event) => setEdits({ ...edits, [name]: event.target.value })}
+            data-autofocus={index === 0 || undefined}
+          />
+        ))}
+      </SimpleGrid>
       {narrower.length > 0 && (
         <Notice tone="warn">These quotas take precedence: {listNames(narrower.map(describeEntity))}.</Notice>
       )}

@@ -28,7 +28,13 @@ export function Quotas() {
     meta: { success: "Quota removed" },
   });
   const columns: ColumnDef<Quota>[] = [
-    { header: "For", accessorFn: ({ entity }) => describeEntity(entity) },
+    {
+      header: "For",
+      accessorFn: ({ entity }) => describeEntity(entity),
+      cell: ({ getValue }) => (
+        <div style={{ overflowWrap: "anywhere", minWidth: 160 }}>{getValue<string>()}</div>
+      ),
+    },
     ...RATES.map(({ name, label }) =>
       numberColumn<Quota>(
         label,
@@ -78,7 +84,9 @@ export function Quotas() {
           <DataTable
             label="Quotas"
             columns={columns}
-            rows={rows.filter(({ entity }) => describeEntity(entity).includes(search))}
+            rows={rows.filter(({ entity }) =>
+              [describeEntity(entity), ...Object.values(entity)].some((text) => text?.includes(search)),
+            )}
             pageSize={25}
           />
         )}

@@ -36,11 +36,23 @@ export function formatQuota(name: string, rate: number | null | undefined): stri
   return name === "request_percentage" ? `${rate}%` : `${rate}/s`;
 }
 
+/** Generated ids often differ only at their end. */
+const SHOWN_AT_EACH_END = 40;
+
+/** A client chooses its id, which must neither fill a dialog nor reverse the text that follows it. */
+function shorten(name: string): string {
+  const visible = name.replace(/[\p{Cc}\p{Cf}]/gu, "�");
+  if (visible.length <= 2 * SHOWN_AT_EACH_END) return visible;
+  return `${visible.slice(0, SHOWN_AT_EACH_END)}…${visible.slice(-SHOWN_AT_EACH_END)}`;
+}
+
 /** "user “etl”, each client id" */
 export function describeEntity(entity: Entity): string {
   return Object.entries(ENTITY_TYPES)
     .filter(([type]) => type in entity)
-    .map(([type, noun]) => (entity[type] === null ? `each ${noun}` : `${noun} “${entity[type]}”`))
+    .map(([type, noun]) =>
+      entity[type] === null ? `each ${noun}` : `${noun} “${shorten(entity[type] ?? "")}”`,
+    )
     .join(", ");
 }
 

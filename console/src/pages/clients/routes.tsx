@@ -1,5 +1,5 @@
 import { Switch } from "@mantine/core";
-import { Outlet, type RouteObject } from "react-router";
+import { Outlet, useParams, type RouteObject } from "react-router";
 import { Page, SearchInput, TabLinks } from "@/components";
 import { useUrlState } from "@/lib/url";
 import { ClientPanel } from "./ClientPanel";
@@ -22,15 +22,21 @@ export const clientRoutes: RouteObject[] = [
   },
 ];
 
-function Traffic() {
+/** The clients of the cluster, or of the topic in the URL. */
+export function Traffic() {
+  const { topic } = useParams();
   const [search, setSearch] = useUrlState("search");
   const [byUser, setByUser] = useUrlState("by_user");
   const [sort, setSort] = useUrlState("sort", "load");
   return (
     <ClientPanel
-      title="Largest clients"
-      description={`Over the last 10 seconds${sort === "load" ? ", by bytes and requests together" : ""}.`}
-      query={{ limit: 50, search: search || undefined, by_user: !!byUser, sort }}
+      title={topic ? "Producers and consumers" : "Largest clients"}
+      description={
+        topic
+          ? "Those that have this among their busiest topics. The rates cover all their topics."
+          : `Over the last 10 seconds${sort === "load" ? ", by bytes and requests together" : ""}.`
+      }
+      query={{ limit: 50, topic, search: search || undefined, by_user: !!byUser, sort }}
       sorting={{ sort, order: "desc", toggle: (next) => setSort(next === sort ? null : next) }}
       actions={
         <>

@@ -21,6 +21,7 @@ const TABS = {
   Records: "records",
   Segments: "segments",
   Groups: "groups",
+  Clients: "clients",
   Policy: "policy",
 };
 

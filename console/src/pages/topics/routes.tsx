@@ -1,4 +1,5 @@
 import type { RouteObject } from "react-router";
+import { Traffic } from "../clients/routes";
 import { GroupList } from "../groups/GroupList";
 import { RecordsPage } from "../records/RecordsPage";
 import { KeyspaceTab } from "./keyspace/KeyspaceTab";
@@ -21,6 +22,7 @@ export const topicRoutes: RouteObject[] = [
       { path: "records", element: <RecordsPage /> },
       { path: "segments", element: <SegmentsTab /> },
       { path: "groups", element: <GroupList /> },
+      { path: "clients", element: <Traffic /> },
       { path: "policy", element: <PolicyTab /> },
     ],
   },
