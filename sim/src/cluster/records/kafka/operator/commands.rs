@@ -249,8 +249,7 @@ fn role(key: ApiKey) -> Role {
             harmless(|_, to| Wire::GroupLag { topic: to.name(), group: text(GROUP), from_range: 0, max: 0 })
         }
         Key::ListTransactions => harmless(|_, _| Wire::ListTransactions { topic: None, id: None }),
-        // No transaction has this number. The worlds with transactions have timeouts, which abort in the same way.
-        Key::AbortTransaction => harmless(|_, _| Wire::AbortTransaction { id: text(GROUP), number: 0 }),
+        Key::AbortTransaction => procedure(1, World::abort_oldest_transaction),
         Key::DescribeWithheld => harmless(|_, to| Wire::DescribeWithheld { topic: to.name() }),
         Key::ListGroupStates => {
             harmless(|_, _| Wire::ListGroupStates { topic: None, group: None, from: None })
@@ -639,6 +638,15 @@ impl World {
                 world.issue(to, request(reset))
             },
         )
+    }
+
+    /// The abort races with the writer's commit.
+    fn abort_oldest_transaction(&mut self, to: Target) -> Checked {
+        self.issue_then(to, Wire::ListTransactions { topic: None, id: None }, move |world, reply| {
+            let Reply::Ok(Payload::Transactions(list)) = reply else { return Ok(()) };
+            let Some(oldest) = list.transactions.first() else { return Ok(()) };
+            world.issue(to, Wire::AbortTransaction { id: text(&oldest.id), number: oldest.number })
+        })
     }
 
     fn skip_next_record(&mut self, to: Target) -> Checked {

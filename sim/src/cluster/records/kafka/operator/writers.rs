@@ -310,7 +310,7 @@ impl World {
                 }
                 // The topic is sealed or elastic.
                 Some(ErrorCode::InvalidTopicException) => world.end_session(client),
-                // The transaction has timed out.
+                // The transaction has timed out, or the operator has aborted it.
                 Some(ErrorCode::InvalidProducerEpoch | ErrorCode::InvalidTxnState)
                     if kind == Kind::Transactional =>
                 {
