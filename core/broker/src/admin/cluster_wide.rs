@@ -62,7 +62,9 @@ impl Caller {
         vnodes: Option<Vec<VnodeId>>,
         resume: impl FnOnce(&mut Admin, &mut Deps<'_>, Answers<Q::Answer>) -> Outcome + 'static,
     ) -> Outcome {
+        let slot = admin.take_job_slot(&self.session.user)?;
         admin.after_census(self.id, question, barriers, vnodes, move |admin, deps, answers| {
+            drop(slot);
             self.check(deps.ctx)?;
             resume(admin, deps, answers)
         })

@@ -108,7 +108,7 @@ impl Admin {
     pub(super) fn find_group_topics(&mut self, deps: &mut Deps<'_>, group: &GroupName, user: &Arc<str>) {
         let group = group.clone();
         let user = user.clone();
-        let Some(slot) = self.group_queries.account(&user).try_take_slot() else {
+        let Ok(slot) = self.take_job_slot(&user) else {
             return deps.ctx.emit(InternalEvent::GroupTopicsFound(group, user, Arc::default()));
         };
         self.jobs.spawn(move |job| async move {
@@ -132,7 +132,7 @@ impl Admin {
         request: Request,
     ) {
         let ctx = &mut *deps.ctx;
-        let Some(slot) = self.group_queries.account(&session.user).try_take_slot() else {
+        let Ok(slot) = self.take_job_slot(&session.user) else {
             return ctx.reply(id, Err(Reason::Overloaded));
         };
         let outcome = match request {

@@ -7,12 +7,15 @@ use wire::Reason;
 use super::{Admin, Deps, Outcome, PENDING, finish};
 use crate::api::event::RequestId;
 use crate::api::session::Session;
+use crate::budget::Charge;
 use crate::context::Context;
 use crate::jobs::{self, Host};
 use crate::runtime::tags::JobTag;
 
 /// The requests of clients that run as jobs at one time.
 pub(super) const REQUESTS_MAX: usize = 1024;
+/// The part of those that users divide among themselves. The rest is left for an operator who looks for the cause.
+pub(super) const SHARED_REQUESTS_MAX: usize = REQUESTS_MAX * 3 / 4;
 /// Short, because an operator waits for a node that hangs.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -69,11 +72,16 @@ impl Admin {
         session: &Session,
         work: impl FnOnce(Job) -> F + 'static,
     ) -> Outcome {
-        let slot = self.group_queries.account(&session.user).try_take_slot().ok_or(Reason::Overloaded)?;
+        let slot = self.take_job_slot(&session.user)?;
         self.serve(id, move |job| async move {
             let _slot = slot;
             work(job).await
         })
+    }
+
+    /// Counts a job against the user's share, until the result is dropped.
+    pub(super) fn take_job_slot(&mut self, user: &str) -> Result<Charge, Reason> {
+        self.job_shares.account(user).try_take_slot().ok_or(Reason::Overloaded)
     }
 
     pub(super) fn has_room_for_job(&self) -> bool {

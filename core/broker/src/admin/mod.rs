@@ -104,8 +104,8 @@ pub(crate) struct Admin {
     directory: kafka::directory::Directory,
     topic_ids: kafka::topic_ids::TopicIds,
     overview: overview::Overview,
-    /// Each user's share of the queries about groups and transactions.
-    group_queries: Pool,
+    /// Each user's share of the jobs.
+    job_shares: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: cluster_wide::SummariesAsked,
     violations: violations::Violations,
@@ -153,7 +153,7 @@ impl Admin {
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
             overview: overview::Overview::default(),
-            group_queries: Pool::new(job::REQUESTS_MAX / 2),
+            job_shares: Pool::new(job::SHARED_REQUESTS_MAX),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
             violations: violations::Violations::default(),
@@ -414,7 +414,7 @@ impl Admin {
             }
             R::GroupProgress { topic, group } => {
                 let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
-                self.serve(id, move |job| group_progress::report(job, key))
+                self.serve_in_share(id, session, move |job| group_progress::report(job, key))
             }
             R::GroupLag { topic, group, from_range, max } => {
                 let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;

@@ -65,10 +65,9 @@ impl Admin {
             Request::Local(poll) => (Some(vec![local]), poll),
         };
         let request = AskNode { session: session.clone(), poll };
-        self.serve(
-            id,
-            move |job| async move { ready(Reply::Overview(Box::new(ask(&job, nodes, request).await))) },
-        )
+        self.serve_in_share(id, session, move |job| async move {
+            ready(Reply::Overview(Box::new(ask(&job, nodes, request).await)))
+        })
     }
 }
 

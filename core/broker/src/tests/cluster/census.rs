@@ -233,3 +233,36 @@ fn job_ends_with_its_connection_and_ignores_late_answers() {
     assert_eq!(cluster.nodes[outsider].reply(request), None);
     assert_eq!(names(cluster.call(outsider, list(None, 0))).0, TOPICS);
 }
+
+/// Sends more copies of `request` than `node` runs jobs, and keeps the admitted ones waiting for the other nodes.
+fn flood(cluster: &mut Cluster, node: usize, permissions: Permissions, request: &Request) {
+    cluster.hold(|_, _, message| matches!(message, peer::Message::Job { .. }));
+    let ids = Vec::from_iter((0..1100).map(|_| cluster.nodes[node].send_as(permissions, request.clone())));
+    cluster.advance(Duration::from_millis(100));
+    assert_eq!(cluster.nodes[node].reply(ids[1099]), Some(failed(Reason::Overloaded)));
+    cluster.hold = None;
+}
+
+fn list_clients() -> Request {
+    Request::Wire(wire::Request::ListClients(Box::default()))
+}
+
+#[test]
+fn user_who_floods_a_node_with_listings_leaves_jobs_for_the_operator() {
+    let (mut cluster, outsider) = cluster_with_outsider(1);
+    flood(&mut cluster, outsider, Permissions::default(), &list(None, 0));
+    let reply = cluster.call(outsider, list_clients());
+    assert!(matches!(reply, Reply::Ok(Payload::Clients(_))), "{reply:?}");
+    assert_eq!(names(cluster.call(outsider, list(None, 0))).0, TOPICS);
+}
+
+#[test]
+fn jobs_are_limited_and_make_room_when_they_time_out() {
+    let mut cluster = Cluster::with_nodes(3);
+    flood(&mut cluster, 0, Permissions { admin: true, ..Permissions::default() }, &list_clients());
+    assert_eq!(cluster.nodes[0].node.admin.jobs.client_count(), 1024);
+    cluster.time_out_held();
+    cluster.wait_until("the jobs have ended", |cluster| cluster.nodes[0].node.admin.jobs.client_count() == 0);
+    let reply = cluster.call(0, list_clients());
+    assert!(matches!(reply, Reply::Ok(Payload::Clients(_))), "{reply:?}");
+}

@@ -367,9 +367,9 @@ fn one_users_queries_leave_room_for_those_of_others() {
     let mut cluster = cluster_with_outsider();
     assert_eq!(commit_offset(&mut cluster, "g", 3), STORED);
     cluster.hold(|_, _, message| matches!(message, Message::Job { .. }));
-    let ids = Vec::from_iter((0..500).map(|_| cluster.nodes[OUTSIDER].send(query("g", true))));
+    let ids = Vec::from_iter((0..700).map(|_| cluster.nodes[OUTSIDER].send(query("g", true))));
     cluster.advance(Duration::from_millis(10));
-    assert_eq!(cluster.nodes[OUTSIDER].reply(ids[499]), Some(failed(Reason::Overloaded)));
+    assert_eq!(cluster.nodes[OUTSIDER].reply(ids[699]), Some(failed(Reason::Overloaded)));
     cluster.hold = None;
     let consumer = Permissions { consume: true, ..Permissions::default() };
     assert_eq!(offset_in(cluster.call_as(OUTSIDER, consumer, query("g", true))), Some(3));
