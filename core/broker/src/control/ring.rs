@@ -189,7 +189,13 @@ impl RingChanger {
                 }
                 RingAction::BeginSplit { token, nodes }
             }
-            reshard::Step::Merge { vnode, .. } => RingAction::BeginMerge { vnode },
+            reshard::Step::Merge { vnode, into } => {
+                // The topics must not lose copies by the move, so it waits until the smaller group has grown.
+                if group_size(ctx, into) < group_size(ctx, vnode) {
+                    return;
+                }
+                RingAction::BeginMerge { vnode }
+            }
         };
         let change = ChangeRing { expected: topology.version, fence, action };
         self.propose_ring_change(ctx, change, RingStage::Begin);
@@ -288,6 +294,14 @@ fn unassigned_token_ranges(
         .token_ranges()
         .filter(move |(vnode, _)| several && meta.vnode_state(*vnode).ownership() == Ownership::All);
     token_ranges.map(|(vnode, token_range)| (vnode, Ownership::Tokens(token_range)))
+}
+
+/// The size of a vnode's placement, or its number of voters if this node sees fewer.
+fn group_size(ctx: &Context, vnode: VnodeId) -> usize {
+    let placed = ctx.meta.placement(vnode).len();
+    // A leaderless replica may have been removed without knowing it.
+    let local = ctx.raft.group(vnode).filter(|group| group.leader().is_some());
+    local.map_or(placed, |group| group.members().voters().count().min(placed))
 }
 
 /// The members of a new vnode that takes topics from `source`, with the preferred leader first.

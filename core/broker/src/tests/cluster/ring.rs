@@ -1,5 +1,6 @@
 //! Resharding: topics move between vnodes with all their state, and nothing is lost.
 
+use ::metadata::cluster::{ChangeRing, Command as ClusterCommand, RingAction};
 use types::{TopicName, VnodeId};
 use wire::request::NodeChange;
 
@@ -224,6 +225,34 @@ fn split_keeps_the_number_of_copies_while_nodes_are_draining_or_down() {
     as_resharding(cluster.call(leader, reshard(2, false)));
     cluster.wait_until("the split is done", |cluster| cluster.nodes[leader].vnodes() == 2);
     assert_eq!(cluster.voters(VnodeId(1)), 3);
+}
+
+#[test]
+fn merge_waits_until_its_recipient_has_as_many_members() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.reshard(2);
+    let leader = cluster.leader(CLUSTER).unwrap();
+    let absent = (leader + 1) % 3;
+    cluster.isolate(absent);
+    cluster.advance(Duration::from_secs(10));
+    // As if the node had failed while it joined the vnodes, one after the other.
+    let nodes = vec![id(leader), id((leader + 2) % 3)];
+    let ctx = &mut cluster.nodes[leader].node.ctx;
+    let change = ChangeRing {
+        expected: ctx.meta.cluster().topology().unwrap().version,
+        fence: ctx.meta.cluster().lease().fence,
+        action: RingAction::SetPlacement { vnode: FIRST_VNODE, nodes },
+    };
+    ctx.propose_bytes(CLUSTER, None, &ClusterCommand::ChangeRing(change).encode());
+    cluster.wait_until("the recipient has two members", |cluster| {
+        cluster.nodes[leader].node.ctx.meta.placement(FIRST_VNODE).len() == 2
+    });
+    as_resharding(cluster.call(leader, reshard(1, false)));
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(cluster.nodes[leader].vnodes(), 2);
+    cluster.reconnect(absent);
+    cluster.reshard(1);
+    assert_eq!(cluster.voters(FIRST_VNODE), 3);
 }
 
 /// Isolates or restarts the lease holder at each stage of a ring change. The next holder must finish it.
