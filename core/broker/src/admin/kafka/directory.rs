@@ -40,12 +40,12 @@ pub(crate) struct Directory {
     listed_at: Option<Instant>,
     round: Option<Round>,
     /// The requests that need the next round.
-    queued: Vec<(RequestId, Session)>,
+    queued: Vec<(RequestId, Option<Session>)>,
 }
 
 #[derive(Debug, Default)]
 struct Round {
-    waiting: Vec<(RequestId, Session)>,
+    waiting: Vec<(RequestId, Option<Session>)>,
     is_listing: bool,
     /// Where the last page ended.
     after: Option<TopicName>,
@@ -62,11 +62,17 @@ pub(in crate::admin) struct Page {
 }
 
 impl Directory {
-    pub(super) fn list(&mut self, jobs: &mut Jobs<Admin>, id: RequestId, session: &Session) -> Outcome {
+    /// Replies with the topics that `viewer` may see, or without one with all names.
+    pub(super) fn list(
+        &mut self,
+        jobs: &mut Jobs<Admin>,
+        id: RequestId,
+        viewer: Option<&Session>,
+    ) -> Outcome {
         if self.queued.len() >= limits::PENDING_FETCHES_MAX {
             return Err(Reason::Overloaded);
         }
-        self.queued.push((id, session.clone()));
+        self.queued.push((id, viewer.cloned()));
         self.start_round(jobs);
         PENDING
     }
@@ -108,8 +114,12 @@ impl Directory {
             let loaded = state.topics().filter_map(|(id, row)| describe(&ctx.meta, state, id, row));
             self.topics.extend(loaded.map(|topic| (topic.name.clone(), Arc::new(topic))));
         }
-        for (id, session) in round.waiting {
-            ctx.reply(id, Reply::AllTopics(self.visible_to(ctx, &session)));
+        for (id, viewer) in round.waiting {
+            let reply = match viewer {
+                Some(session) => Reply::AllTopics(self.visible_to(ctx, &session)),
+                None => Reply::UnfilteredTopics(self.topics.keys().cloned().collect()),
+            };
+            ctx.reply(id, reply);
         }
         None
     }

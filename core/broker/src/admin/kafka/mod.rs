@@ -58,7 +58,8 @@ impl Admin {
             Request::MutationDelay => {
                 ready(Reply::MutationDelay(self.capacity.mutations.delay(ctx, session)))
             }
-            Request::AllTopics => self.directory.list(&mut self.jobs, id, session),
+            Request::AllTopics => self.directory.list(&mut self.jobs, id, Some(session)),
+            Request::UnfilteredTopics => self.directory.list(&mut self.jobs, id, None),
             Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.jobs, id, session, topics),
             Request::DeleteTopic(name, topic) => {
                 ctx.meta.topic_by_name(&name).filter(|(it, _)| *it == topic).ok_or(Reason::NoSuchTopic)?;

@@ -246,10 +246,10 @@ async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
 async fn fence_commits(cx: &Call, group: &GroupId, description: Description) -> Result<(), GroupError> {
     let mut used = description.used_topics;
     if description.has_used_others {
-        let Ok(admin::Reply::AllTopics(all)) = cx.send(admin::Request::AllTopics).await else {
+        let Ok(admin::Reply::UnfilteredTopics(all)) = cx.send(admin::Request::UnfilteredTopics).await else {
             return Err(GroupError::Unavailable);
         };
-        used.extend(all.iter().map(|visible| visible.topic.name.clone()));
+        used.extend(all);
     }
     let fence = |topic| GroupOp::DeleteOffsets { topic, partitions: SortedSet::new() };
     for topics in Vec::from_iter(used).chunks(FAN_OUT) {

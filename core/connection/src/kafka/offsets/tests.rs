@@ -11,6 +11,7 @@ use kafka::messages::{
     self, DescribeGroupsRequest, JoinGroupRequest, ListGroupsRequest, OffsetFetchRequest, SyncGroupRequest,
 };
 use kafka::{StrBytes, string};
+use types::acl::{Resource, Rule};
 use wire::request::{ResetGroup, SettingChanges, Subject};
 use wire::{Payload, Request as Native, Str};
 
@@ -270,6 +271,10 @@ fn check_fence_after_commits_to(other_topics: usize) {
     let export = || Native::Backup(wire::backup::Request::Export { topic: "t".into() });
     let before = client.broker.native(export());
     assert_eq!(client.broker.native(export()), before);
+    // This user may delete the group, but sees none of its topics.
+    let rules = vec![Rule::allow("nobody", Operation::Delete, Resource::Group(b"g"))];
+    assert_eq!(client.broker.native(Native::AddRules { rules }), Reply::DONE);
+    client.connection = client.broker.connect("nobody");
     assert_eq!(client.delete("g"), 0);
     assert_ne!(client.broker.native(export()), before);
 }

@@ -32,6 +32,8 @@ pub enum Request {
     Topic(TopicName),
     /// Loads no topic. Lists those of an unavailable vnode as this node last knew them.
     AllTopics,
+    /// Their names, and those of the topics that the session may not see. So the reply is not for the client.
+    UnfilteredTopics,
     /// Those of these partitions for which Metadata would name another broker. Never waits, and loads no topic.
     LedElsewhere(Listener, Vec<(TopicName, Vec<u32>)>),
     /// The [`Cluster::read_replica`] of these partitions, for a consumer that is about to fetch them. A node in `rack`
@@ -176,7 +178,9 @@ impl Request {
             Self::MutationDelay => Needs::default(),
             Self::LogDir { .. } => Needs::on(Operation::Describe, Resource::Cluster),
             Self::Cluster(_) => Needs::default(),
-            Self::DefaultSettings => Needs { reported: Metadata::Cluster, ..Needs::default() },
+            Self::DefaultSettings | Self::UnfilteredTopics => {
+                Needs { reported: Metadata::Cluster, ..Needs::default() }
+            }
             Self::BrokerSettings => Needs::on(Operation::DescribeConfigs, Resource::Cluster),
             Self::ConfiguredGroups => Needs {
                 reported: Metadata::Cluster,
@@ -222,6 +226,7 @@ pub enum Reply {
     },
     /// Sorted by name.
     AllTopics(Vec<VisibleTopic>),
+    UnfilteredTopics(Vec<TopicName>),
     /// In request order. Errors other than `NoSuchTopic` and `PermissionDenied` are transient.
     TopicNames(Vec<Result<Bytes, Reason>>),
     Settings(Vec<Setting>),
