@@ -57,6 +57,7 @@ impl World {
         if is_kafka && self.compaction().has_retention && self.writer(client).is_busy() {
             *self.writer(client) = Writer::default();
         }
+        let is_retry = self.writer(client).is_busy();
         if now < self.writer(client).idle_until || self.healing && !self.writer(client).is_busy() {
             return Ok(());
         } else if self.writer(client).id == 0 && is_kafka {
@@ -93,7 +94,7 @@ impl World {
             resolved_below: first,
             first_sent_at,
             after: None,
-            is_retry: false,
+            is_retry,
         });
         let produce = Produce {
             compression,

@@ -156,7 +156,7 @@ impl World {
             return Ok(());
         }
         if kind == Kind::Native {
-            self.send_native_batch(client, node)
+            self.send_native_batch(client, node, is_retry)
         } else {
             self.send_kafka_batch(client, node, kind)
         }
@@ -238,7 +238,7 @@ impl World {
         Partition { topic, number: self.pick(&[0, any, any]) }
     }
 
-    fn send_native_batch(&mut self, client: usize, node: NodeId) -> Checked {
+    fn send_native_batch(&mut self, client: usize, node: NodeId, is_retry: bool) -> Checked {
         let session = self.session_of(client);
         let Session { id, target, clock_base_ms, .. } = *session;
         let first = *session.sequences.entry(target).or_default();
@@ -257,7 +257,7 @@ impl World {
             resolved_below: first,
             first_sent_at: WallTime(clock_base_ms + writes[batch[0]].sent_at / 1000),
             after: None,
-            is_retry: false,
+            is_retry,
         };
         let produce = Produce {
             sequence: Some(sequence),
