@@ -498,7 +498,11 @@ impl World {
     /// Also tries the steps on topics that are not being imported, which must refuse them.
     fn import_step(&mut self, to: Target) -> Checked {
         let following = self.pick_topic(|row| row.life == Life::Following);
-        let step = match self.pick(&[0, 1, 2, 3, 4, 5]) {
+        let guard = self.chance(0.5).then(|| {
+            let include = ".*".to_owned();
+            Box::new(import::Guard { source_prefix: String::new(), include, exclude: String::new() })
+        });
+        let step = match self.pick(&[0, 0, 1, 1, 2, 3, 4, 5, 6, 7, 8, 9]) {
             0 | 1 if following.is_none() => return self.create_careless_topic(to, Shape::Imported),
             0 => import::Step::Ends,
             2 if following.is_none() => import::Step::Trim { starts: vec![Offset(20), Offset(90)] },
@@ -507,6 +511,14 @@ impl World {
                 let offset = import::ImportedOffset { partition: 1, offset: 70, metadata: String::new() };
                 import::Step::SetOffsets { group: bytes(GROUP), offsets: vec![offset] }
             }
+            6 => import::Step::Grow { total: self.pick(&[2, 3]) },
+            7 => {
+                let mirror = Target { topic: following.unwrap_or(to.topic), ..to };
+                let settings = encode(&self.ask_for_changes(mirror, Scope::Topic));
+                import::Step::Report { report: Box::default(), settings }
+            }
+            8 => import::Step::AddRules { rules: deny_rules(to), guard },
+            9 => import::Step::RemoveRules { rules: deny_rules(to), guard },
             _ => import::Step::Finish,
         };
         self.issue(to, import_request(following.unwrap_or(to.topic), step))
