@@ -16,7 +16,8 @@ use crate::metadata::leader_calls::{LeaderCalls, Retry, Target};
 use crate::metadata::positions::Positions;
 use crate::metadata::summaries::Summaries;
 use crate::metadata::{
-    Barriers, Bootstrap, Catalog, Dispatcher, Env, PeerService, Proposals, RaftGroups, StartupBarrier,
+    Barriers, Bootstrap, CLUSTER, Catalog, Dispatcher, Env, PeerService, Proposals, RaftGroups,
+    StartupBarrier,
 };
 use crate::replica::{Attempts, Replicas, Source, Verdict, is_node_gone};
 use crate::runtime::{Completion, InternalEvent, Runtime, tags};
@@ -208,11 +209,10 @@ impl Context {
     /// Whether `period`, which is a setting of the cluster, has certainly passed since `at`. The time for which this
     /// node has been cut off does not count, because the others may have lengthened it.
     pub(crate) fn has_period_passed(&self, at: WallTime, period: Duration) -> bool {
-        let unconfirmed = if self.raft.has_cluster_leader() {
-            Duration::ZERO
-        } else {
-            self.barriers.cluster_metadata_age(self.rt.now)
-        };
+        let age = self.barriers.cluster_metadata_age(self.rt.now);
+        // A follower that returns hears of the leader before it has caught up with the lease's renewals.
+        let has_caught_up = self.raft.leads(CLUSTER) || age < self.rt.config.lease.duration();
+        let unconfirmed = if self.raft.has_cluster_leader() && has_caught_up { Duration::ZERO } else { age };
         unconfirmed < self.rt.config.permissions_age_max
             && self.rt.confirmed_age_ms(at).map(Duration::from_millis)
                 >= Some(period.saturating_add(unconfirmed))

@@ -147,6 +147,21 @@ fn trash_does_not_expire_while_its_period_cannot_be_confirmed() {
 }
 
 #[test]
+fn follower_that_knows_the_leader_but_has_not_caught_up_expires_nothing() {
+    let mut cluster = Cluster::with_nodes(3);
+    let follower = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    let period = Duration::from_secs(1);
+    let since = cluster.nodes[follower].node.ctx.rt.wall;
+    cluster.advance(Duration::from_secs(5));
+    let ctx = &mut cluster.nodes[follower].node.ctx;
+    assert!(ctx.has_period_passed(since, period));
+    // No entry arrives in this time.
+    ctx.rt.now = ctx.rt.now.plus(Duration::from_secs(20));
+    assert!(ctx.raft.has_cluster_leader());
+    assert!(!ctx.has_period_passed(since, period));
+}
+
+#[test]
 fn change_of_limits_is_unconfirmed_while_a_vnode_is_out_of_reach() {
     let cluster = &mut five_nodes(|_| {});
     run(cluster, 0, [create("t"), define("p", max_age(1 << 30))]);
