@@ -1,6 +1,6 @@
 //! Decides which of this node's settings a new node copies, for `malachi cluster add`. No secret leaves the node.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use views::join::JoinSetting;
 use views::setting::{Setting, SettingEffect, SettingOrigin};
@@ -72,7 +72,9 @@ fn of_broker(setting: &Setting) -> Option<JoinSetting> {
 fn differs_by_node(name: &str, value: &str) -> bool {
     if name.ends_with("BIND_ADDRESS") {
         let address = value.trim_matches(['[', ']']).parse::<IpAddr>();
-        return !address.is_ok_and(|ip| ip.is_unspecified() || ip.is_loopback());
+        // Other loopback addresses tell apart the nodes of one machine.
+        let localhost = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+        return !address.is_ok_and(|ip| ip.is_unspecified() || localhost.contains(&ip));
     }
     name.ends_with("ADVERTISED_ADDRESS") || matches!(name, "KAFKA_BROKER_ID" | "NODE_ATTRIBUTES")
 }
@@ -89,4 +91,19 @@ fn of_store(name: String, value: String) -> Option<JoinSetting> {
 
 fn without_value(name: String, hint: &str) -> JoinSetting {
     JoinSetting { name, value: None, hint: Some(hint.to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::differs_by_node;
+
+    #[test]
+    fn bind_address_is_copied_only_if_it_suits_every_node() {
+        for shared in ["0.0.0.0", "[::]", "127.0.0.1", "::1"] {
+            assert!(!differs_by_node("BIND_ADDRESS", shared), "{shared}");
+        }
+        for own in ["10.0.0.1", "127.0.0.2"] {
+            assert!(differs_by_node("BIND_ADDRESS", own), "{own}");
+        }
+    }
 }
