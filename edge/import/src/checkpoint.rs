@@ -126,6 +126,7 @@ impl Importer<'_> {
     }
 
     async fn store_part(&self, topic: &Topic, part: &Part, known_starts: &[u64]) -> Result<()> {
+        Box::pin(self.forget_lost_groups(topic, &part.groups)).await?;
         for offsets in &part.groups {
             self.store_group(topic, offsets).await?;
         }

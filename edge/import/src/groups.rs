@@ -3,6 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 
+use bytes::Bytes;
 use client::{ImportedOffset, Reason};
 use kafka::ErrorCode;
 use kafka::consumer::assigned_partitions;
@@ -13,6 +14,7 @@ use kafka::messages::{
 };
 use types::collections::SharedSort;
 
+use crate::attach::describe_mirror;
 use crate::entries::Status;
 use crate::source::check;
 use crate::topic::Topic;
@@ -200,6 +202,23 @@ impl Importer<'_> {
             .get(name)
             .filter(|entry| entry.status != Status::Finished)
             .map(|entry| entry.original.name.clone())
+    }
+
+    /// Has the offsets sent again that the target has lost by the deletion of a group, or by a restore.
+    pub(crate) async fn forget_lost_groups(&self, topic: &Topic, wanted: &[GroupOffsets]) -> Result<()> {
+        if self.options.mode != Mode::Follow || wanted.is_empty() {
+            return Ok(());
+        }
+        let client = &self.checkpoint_client;
+        let stored = client.groups(&topic.name).await.map_err(cannot("list the groups of", topic))?;
+        let mirror = describe_mirror(client, &topic.name).await?;
+        let may_be_restored = mirror.is_some_and(|import| import.progress.checkpoint_at.is_none());
+        for GroupOffsets { group, .. } in wanted {
+            if may_be_restored || stored.binary_search(&Bytes::from(group.clone())).is_err() {
+                self.groups.borrow_mut().remove(&(group.clone(), topic.name.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// Has all offsets on the topic sent again.

@@ -265,6 +265,38 @@ async fn stale_schemas_hold_back_the_other_topics_and_their_offsets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unchanged_offsets_are_copied_again_after_a_deletion_or_a_restore() {
+    let regions = Regions::new();
+    let Regions { source, target, .. } = &regions;
+    let _brokers = [source.start(), target.start()];
+    let theirs = admin(source).await;
+    let names = ["deleted", "restored"];
+    for name in names {
+        let topic = create(&theirs, name, &[]).await;
+        append(&topic, 0..1, "a").await;
+        append(&topic, 1..2, "b").await;
+        commit(&topic, 0).await;
+    }
+    regions.import("").unwrap();
+    target.run("backup create saved").unwrap();
+    for name in names {
+        commit(&theirs.import(name, "test"), 1).await;
+    }
+    let follower = regions.follow("");
+    regions.wait_for_checkpoint("restored");
+
+    shell::signal(&follower.child, "-STOP");
+    target.run("group delete deleted g").unwrap();
+    target.run("topic delete restored --yes").unwrap();
+    wait_for("the restore", || target.run("restore saved --topic restored").is_ok());
+    shell::signal(&follower.child, "-CONT");
+    for name in names {
+        regions.wait_for_checkpoint(name);
+        assert_eq!(regions.values(&format!("{name} --group g")), "b");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tail_comparison_covers_the_last_mebibyte() {
     let regions = Regions::new();
     let _brokers = [regions.source.start(), regions.target.start()];
