@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use client::Reason;
 use tokio::time::Instant;
 use types::mirror::Report;
 use types::settings::Changes;
@@ -127,8 +128,13 @@ impl Importer<'_> {
 
     async fn store_part(&self, topic: &Topic, part: &Part, known_starts: &[u64]) -> Result<()> {
         Box::pin(self.forget_lost_groups(topic, &part.groups)).await?;
+        let mut result = Ok(());
         for offsets in &part.groups {
-            self.store_group(topic, offsets).await?;
+            match self.store_group(topic, offsets).await {
+                Ok(()) => {}
+                Err(error) if concerns_only_one_group(&error) => result = Err(error),
+                Err(error) => return Err(error),
+            }
         }
         let starts = Vec::from_iter(part.original.logs.iter().map(|log| log.start));
         if self.options.mode != Mode::DryRun
@@ -139,7 +145,7 @@ impl Importer<'_> {
             target.trim(&starts).await.map_err(cannot("delete old records of", topic))?;
             self.change_entry(&topic.name, |entry| entry.starts = starts);
         }
-        Ok(())
+        result
     }
 
     /// Takes one Raft entry.
@@ -181,4 +187,9 @@ impl Importer<'_> {
         }
         target.report(report, Changes::new()).await.map_err(cannot("update", topic))
     }
+}
+
+/// Such a refusal lasts, so it must hold up neither the topic's other groups nor the deletion of its old records.
+fn concerns_only_one_group(error: &Error) -> bool {
+    matches!(error.reason(), Some(Reason::TooManyGroups | Reason::InvalidGroup | Reason::Unsupported))
 }

@@ -297,6 +297,27 @@ async fn unchanged_offsets_are_copied_again_after_a_deletion_or_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn refused_group_holds_up_neither_other_groups_nor_deletions() {
+    let regions = Regions::new();
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let topic = admin(&regions.source).await.import("t", "test");
+    topic.create(&[0; 90], &[], false).await.unwrap();
+    for (offset, value) in [(0, "a"), (1, "b"), (2, "c")] {
+        append(&topic, offset..offset + 1, value).await;
+    }
+    regions.import("").unwrap();
+    // Together, they have more metadata than fits into one commit.
+    for partitions in [0..45, 45..90] {
+        let offset = |partition| ImportedOffset { partition, offset: 0, metadata: "m".repeat(12_000) };
+        topic.set_offsets("bulky", partitions.map(offset).collect()).await.unwrap();
+    }
+    commit(&topic, 2).await;
+    topic.trim(&[1]).await.unwrap();
+    assert_fails(regions.import(""), "unsupported", "bulky");
+    assert_eq!([regions.values("t"), regions.values("t --group g")], ["b c", "c"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tail_comparison_covers_the_last_mebibyte() {
     let regions = Regions::new();
     let _brokers = [regions.source.start(), regions.target.start()];
