@@ -225,7 +225,12 @@ impl<'a> Importer<'a> {
 
     /// A follower only mentions an error, and goes on with its other work. The other modes get it back.
     pub(crate) fn tolerate(&self, error: Error) -> Result<()> {
-        if self.options.mode != Mode::Follow || error.reason() == Some(Reason::PermissionDenied) {
+        // Only a new process reads a new password.
+        let is_shut_out = matches!(
+            error.reason(),
+            Some(Reason::PermissionDenied | Reason::InvalidCredentials | Reason::AccountLocked)
+        );
+        if self.options.mode != Mode::Follow || is_shut_out {
             return Err(error);
         }
         self.remind(match error {

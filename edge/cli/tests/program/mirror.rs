@@ -62,8 +62,13 @@ impl Regions {
     }
 
     fn follow(&self, options: &str) -> Follower {
+        self.follow_with(options, &[])
+    }
+
+    fn follow_with(&self, options: &str, env: &[(&str, &str)]) -> Follower {
         let (file, log) = tempfile::NamedTempFile::new_in(self.target.dir.path()).unwrap().keep().unwrap();
         let mut command = self.target.cli(&self.line(options));
+        command.envs(env.iter().copied());
         Follower { child: command.arg("--follow").stdout(Stdio::null()).stderr(file).spawn().unwrap(), log }
     }
 
@@ -315,6 +320,22 @@ async fn refused_group_holds_up_neither_other_groups_nor_deletions() {
     topic.trim(&[1]).await.unwrap();
     assert_fails(regions.import(""), "unsupported", "bulky");
     assert_eq!([regions.values("t"), regions.values("t --group g")], ["b c", "c"]);
+}
+
+#[test]
+fn follower_exits_once_its_standby_refuses_the_login() {
+    let regions = Regions::new();
+    let _source = regions.source.start();
+    let mut standby = regions.target.start();
+    standby.allow_log(" WARN ");
+    regions.source.run("topic create t --partitions 1").unwrap();
+    regions.target.run("user create importer first-password --perms admin").unwrap();
+    let login = [("MALACHI_USER", "importer"), ("MALACHI_PASS", "first-password")];
+    let mut follower = regions.follow_with("", &login);
+    wait_for("the mirror", || regions.describe("t") != Value::Null);
+    regions.target.run("user delete importer").unwrap();
+    regions.source.run("topic create new --partitions 1").unwrap();
+    wait_for("the exit", || follower.child.try_wait().unwrap().is_some_and(|status| !status.success()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
