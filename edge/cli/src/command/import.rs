@@ -179,15 +179,19 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
     let client = common.connect.open_with(&mut target).await?;
     let importer = Importer::new(source, (client, target), options, &meter).await;
     let mut interrupt = Interrupt::listen()?;
+    let last_phase = Cell::new("");
     let work = progress::watch(importer.run(), |bar| {
         let import::Progress { phase, done, total, bytes, .. } = meter.get();
         let status = format!("{phase}: {} MiB copied", bytes >> 20);
+        let is_same_phase = last_phase.replace(phase) == phase;
         match bar {
             Some(bar) => {
                 bar.show_status(&status);
                 bar.set(done, total);
             }
             None if common.json => print::note(&json!({ "progress": meter.get() })),
+            // A standby follows for months, and these lines would bury its warnings.
+            None if is_same_phase && phase == "following" => {}
             None => print::note(&format!("{status}, {done} of {total} offsets")),
         }
     });
