@@ -139,7 +139,12 @@ fn doctor_finds_passwords_left_from_development_and_locks_nobody_out() {
     for user in ["producer", "consumer", "app"] {
         expect(&fixture, &format!("user passwd {user} {PASSWORD} --ca certs/ca.pem"), 0, &[]);
     }
-    expect(&fixture, doctor, 0, &["pass passwords", "pass retention", "WARN tls the HTTP ports"]);
+    expect(
+        &fixture,
+        doctor,
+        0,
+        &["pass passwords", "pass retention", "WARN tls the HTTP ports", "makes no backups"],
+    );
     expect(&fixture, &format!("{doctor} --strict"), 2, &[" 0 failed"]);
     expect(&fixture, &format!("{doctor} --user app"), 1, &["permission_denied"]);
     assert!(!broker.output().contains("auth_failure"));

@@ -135,10 +135,14 @@ fn retention_of_group(LaggingGroup { topic, group, progress, .. }: &LaggingGroup
     let detail = match (progress.state, progress.retention_headroom_ms) {
         (GroupState::LostRecords, _) => format!("has lost {} record(s)", progress.lost_records),
         (state @ (GroupState::FallingBehind | GroupState::Blocked | GroupState::Stalled), Some(left)) => {
-            format!("is {}, and will lose records in about {} s", state.name().replace('_', " "), left / 1000)
+            format!(
+                "is {}, and will lose records in about {} s at this rate",
+                state.name().replace('_', " "),
+                left / 1000
+            )
         }
         _ => return Vec::new(),
     };
-    let fix = "extend the topic's retention, and run `malachi explain group`";
+    let fix = "find the cause with `malachi explain group`; a longer retention buys time";
     Check::single("retention", Status::Warn, format!("group {group} of topic {topic} {detail}"), fix)
 }

@@ -43,7 +43,7 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
     findings
 }
 
-/// Has no finding without a location, because backups may be made in another way.
+/// Only warns without a location, because backups may be made in another way.
 fn tier(status: Result<TierStatus, client::Error>, topics: &Topics) -> Vec<Finding> {
     let status = match status {
         Ok(status) => status,
@@ -51,7 +51,11 @@ fn tier(status: Result<TierStatus, client::Error>, topics: &Topics) -> Vec<Findi
             return Check::single("tier", Unknown, format!("cannot read the status: {error}"), "retry");
         }
     };
-    let Some(location) = status.location else { return Vec::new() };
+    let Some(location) = status.location else {
+        let fix =
+            "run `malachi tier enable LOCATION`; if you schedule `malachi backup create`, use `--skip tier`";
+        return Check::single("tier", Warn, "the cluster makes no backups by itself", fix);
+    };
     let mut check = Check::new("tier");
     status
         .problems
