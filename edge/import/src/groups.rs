@@ -109,6 +109,9 @@ impl Importer<'_> {
         let is_final = self.options.mode == Mode::Finish;
         let subject = format!("group {:?}", read.group);
         let offsets = self.within_copy(&subject, topic, &read.offsets);
+        if matches!(self.options.mode, Mode::DryRun | Mode::Finish) {
+            self.warn_of_missing_commits(&subject, topic, &offsets);
+        }
         let key = (read.group.clone(), topic.name.clone());
         let mut hasher = DefaultHasher::new();
         for ImportedOffset { partition, offset, metadata } in &offsets {
@@ -136,6 +139,26 @@ impl Importer<'_> {
         }
         self.groups.borrow_mut().insert(key, hasher.finish());
         Ok(())
+    }
+
+    /// A consumer that had such a partition in Kafka forgets its place there when it restarts for the cut-over.
+    fn warn_of_missing_commits(&self, group: &str, topic: &Topic, sorted: &[ImportedOffset]) {
+        let mut missing = Vec::new();
+        for partition in &topic.partitions {
+            let log = &partition.log;
+            let has_commit =
+                sorted.binary_search_by_key(&log.index.cast_unsigned(), |commit| commit.partition).is_ok();
+            if !has_commit && log.start < log.last_stable {
+                missing.push(log.index);
+            }
+        }
+        if let Some(first) = missing.first() {
+            self.warn(format!(
+                "{group} has no commit in {} partition(s) of {topic}, such as {first}, and skips their records \
+                 unless auto.offset.reset is earliest",
+                missing.len()
+            ));
+        }
     }
 
     /// No offset passes the copy's end. If the source were lost, the group would skip new records up to it.

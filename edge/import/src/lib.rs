@@ -171,6 +171,9 @@ pub enum Error {
     /// The source refuses the importer, or sends what cannot be imported.
     #[error("{0}")]
     Source(String),
+    /// The source does not check permissions.
+    #[error("Kafka has no authorizer, so it has no ACLs to copy")]
+    NoAuthorizer,
     /// The source no longer continues the copy.
     #[error("{0}")]
     Changed(String),

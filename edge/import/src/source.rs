@@ -421,6 +421,7 @@ pub(crate) fn check(code: i16, subject: &dyn Display) -> Result<()> {
         ErrorCode::UnstableOffsetCommit => {
             Error::Active(format!("{subject} has an open transaction in Kafka"))
         }
+        ErrorCode::SecurityDisabled => Error::NoAuthorizer,
         // The next round finds out why an offset is out of range.
         ErrorCode::OffsetOutOfRange | ErrorCode::UnknownServerError => Error::Unavailable(text),
         _ if error.is_retriable() => Error::Unavailable(text),

@@ -366,6 +366,10 @@ fn classify(error: Error) -> anyhow::Error {
             Code::IMPORT_MISMATCH
         }
         Error::Changed(_) | Error::Stopped(..) => Code::IMPORT_SOURCE_CHANGED,
+        Error::NoAuthorizer => Code {
+            next_step: "Import without ACLs, and give each user access here with `malachi acl grant`.",
+            ..Code::IMPORT_SOURCE_FAILED
+        },
         Error::Active(_) => Code::IMPORT_SOURCE_ACTIVE,
         Error::Refused(_) => Code::IMPORT_REFUSED,
         Error::WouldExpire(_) => Code::IMPORT_WOULD_EXPIRE,

@@ -113,9 +113,13 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
             .await
             .unwrap();
     }
+    let elsewhere = ImportedOffset { partition: 1, offset: 0, metadata: String::new() };
+    good.set_offsets("partial", vec![elsewhere]).await.unwrap();
     let report = parse(import("--exclude-topics b.* --finish"));
     let fields = ["copied_records", "compared_records", "groups", "finished"].map(|name| &report[name]);
-    assert_eq!(json!(fields), json!([1, 3, ["ahead", "behind"], true]));
+    assert_eq!(json!(fields), json!([1, 3, ["ahead", "behind", "partial"], true]));
+    // The other groups lack a commit only in the empty partition.
+    assert_eq!(report["warnings"].to_string().matches("has no commit").count(), 1, "{report}");
     assert!(report["warnings"].to_string().contains("beyond the end"), "{report}");
     assert_eq!([consume(""), consume("--group behind")], ["second\nthird\nfourth\n", "fourth\n"]);
     assert_eq!(parse(import("--topics good --finish"))["finished"], true);
