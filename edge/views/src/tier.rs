@@ -86,7 +86,7 @@ pub struct TierProblem {
     /// Whether records are unreadable or are not being backed up.
     pub critical: bool,
     pub detail: String,
-    pub fix: &'static str,
+    pub fix: String,
 }
 
 /// The backup is written once `last_backup` has at least this round.
@@ -200,8 +200,9 @@ fn problems(status: &Status) -> Vec<TierProblem> {
     const RESTORE: &str =
         "restore the objects that the nodes' logs name, such as from the bucket's old versions";
     let mut all = Vec::new();
-    let mut add =
-        |critical, detail: &str, fix| all.push(TierProblem { critical, detail: detail.to_owned(), fix });
+    let mut add = |critical, detail: &str, fix: &str| {
+        all.push(TierProblem { critical, detail: detail.to_owned(), fix: fix.to_owned() });
+    };
     match TierState::from(status.state) {
         TierState::Off => return Vec::new(),
         TierState::Owner => {}
@@ -263,13 +264,15 @@ fn problems(status: &Status) -> Vec<TierProblem> {
         add(false, &format!("unused objects cannot be deleted: {error}"), CHECK_STORE);
     }
     for round in &status.pinned {
-        let fix = "once this cluster has all that you need, run `malachi tier drop-manifest ROUND`";
-        add(false, &format!("a previous owner's backup {round} keeps its objects from being deleted"), fix);
+        let fix =
+            format!("once this cluster has all that you need, run `malachi tier drop-manifest {round}`");
+        add(false, &format!("a previous owner's backup {round} keeps its objects from being deleted"), &fix);
     }
     if status.state == wire::tier_status::TierState::Owner {
         for round in &status.protected {
-            let fix = "once no other cluster reads the location, run `malachi tier drop-manifest ROUND`";
-            add(false, &format!("a fenced cluster has protected backup {round}, so its records stay"), fix);
+            let fix =
+                format!("once no other cluster reads the location, run `malachi tier drop-manifest {round}`");
+            add(false, &format!("a fenced cluster has protected backup {round}, so its records stay"), &fix);
         }
     }
     if status.state == wire::tier_status::TierState::Fenced && status.protected.is_empty() {

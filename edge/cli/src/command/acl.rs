@@ -287,7 +287,7 @@ async fn grant(args: AclEntry) -> anyhow::Result<()> {
     warn_if_ineffective(&client, &args, Effect::Deny).await;
     let AclEntry { name, operation, pattern, .. } = &args;
     if operation == "group" && pattern != "*" {
-        print::note(&"Note: the matching groups are now closed to users without a grant for them");
+        print::note(&"Note: the matching groups are closed to users without a grant for them");
     }
     Ok(print::line(&format_args!("granted {operation} on \"{pattern}\" to \"{name}\""))?)
 }

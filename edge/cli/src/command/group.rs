@@ -1,5 +1,6 @@
 //! `malachi group`: inspects consumer groups and manages their committed positions.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use bytes::Bytes;
@@ -249,8 +250,13 @@ pub(super) async fn measure(
     Ok((client.describe_group(topic, group).await?, client.group_lag(topic, group).await?))
 }
 
+/// Scripts get a plain number, and can read `lag_exact` from the JSON.
 fn lag_cell(records: u64, is_exact: bool) -> String {
-    format!("{}{records}", if is_exact { "" } else { "about " })
+    if is_exact || !std::io::stdout().is_terminal() {
+        records.to_string()
+    } else {
+        format!("about {records}")
+    }
 }
 
 pub(super) fn or_dash(cell: Option<String>) -> String {

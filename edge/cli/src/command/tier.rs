@@ -267,7 +267,7 @@ fn show(status: &TierStatus) -> std::io::Result<()> {
     }
     for problem in &status.problems {
         field(if problem.critical { "problem" } else { "warning" }, problem.detail.clone());
-        field("fix", problem.fix.to_owned());
+        field("fix", problem.fix.clone());
     }
     table.print("")?;
     let mut table =

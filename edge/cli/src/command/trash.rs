@@ -12,6 +12,10 @@ use crate::failure::{self, Code};
 use crate::print::{self, Table};
 use crate::units;
 
+/// The code's usual advice is to create the topic, which would obstruct a restore.
+const NOT_IN_TRASH: &str = "See `malachi topic trash`, and `malachi topic list` in case it was never deleted. A purged \
+     topic needs a backup and `malachi restore --topic`; do not create it first.";
+
 /// Arguments of `topic delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
@@ -192,7 +196,7 @@ impl Selection {
         match &found[..] {
             [only] => Ok((client, only.id)),
             [] => Err(failure::error(
-                Reason::NoSuchTopic,
+                Code { next_step: NOT_IN_TRASH, ..Code::from(Reason::NoSuchTopic) },
                 format!("the trash has no topic \"{topic}\" that you may manage"),
             )),
             _ => Err(failure::usage(format!(

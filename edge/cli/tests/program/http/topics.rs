@@ -182,7 +182,7 @@ fn deleted_topics_are_listed_undeleted_and_purged() {
     ok(&fixture, "produce t --sample 1");
     assert_eq!(["consume t", "consume t --group g"].map(|line| ok(&fixture, line).lines().count()), [4, 1]);
     ok(&fixture, "topic delete t -y --purge");
-    refused(&fixture, "topic undelete t", &["no_such_topic"]);
+    refused(&fixture, "topic undelete t", &["no_such_topic", "restore --topic"]);
     assert!(broker.wait_for_output("topic_purged").contains("topic_undeleted"));
 }
 

@@ -157,7 +157,10 @@ pub(crate) fn run(config: DrillConfig) {
     back_up(&c.fixture);
     report(&format!("the new cluster has all {records} records, the user and the group's position"));
 
-    ok(&a.fixture, &format!("tier drop-manifest {} --yes", status(&a.fixture)["protected"][0]));
+    let tier = status(&a.fixture);
+    let release = format!("tier drop-manifest {}", tier["protected"][0]);
+    assert!(tier["problems"].to_string().contains(&release), "{tier}");
+    ok(&a.fixture, &format!("{release} --yes"));
     for topic in [EVENTS, STATE] {
         ok(&a.fixture, &format!("topic delete {topic} --purge --force --yes"));
     }
