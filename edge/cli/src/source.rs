@@ -19,6 +19,10 @@ impl views::Source for Remote<'_> {
         self.0.explain(subject).await
     }
 
+    async fn clients(&mut self, query: client::clients::Query) -> Result<client::clients::List, Error> {
+        self.0.list_clients(query).await
+    }
+
     async fn kafka_group(&mut self, topic: &str, group: &[u8]) -> Result<Option<client::KafkaGroup>, Error> {
         self.0.describe_kafka_group(topic, group).await
     }

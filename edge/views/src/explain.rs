@@ -2,8 +2,9 @@
 
 use serde::Serialize;
 use utoipa::ToSchema;
+use wire::clients::{Query, Row};
 use wire::request::{Depth, Subject};
-use wire::response::{self, SegmentInfo};
+use wire::response::{self, KafkaMember, SegmentInfo};
 
 use crate::cluster::NodeNames;
 use crate::segment::Segment;
@@ -12,6 +13,10 @@ use crate::{Source, lossy, wire_name};
 /// Maximum number of a range's segments whose replicas are queried.
 const SEGMENTS_CHECKED_MAX: u32 = 256;
 const SEGMENTS_REPORTED_MAX: usize = 16;
+const THROTTLED_REPORTED_MAX: usize = 16;
+/// The causes that blame a group's consumers, although a quota may be what delays them.
+const CAUSES_OF_SLOW_READS: [&str; 5] =
+    ["falling_behind", "not_committing", "members_idle", "no_commit_yet", "measuring"];
 
 /// `waiting` resolves by itself, and `stalled` needs an operator or a client to act. Only consumer groups can be
 /// `falling_behind` or `blocked`, or have `lost_records`.
@@ -100,6 +105,60 @@ pub(crate) fn facts(explanation: &response::Explanation, name: &str) -> impl Ite
 /// Whether a fact is meant for people, and not for another command.
 pub fn is_displayed(fact: &[u8]) -> bool {
     fact != crate::checkup::FACT.as_bytes() && fact != crate::join::FACT.as_bytes()
+}
+
+/// Explains a group, with a `throttled_client` fact for each reader that a quota delays.
+///
+/// The coordinator cannot know those, because each node throttles its own connections.
+pub async fn explain_group<S: Source>(
+    source: &mut S,
+    topic: &str,
+    group: &[u8],
+) -> Result<response::Explanation, S::Error> {
+    let subject = Subject::Group { topic: wire_name(topic), group: wire_name(group) };
+    let mut explanation = source.explain(subject).await?;
+    if !CAUSES_OF_SLOW_READS.iter().any(|cause| explanation.cause == cause.as_bytes()) {
+        return Ok(explanation);
+    }
+    let throttled = throttled_readers(source, topic, group).await;
+    if throttled.is_empty() {
+        return Ok(explanation);
+    }
+    explanation.text =
+        format!("{}; a quota is delaying readers of the topic", lossy(&explanation.text)).into();
+    let next = "if a `throttled_client` belongs to this group, raise its consumer_byte_rate with `malachi quota set`";
+    explanation.next = format!("{next}. Otherwise: {}", lossy(&explanation.next)).into();
+    explanation.facts.extend(throttled.into_iter().map(|text| ("throttled_client".into(), text.into())));
+    Ok(explanation)
+}
+
+/// Empty also if the clients cannot be listed, because the rest of the diagnosis holds without them.
+async fn throttled_readers(source: &mut impl Source, topic: &str, group: &[u8]) -> Vec<String> {
+    let query = Query { search: Some("throttled".to_owned()), ..Query::default() };
+    let rows = source.clients(query).await.map(|list| list.rows).unwrap_or_default();
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let kafka = source.kafka_group(topic, group).await.ok().flatten();
+    let members = kafka.map(|kafka| kafka.members).unwrap_or_default();
+    rows.iter()
+        .filter_map(|row| describe_throttled(row, topic, &members))
+        .take(THROTTLED_REPORTED_MAX)
+        .collect()
+}
+
+/// Only Kafka members tell their user and client id. Without them, any client of the topic may be the group's.
+fn describe_throttled(row: &Row, topic: &str, members: &[KafkaMember]) -> Option<String> {
+    let rate = row.consumer_byte_rate.filter(|_| row.is_throttled)?;
+    let client = row.identity.client();
+    let user: &str = &client.user;
+    let id: &str = &client.id;
+    let is_reader = if members.is_empty() {
+        row.topics.iter().any(|name| topic == &**name)
+    } else {
+        members.iter().any(|member| member.user == user && member.client_id == id)
+    };
+    is_reader.then(|| format!("user {user:?}, client {id:?}: consumer_byte_rate={rate}"))
 }
 
 /// Explains a range, with a `degraded` fact for each sealed segment that has an unhealthy replica.

@@ -1,5 +1,6 @@
 //! The queries behind the views that combine several responses.
 
+use wire::clients::{List, Query};
 use wire::request::{Depth, Subject};
 use wire::response::{ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage};
 
@@ -14,6 +15,8 @@ pub trait Source: Send {
     fn ring(&mut self) -> impl Future<Output = Result<RingPage, Self::Error>> + Send;
 
     fn explain(&mut self, subject: Subject) -> impl Future<Output = Result<Explanation, Self::Error>> + Send;
+
+    fn clients(&mut self, query: Query) -> impl Future<Output = Result<List, Self::Error>> + Send;
 
     /// `None` if Kafka clients do not use the group.
     fn kafka_group(

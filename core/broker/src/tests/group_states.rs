@@ -92,7 +92,8 @@ fn group_at_half_the_write_rate_falls_behind_with_the_time_until_loss_by_age() {
     assert_near(progress.retention_headroom_ms, 1_150_000);
     assert_near(progress.append_rate, 40_000);
     assert_near(progress.commit_rate, 20_000);
-    assert!(text.contains("retention will delete unread records in about 1"), "{text}");
+    assert!(text.contains("at this rate, retention will delete unread records in about 1"), "{text}");
+    assert!(String::from_utf8_lossy(&broker.explain_group("g").next).contains("group split"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use client::Explanation;
 use views::cluster::NodeNames;
-use views::explain::{Verdict, explain_range};
+use views::explain::{Verdict, explain_group, explain_range};
 
 use super::cluster::find_node;
 use crate::connect::{self, ConnectArgs};
@@ -80,7 +80,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Group(Group { topic, group, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
             let names = NodeNames::new(client.node_names().await?);
-            show(&client.explain_group(&topic, group.as_bytes()).await?, &names, json)
+            let explanation = explain_group(&mut Remote(&client), &topic, group.as_bytes()).await?;
+            show(&explanation, &names, json)
         }
     }?;
     Ok(ExitCode::SUCCESS)

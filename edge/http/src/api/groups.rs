@@ -9,8 +9,7 @@ use views::explain::Explanation;
 use views::group::{Group, GroupDeleted, GroupReset, MemberEvicted, name_of, nearest};
 use views::next_records::{NextRecords, RecordSkipped};
 use views::partition::OffsetInput;
-use views::{Source, wire_name};
-use wire::request::Subject;
+use views::wire_name;
 use wire::response::GroupLag;
 use wire::{Payload, Reason, Request};
 
@@ -108,8 +107,7 @@ async fn explain_group(
     AnyCaller(mut caller): AnyCaller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
 ) -> Result<Json<Explanation>, ApiError> {
-    let subject = Subject::Group { topic: wire_name(topic), group: Some(name_of(&group)) };
-    let explanation = caller.explain(subject).await?;
+    let explanation = views::explain::explain_group(&mut caller, &topic, &name_of(&group)).await?;
     Ok(Json(Explanation::new(&explanation, &node_names(&mut caller).await?)))
 }
 

@@ -56,6 +56,10 @@ impl Source for Caller {
         Ok(*ask!(self, Request::Explain(subject), Explanation)?)
     }
 
+    async fn clients(&mut self, query: wire::clients::Query) -> Result<wire::clients::List, ApiError> {
+        Ok(*ask!(self, Request::ListClients(Box::new(query)), Clients)?)
+    }
+
     async fn kafka_group(&mut self, topic: &str, group: &[u8]) -> Result<Option<KafkaGroup>, ApiError> {
         let request = Request::DescribeKafkaGroup { topic: wire_name(topic), group: wire_name(group) };
         Ok(ask!(self, request, KafkaGroup)?.map(|group| *group))

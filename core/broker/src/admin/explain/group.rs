@@ -53,7 +53,9 @@ pub(super) fn explain_group(
     let ranges = state.leaf_ranges_of(key.topic).count();
     if members.len() > ranges {
         let idle = members.len() - ranges;
-        facts.push(("idle_members", format!("{idle}: more members than ranges; see `malachi group split`")));
+        let can_split = state.stored(key.topic).is_some_and(|topic| topic.can_split());
+        let hint = if can_split { "; see `malachi group split`" } else { "" };
+        facts.push(("idle_members", format!("{idle}: more members than ranges{hint}")));
     }
     let awaited = view.groups.coordinator().awaited_members(key);
     facts.extend(awaited.iter().take(NAMED_MAX).map(|member| {

@@ -181,7 +181,8 @@ impl Evidence<'_> {
 
     fn forecast(&self) -> String {
         let left = self.progress().retention_headroom_ms.map(time);
-        left.map(|left| format!("; retention will delete unread records in about {left}")).unwrap_or_default()
+        left.map(|left| format!("; at this rate, retention will delete unread records in about {left}"))
+            .unwrap_or_default()
     }
 
     fn progressing(&self) -> Cause {
@@ -198,8 +199,14 @@ impl Evidence<'_> {
         let place =
             if self.progress().ranges.is_empty() { String::new() } else { format!(" in {}", self.ranges()) };
         let text = format!("the group {}, and is falling behind{place}{}", self.rates(), self.forecast());
-        let next = "speed up the consumers or add some, with `malachi group split` if they outnumber the ranges; \
-             a longer retention buys time";
+        let topic = self.view.ctx.meta.state_for(self.key.topic).stored(self.key.topic);
+        // `group split` counts only native members.
+        let next = if topic.is_some_and(|topic| topic.can_split()) && !kafka_group::has_members(self.kafka) {
+            "speed up the consumers or add some, with `malachi group split` if they outnumber the ranges; \
+             a longer retention buys time"
+        } else {
+            "speed up the consumers, or add some up to the number of partitions; a longer retention buys time"
+        };
         Cause::waiting("falling_behind", text, next)
     }
 

@@ -69,9 +69,11 @@ fn flooding_kafka_client_is_first_among_a_thousand_and_shows_its_throttling() {
 fn native_producers_and_consumers_show_their_throttling() {
     let fixture = Fixture::new()
         .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")
+        .with("MALACHI_LAG_STALL_MS", "10m")
         .with("MALACHI_CONSUME_BYTE_RATE", "10");
     let _broker = fixture.start();
     fixture.run("topic create t").unwrap();
+    fixture.run("group create t g").unwrap();
     fixture.run("quota set --default-user producer_byte_rate=10").unwrap();
     let mut producer = RawClient::logged_in(&fixture, "producer");
     let mut consumer = RawClient::logged_in(&fixture, "consumer");
@@ -80,6 +82,9 @@ fn native_producers_and_consumers_show_their_throttling() {
     producer.request(2, &large);
     call(&mut consumer, &fetch("t", 0));
     consumer.request(2, &fetch("t", 30_000));
+    wait_for("the group's diagnosis to name the quota", || {
+        fixture.run("explain group t g").unwrap().contains("throttled_client\tuser \"consumer\"")
+    });
     for user in ["consumer", "producer"] {
         wait_for(user, || list(&fixture, &format!("--for-user {user}"))["items"][0]["throttled"] == true);
         assert_eq!(
