@@ -25,6 +25,7 @@ import connect
 import kcat
 from import_benchmark import MEMORY_MB_MAX, PARTITIONS, RECORD_BYTES, measure, tool
 from part import WORK, Service, call, require, wait_for
+from protocol import Connection
 
 LOGS = WORK / "logs/mirror-benchmark"
 RECORDS_PER_MB = 1_000_000 // RECORD_BYTES
@@ -53,9 +54,9 @@ def produce(source: str, records: int, per_second: int = -1) -> str:
 
 
 @contextlib.contextmanager
-def loaded_kafka(records: int) -> Iterator[str]:
+def loaded_kafka(records: int, configs: dict | None = None) -> Iterator[str]:
     with brokers.kafka(LOGS / "kafka.log") as kafka:
-        cluster.create_topic(kafka["BOOTSTRAP"], "t", PARTITIONS)
+        cluster.create_topic(kafka["BOOTSTRAP"], "t", PARTITIONS, configs)
         produce(kafka["BOOTSTRAP"], records)
         os.sync()
         yield kafka["BOOTSTRAP"]
@@ -94,10 +95,12 @@ def mirror_maker(source: str, env: dict) -> Service:
 
 
 def copied(env: dict) -> int:
-    with contextlib.suppress(RuntimeError):
-        ends = kcat.run(env["BOOTSTRAP"], ["-m1", "-Q", *(f"-tt:{it}:-1" for it in range(PARTITIONS))])
-        return sum(map(int, re.findall(rb"offset (\d+)", ends)))
-    return 0
+    """Asks without kcat, whose start would blur a time of a few seconds."""
+    wanted = [{"PartitionIndex": number, "Timestamp": -1} for number in range(PARTITIONS)]
+    request = {"ReplicaId": -1, "Topics": [{"Name": "t", "Partitions": wanted}]}
+    with contextlib.closing(Connection(env["BOOTSTRAP"])) as connection:
+        [topic] = connection.call("ListOffsets", 1, request)["Topics"]
+    return sum(max(partition["Offset"], 0) for partition in topic["Partitions"])
 
 
 def usage(service: Service) -> Usage:
@@ -109,10 +112,10 @@ def usage(service: Service) -> Usage:
 
 def catch_up(service: Service, env: dict) -> Usage:
     """The times are per GB, and count from the first copied record, which leaves out a JVM's start."""
-    skipped = wait_for("the first record", lambda: service.check() or copied(env), interval=0.1)
+    skipped = wait_for("the first record", lambda: service.check() or copied(env), interval=0.05)
     before = usage(service)
     require(skipped < RECORDS / 2, "the copy is too short to measure; raise MEGABYTES")
-    wait_for("the copy", lambda: service.check() or copied(env) >= RECORDS, 3600, interval=0.2)
+    wait_for("the copy", lambda: service.check() or copied(env) >= RECORDS, 3600, interval=0.05)
     after = usage(service)
     gigabytes = (RECORDS - skipped) * RECORD_BYTES / 1e9
     seconds = (after.seconds - before.seconds) / gigabytes
@@ -153,8 +156,8 @@ def mirror_of(env: dict, topic: str) -> dict:
     return {}
 
 
-def delay_p99(source: str, env: dict, per_second: int) -> float:
-    """From a record's creation to a consumer of the standby, in one of the partitions."""
+def judge_delay(name: str, source: str, env: dict, per_second: int) -> bool:
+    """From a record's append in the source to a consumer of the standby, in one of the partitions."""
     records = per_second * int(os.environ.get("DELAY_SECONDS", "60"))
     goal = copied(env) + records
     command = ["kcat", "-b", env["BOOTSTRAP"], "-C", "-q", "-u", "-tt", "-p0", "-oend", "-f", r"%T\n"]
@@ -168,19 +171,22 @@ def delay_p99(source: str, env: dict, per_second: int) -> float:
     reached = float(re.search(r"([\d.]+) records/sec", summary)[1])
     p99 = statistics.quantiles(delays.result(), n=100)[-1]
     print(f"delay: median {statistics.median(delays.result()):.2f} s, p99 {p99:.2f} s; {summary}", flush=True)
-    require(reached >= 0.9 * per_second, f"the producer missed {per_second} records a second")
-    return p99
+    is_loaded = judge(f"the producer's rate, over {per_second} a second", reached / per_second, low=0.9)
+    return judge(name, p99, high=2) and is_loaded
 
 
 def delay() -> bool:
-    with loaded_kafka(RECORDS) as source, standby() as env, follower(source, env) as importer:
+    # The time that a record waits in its producer is not the standby's.
+    configs = {"message.timestamp.type": "LogAppendTime"}
+    with loaded_kafka(RECORDS, configs) as source, standby() as env, follower(source, env) as importer:
         per_second = int(1e9 / RECORD_BYTES / catch_up(importer, env).seconds / 2)
         cluster.create_topic(source, "other", 1)
-        is_met = judge("p99 delay in seconds", delay_p99(source, env, per_second), high=2)
-        topics = [*brokers.java(), "org.apache.kafka.tools.TopicCommand", "--bootstrap-server", source]
-        call([*topics, "--delete", "--topic=other"])
+        wait_for("the other topic's mirror", lambda: mirror_of(env, "other"))
+        is_met = judge_delay("p99 delay in seconds", source, env, per_second)
+        with contextlib.closing(Connection(source)) as connection:
+            connection.call("DeleteTopics", 1, {"TopicNames": ["other"], "TimeoutMs": 60_000})
         wait_for("the other topic to stop", lambda: mirror_of(env, "other").get("stopped"))
-        return judge("the same beside a stopped topic", delay_p99(source, env, per_second), high=2) and is_met
+        return judge_delay("the same beside a stopped topic", source, env, per_second) and is_met
 
 
 def finish_seconds(megabytes: int) -> float:
@@ -189,14 +195,15 @@ def finish_seconds(megabytes: int) -> float:
         _, seconds, memory_mb = measure(command, env)
         print(f"copy of {megabytes} MB: {seconds:.1f} s, {memory_mb:.0f} MB of memory", flush=True)
         report, seconds, _ = measure([*command, "--finish", "--compare=tail"], env)
-    require(report["finished"] and report["compared_records"], f"nothing was compared: {report}")
-    print(f"--finish --compare tail with {megabytes} MB: {seconds:.2f} s", flush=True)
+        require(report["finished"] and report["compared_records"], f"nothing was compared: {report}")
+        print(f"--finish --compare tail with {megabytes} MB: {seconds:.2f} s", flush=True)
     return seconds
 
 
 def finish() -> bool:
-    large = finish_seconds(int(os.environ.get("FINISH_MEGABYTES", "10000")))
-    return judge("the large finish over the small one", large / finish_seconds(100), high=2)
+    megabytes = int(os.environ.get("FINISH_MEGABYTES", "10000"))
+    small = finish_seconds(min(megabytes, 100))
+    return judge("the large finish over the small one", finish_seconds(megabytes) / small, high=2)
 
 
 def partitions() -> bool:
@@ -205,7 +212,9 @@ def partitions() -> bool:
     with brokers.malachi(LOGS / "source.log") as source, standby() as env:
         for name in names:
             cluster.create_topic(source["BOOTSTRAP"], name, 100)
-            kcat.write(source["BOOTSTRAP"], name, lines)
+        # kcat mostly waits.
+        with ThreadPoolExecutor(10) as pool:
+            list(pool.map(lambda name: kcat.write(source["BOOTSTRAP"], name, lines), names))
         with follower(source["BOOTSTRAP"], env) as importer:
             began = time.monotonic()
             wait_for("a checkpoint", lambda: importer.check() or mirror_of(env, "t0").get("age_ms"))
