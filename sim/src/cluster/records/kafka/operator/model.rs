@@ -104,7 +104,10 @@ impl Model {
         let topic = &mut self.topics[index];
         if topic.stored.as_ref().is_some_and(|stored| vnode.has_deleted(stored.id)) {
             topic.stored = None;
-            let has_left_trash = topic.may_be_deleted && self.cluster.numbers(TRASH_MS).next().is_some();
+            // A node above its byte limit purges the trash before it deletes live records.
+            let is_set = |setting| self.cluster.numbers(setting).next().is_some();
+            let has_left_trash =
+                topic.may_be_deleted && (is_set(TRASH_MS) || is_set(types::settings::RETENTION_NODE_BYTES));
             ensure(topic.may_be_purged || has_left_trash, "INV-1", || format!("nobody purged {name:?}"))?;
         }
         let Some((id, _)) = vnode.topics_named(&name).next().filter(|_| vnode.owns(&name)) else {
