@@ -35,6 +35,7 @@ use metadata::cluster::Cluster;
 use metadata::vnode::{Life, Vnode};
 use rand::Rng;
 use types::collections::{SortedMap, SortedSet};
+use types::settings::RETENTION_NODE_BYTES;
 use types::{NodeId, Offset, RangeId};
 
 use self::commands::Command;
@@ -183,6 +184,7 @@ impl World {
 
     /// Takes the newest state of a vnode.
     pub(in crate::cluster) fn observe_careless(&mut self, vnode: Vnode) -> Checked {
+        self.observe_node_limit();
         let vnode = Rc::new(vnode);
         for topic in 0..state(self).model.topics.len() {
             if self.careless().model.observe(topic, &vnode)? {
@@ -192,7 +194,16 @@ impl World {
         Ok(())
     }
 
+    /// A node that is cut off keeps a limit that the others have lifted.
+    fn observe_node_limit(&mut self) {
+        let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
+        let clusters = processes.map(|process| process.node.cluster_metadata());
+        let limit = clusters.filter_map(|cluster| cluster.live_settings().number(RETENTION_NODE_BYTES)).min();
+        self.careless().model.set_node_limit(limit);
+    }
+
     pub(super) fn careless_tick(&mut self) -> Checked {
+        self.observe_node_limit();
         self.check_kafka_sockets()?;
         self.destroy_removed_nodes();
         self.check_copies()?;

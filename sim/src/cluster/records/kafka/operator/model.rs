@@ -101,18 +101,17 @@ impl Model {
     /// Returns whether the vnode owns the topic.
     pub(super) fn observe(&mut self, index: usize, vnode: &Rc<Vnode>) -> Result<bool, Violation> {
         let name = TopicName::new(topic_name(index).as_bytes()).expect("the name is valid");
-        let topic = &mut self.topics[index];
+        let topic = &self.topics[index];
         if topic.stored.as_ref().is_some_and(|stored| vnode.has_deleted(stored.id)) {
-            topic.stored = None;
-            // A node above its byte limit purges the trash before it deletes live records.
-            let is_set = |setting| self.cluster.numbers(setting).next().is_some();
-            let has_left_trash =
-                topic.may_be_deleted && (is_set(TRASH_MS) || is_set(types::settings::RETENTION_NODE_BYTES));
+            let has_short_period = self.cluster.numbers(TRASH_MS).next().is_some();
+            let has_left_trash = topic.may_be_deleted && (has_short_period || self.may_lack_room_for(index));
             ensure(topic.may_be_purged || has_left_trash, "INV-1", || format!("nobody purged {name:?}"))?;
+            self.topics[index].stored = None;
         }
         let Some((id, _)) = vnode.topics_named(&name).next().filter(|_| vnode.owns(&name)) else {
             return Ok(false);
         };
+        let topic = &mut self.topics[index];
         topic.stored = Some(Stored { id, vnode: Rc::clone(vnode) });
         topic.sizes.observe(vnode, id);
         Ok(true)
