@@ -206,6 +206,20 @@ impl Context {
         self.rt.is_serving() && self.meta.is_topic_loaded(topic)
     }
 
+    /// Whether this node and those that it is connected to are at most half of the cluster.
+    pub(crate) fn is_in_minority(&self) -> bool {
+        let peers = self.meta.cluster().nodes().filter(|(id, _)| *id != self.rt.config.node).count();
+        2 * self.raft.connected_peers().len() < peers
+    }
+
+    /// Whether open sessions may no longer rely on the local users and grants. A node that reaches most others goes
+    /// on, so that an outage of the cluster Raft group alone stops no healthy range.
+    pub(crate) fn have_permissions_expired(&self) -> bool {
+        self.barriers.cluster_metadata_age(self.rt.now) >= self.rt.config.permissions_age_max
+            && !self.raft.has_cluster_leader()
+            && self.is_in_minority()
+    }
+
     /// Whether `period`, which is a setting of the cluster, has certainly passed since `at`. The time for which this
     /// node has been cut off does not count, because the others may have lengthened it.
     pub(crate) fn has_period_passed(&self, at: WallTime, period: Duration) -> bool {

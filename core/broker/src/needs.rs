@@ -11,7 +11,7 @@ use wire::request::Routing;
 
 use crate::api::kafka;
 use crate::api::needs::{Access, Existing, Needs, Vnode};
-use crate::api::session::{Operation, Session};
+use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
@@ -24,7 +24,22 @@ pub(crate) fn check(ctx: &Context, session: &Session, needs: &Needs<'_>) -> Resu
     if !is_permitted(ctx, session, needs) {
         return Err(Reason::PermissionDenied);
     }
+    // Not `StalePermissions`, which connections throttle as a denial. Every client tries another node after this.
+    if ctx.have_permissions_expired() && !needs.access.into_iter().all(only_describes) {
+        return Err(Reason::Unavailable);
+    }
     if is_unavailable(ctx, needs) { Err(Reason::Unavailable) } else { Ok(()) }
+}
+
+/// Operators need descriptions and explanations from a node that is cut off.
+fn only_describes(access: Access<'_>) -> bool {
+    match access {
+        Access::On(operation, _) | Access::OnOrRole(operation, ..) | Access::Topic(operation) => {
+            matches!(operation, Operation::Describe | Operation::DescribeConfigs)
+        }
+        Access::Unchecked | Access::Session | Access::Role(Role::Viewer) => true,
+        _ => false,
+    }
 }
 
 pub(crate) fn is_permitted(ctx: &Context, session: &Session, needs: &Needs<'_>) -> bool {

@@ -75,9 +75,8 @@ impl Node {
     pub fn kafka_problem(&self, without_quorum: Duration) -> Option<&'static str> {
         // A minority may have some usable vnodes, and a node without connections does not probe any.
         let is_apart = || {
-            let peers = self.registered_peers().count();
-            let connected = self.ctx.raft.connected_peers().len();
-            peers > 0 && (self.has_no_usable_vnode() || 2 * connected < peers)
+            let has_peers = self.registered_peers().next().is_some();
+            has_peers && (self.has_no_usable_vnode() || self.ctx.is_in_minority())
         };
         // A node that asks for another id serves under its own, because the others still send clients to it.
         if !matches!(self.registration(), Registration::Member | Registration::BrokerIdChanged { .. }) {

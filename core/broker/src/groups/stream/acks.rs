@@ -57,6 +57,10 @@ impl Streams {
             self.end_stream(deps, members, stream_id, Reason::PermissionDenied);
             return Err(Reason::PermissionDenied);
         }
+        if deps.ctx.have_permissions_expired() {
+            self.end_stream(deps, members, stream_id, Reason::Unavailable);
+            return Err(Reason::Unavailable);
+        }
         let ack = StreamCommit::Ack { stream: stream_id, cursor: cursor.cloned(), count };
         let Some(StreamProgress { key, .. }) = &stream.progress else {
             self.on_committed(deps, members, commits, id, ack, Ok(()));

@@ -356,6 +356,7 @@ impl Streams {
         let absent = deps.ctx.meta.resolve(read.topic).err();
         let reason = match read.failed() {
             _ if !read.is_empty() && stream.is_denied(deps.ctx) => Reason::PermissionDenied,
+            _ if deps.ctx.have_permissions_expired() => Reason::Unavailable,
             // The assignment changed during the read, so these records may now belong to another member.
             _ if stream.reassigned => return self.continue_stream(deps, members, id),
             _ if read.has_news() => return self.push(deps, members, id, *read, None),

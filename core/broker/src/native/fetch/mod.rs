@@ -125,6 +125,8 @@ impl Fetches {
             self.pending.insert(fetch.id, Pending::Reading(fetch));
         } else if self.is_revoked(fetch.id) {
             deps.ctx.reply(fetch.id, Err(Reason::PermissionDenied));
+        } else if deps.ctx.have_permissions_expired() {
+            deps.ctx.reply(fetch.id, Err(Reason::Unavailable));
         } else if fetch.read.has_news() {
             probe!(
                 "read: a fetch finds records after its end barrier",

@@ -325,7 +325,8 @@ fn node_refuses_logins_30_seconds_after_it_last_confirmed_its_users() {
         cluster.advance(6 * SECOND);
         assert_eq!(log_in(&mut cluster, node), [(); 3].map(|()| failed(Reason::StalePermissions)));
         assert!(matches!(password, Reply::Credentials(Credentials { is_fresh: false, .. })));
-        assert_eq!(cluster.call(node, Request::CheckAdmin), Reply::DONE, "an open session continues");
+        let expected = if is_isolated { failed(Reason::Unavailable) } else { Reply::DONE };
+        assert_eq!(cluster.call(node, Request::CheckAdmin), expected, "sessions stop only in a minority");
 
         if is_isolated {
             cluster.reconnect(node)
@@ -334,6 +335,40 @@ fn node_refuses_logins_30_seconds_after_it_last_confirmed_its_users() {
         }
         cluster.advance(2 * SECOND);
         assert_eq!(log_in(&mut cluster, node)[1], failed(Reason::InvalidCredentials));
+    }
+}
+
+#[test]
+fn open_sessions_of_a_cut_off_node_get_only_descriptions_after_30_seconds() {
+    for node in 0..3 {
+        let mut cluster = Cluster::with_nodes(3);
+        assert_eq!(cluster.call(node, create("t")), Reply::DONE);
+        assert_eq!(cluster.call(node, produce("t", &["a"])), produced(1));
+        assert_eq!(cluster.call(node, produce("t", &["b"])), produced(1));
+        let [reading, acking] = ["g", "h"].map(|group| {
+            let consumer = Membership { topic: name("t"), group: name(group), member: None };
+            cluster.nodes[node].send(Request::OpenStream(subscription(consumer, 10, 1)))
+        });
+        cluster.wait_until("both streams push a record", |cluster| cluster.nodes[node].pushes.len() == 2);
+
+        cluster.isolate(node);
+        cluster.advance(20 * SECOND);
+        assert_eq!(cluster.call(node, Request::CheckAdmin), Reply::DONE);
+        cluster.advance(11 * SECOND);
+        let ack = Request::AckStream { stream: acking.number, cursor: None, count: 1, held_ms: 0 };
+        for request in [ack, Request::Fetch(fetch("t")), produce("t", &["c"]), Request::CheckAdmin] {
+            assert_eq!(cluster.call(node, request), failed(Reason::Unavailable));
+        }
+        cluster.nodes[node].step(Event::Pushed { stream: reading });
+        cluster.wait_until("both streams end", |cluster| cluster.nodes[node].ended_streams.len() == 2);
+        assert_eq!(cluster.nodes[node].ended_streams, [acking, reading].map(|id| (id, Reason::Unavailable)));
+        assert_eq!(cluster.nodes[node].pushes.len(), 2);
+        let explain = R::Explain(Subject::Range { topic: name("t"), range: 0 });
+        assert!(matches!(cluster.call(node, explain), Reply::Ok(_)));
+
+        cluster.reconnect(node);
+        cluster.advance(10 * SECOND);
+        assert_eq!(cluster.read_all(node, "t"), ["a", "b"]);
     }
 }
 
