@@ -18,6 +18,8 @@ pub(super) struct Delivery<R> {
     pub(super) broker: usize,
     /// Order is preserved among requests with the same range.
     pub(super) range: Option<usize>,
+    /// The sequence number decides the range. `range` is then `None`, unless the request has met a stuck range.
+    pub(super) is_keyless: bool,
     /// Reused by every retry.
     pub(super) sequence: Option<ProducerSequence>,
     /// Changes only together with `sequence`.
@@ -67,7 +69,6 @@ impl<R> Failed<R> {
     /// Whether the broker says that the request's range takes no writes for now.
     pub(super) fn is_range_stuck(&self) -> bool {
         matches!(self.error, Error::Refused(Reason::Unavailable | Reason::NotEnoughReplicas))
-            && self.delivery.range.is_some()
             && self.delivery.sequence.is_some()
     }
 

@@ -7,6 +7,7 @@
 //! - After an error, nothing new is sent until all in-flight requests complete. Retries are then sent in
 //!   order: one at a time until one succeeds, and from then on, with idempotence, one per range at a time.
 //! - If a range refuses an idempotent retry too, its requests wait in `StuckRanges` while the others continue.
+//!   New keyless requests get sequence numbers that lead to other ranges. A retry keeps its number and range.
 //! - Each request names its predecessor in the same range, and the broker rejects it if the predecessor is
 //!   missing. Without idempotence, later requests can be stored before a failed one;
 //!   [`Progress::reordered`] counts them.
@@ -239,6 +240,7 @@ impl<R> Pipeline<R> {
                 batch_id,
                 broker: broker_index,
                 range,
+                is_keyless: range.is_none(),
                 sequence: None,
                 routing: self.partition.map_or(Routing::Current, Routing::Partition),
                 maybe_stored: false,
@@ -247,10 +249,18 @@ impl<R> Pipeline<R> {
             };
             if self.stuck.contains(range) {
                 self.stuck.hold(delivery);
+            } else if delivery.is_keyless && self.is_every_range_stuck() {
+                // Any range will do: behind it, the request counts against the limit on held bytes.
+                self.stuck.hold(Delivery { range: Some(0), ..delivery });
             } else {
                 self.queued.push_back(delivery);
             }
         }
+    }
+
+    fn is_every_range_stuck(&self) -> bool {
+        let Some(routes) = &self.routes else { return false };
+        (0..routes.range_count()).all(|range| self.stuck.contains(Some(range)))
     }
 
     /// Returns `None` if only a response, a new batch or [time](Self::wake_at) can lead further.
@@ -311,6 +321,15 @@ impl<R> Pipeline<R> {
             unacked.clone().any(|other| other.sequence.is_some()) || self.stuck.retry_at().is_some();
         let Some(count) = self.count.for_request(has_unresolved) else { return false };
         delivery.routing = self.partition.map_or(Routing::Count(count), Routing::Partition);
+        if delivery.is_keyless {
+            delivery.range = None;
+            if let Some(routes) = &self.routes {
+                let stuck = &self.stuck;
+                let routing = delivery.routing;
+                sequencer
+                    .skip_until(|sequence| !stuck.contains(Some(routes.keyless_range(sequence, routing))));
+            }
+        }
         let sequences = unacked.filter_map(|other| other.sequence).filter(|other| sequencer.issued(other));
         let oldest_unacked = sequences.map(|sequence| sequence.first).min();
         delivery.sequence =
@@ -407,7 +426,20 @@ impl<R> Pipeline<R> {
         self.encoding.idempotent && self.routes.as_ref().is_some_and(Partitioner::has_several_ranges)
     }
 
+    /// Works out which ranges the failed keyless requests went to, so that each waits only for its own.
+    fn locate_failed_keyless(&mut self) {
+        let Some(routes) = &self.routes else { return };
+        for Failed { delivery, .. } in &mut self.failed {
+            if delivery.is_keyless
+                && let Some(sequence) = delivery.sequence
+            {
+                delivery.range = Some(routes.keyless_range(&sequence, delivery.routing));
+            }
+        }
+    }
+
     fn set_oldest_range_aside(&mut self, now: Instant) {
+        self.locate_failed_keyless();
         let range = self.failed[0].delivery.range;
         // One report for each round of retries is enough.
         if self.stuck.retry_at().is_none() {
@@ -543,6 +575,7 @@ impl<R> Pipeline<R> {
 
 #[cfg(test)]
 mod tests {
+    use types::keyspace::{KeyHash, Keyspace};
     use types::record::Record;
 
     use super::*;
@@ -670,13 +703,15 @@ mod tests {
         pipeline: Pipeline<usize>,
         now: Instant,
         is_over: bool,
+        /// Range 1 is stuck too.
+        is_total: bool,
         last_id: u64,
         /// Each receipt with its producer id.
         stored: Vec<(usize, u64)>,
     }
 
     impl Outage {
-        fn after_six_requests() -> Self {
+        fn new() -> Self {
             use wire::response::{Route, Routes};
             let routes = [8, 16].map(|key_end| Route { key_end, broker: None }).to_vec();
             let mut pipeline = with_requests(0);
@@ -684,8 +719,18 @@ mod tests {
                 &Routes { keyspace_bits: 4, key_hash: 1, routes, ..Routes::default() },
                 &[],
             ));
-            let mut outage =
-                Self { pipeline, now: Instant(0), is_over: false, last_id: 0, stored: Vec::new() };
+            Self {
+                pipeline,
+                now: Instant(0),
+                is_over: false,
+                is_total: false,
+                last_id: 0,
+                stored: Vec::new(),
+            }
+        }
+
+        fn after_six_requests() -> Self {
+            let mut outage = Self::new();
             for number in 0..6 {
                 outage.push(number, 1);
             }
@@ -693,11 +738,14 @@ mod tests {
         }
 
         fn push(&mut self, number: usize, bytes: usize) {
+            self.push_to(Some(number % 2), number, bytes);
+        }
+
+        fn push_to(&mut self, range: Option<usize>, number: usize, bytes: usize) {
             assert!(self.pipeline.has_capacity(false), "request {number} is blocked");
             let mut batch = Batch::default();
             batch.push_parts(None, &vec![0; bytes], 0);
-            let request =
-                SubBatch { broker_index: BOOTSTRAP, range: Some(number % 2), batch, receipts: vec![number] };
+            let request = SubBatch { broker_index: BOOTSTRAP, range, batch, receipts: vec![number] };
             self.pipeline.push_split(vec![request], self.now);
             self.run_after(0);
         }
@@ -713,9 +761,15 @@ mod tests {
                     }
                 }
                 let Some(oldest) = self.pipeline.in_flight.front() else { return };
-                if self.is_over || oldest.range == Some(1) {
-                    self.stored
-                        .push((oldest.receipts[0], oldest.sequence.expect("it is idempotent").producer.0));
+                let sequence = oldest.sequence.expect("it is idempotent");
+                let keyspace = Keyspace::from_bits(4).expect("the size is valid");
+                let is_in_range_1 = if oldest.is_keyless {
+                    sequence.keyless_position(keyspace, KeyHash::Xxh32).0 >= 8
+                } else {
+                    oldest.range == Some(1)
+                };
+                if self.is_over || (is_in_range_1 && !self.is_total) {
+                    self.stored.push((oldest.receipts[0], sequence.producer.0));
                     self.pipeline.on_response(STORED.clone(), self.now);
                 } else {
                     self.pipeline.on_response(Err(Error::Refused(Reason::Unavailable)), self.now);
@@ -736,6 +790,34 @@ mod tests {
         assert_eq!(outage.stored[3..], [(0, 1), (2, 2), (4, 2), (6, 2)]);
         assert!(outage.pipeline.is_idle());
         assert_eq!(outage.pipeline.progress().stored_prefix, 7);
+    }
+
+    #[test]
+    fn keyless_requests_avoid_a_stuck_range_but_a_retry_stays_there() {
+        let mut outage = Outage::new();
+        for number in 0..40 {
+            outage.push_to(None, number, 1);
+            outage.run_after(1);
+        }
+        assert_eq!(outage.stored.len(), 39, "only the request that found the range stuck waits");
+        outage.is_over = true;
+        outage.run_after(1);
+        assert_eq!(outage.stored[39].1, 1, "the retry keeps its producer id");
+        assert!(outage.pipeline.is_idle());
+        assert_eq!(outage.pipeline.progress().stored_prefix, 40);
+    }
+
+    #[test]
+    fn keyless_requests_are_held_while_every_range_is_stuck() {
+        let mut outage = Outage { is_total: true, ..Outage::new() };
+        for number in 0..4 {
+            outage.push_to(None, number, 1);
+        }
+        outage.push_to(None, 4, 32 << 20);
+        assert!(!outage.pipeline.has_capacity(false));
+        outage.is_over = true;
+        outage.run_after(1);
+        assert_eq!(outage.stored, [(0, 1), (1, 2), (2, 3), (3, 3), (4, 3)]);
     }
 
     #[test]

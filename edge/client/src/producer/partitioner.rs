@@ -9,8 +9,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use types::ProducerSequence;
 use types::keyspace::{KeyHash, Keyspace};
 use types::record::RecordScanner;
+use wire::request::Routing;
 use wire::response::Routes;
 
 use super::BOOTSTRAP;
@@ -70,7 +72,7 @@ impl Partitioner {
 
     /// The routes of a producer that sends every record to one partition.
     pub(super) fn for_partition(self, number: u32) -> Self {
-        let index = self.ranges.partition_point(|(end, _)| *end <= number.into());
+        let index = self.range_at(number.into());
         let broker = self.broker_for(Some(index));
         Self { ranges: Arc::new(vec![(self.keyspace.size(), broker)]), keyless_broker: broker, ..self }
     }
@@ -83,6 +85,10 @@ impl Partitioner {
 
     pub(crate) fn has_several_ranges(&self) -> bool {
         self.ranges.len() > 1
+    }
+
+    pub(super) fn range_count(&self) -> usize {
+        self.ranges.len()
     }
 
     pub(super) fn partitions(&self) -> u32 {
@@ -108,8 +114,22 @@ impl Partitioner {
         if self.ranges.len() == 1 {
             return Some(0);
         }
-        let position = self.position(key?);
-        Some(self.ranges.partition_point(|(end, _)| *end <= position))
+        Some(self.range_at(self.position(key?)))
+    }
+
+    /// The range that brokers pick for the keyless records of an idempotent request.
+    pub(super) fn keyless_range(&self, sequence: &ProducerSequence, routing: Routing) -> usize {
+        let hash = match (self.hash, routing) {
+            (KeyHash::Murmur2 { .. }, Routing::Count(count)) => {
+                KeyHash::murmur2(u64::from(count)).unwrap_or(self.hash)
+            }
+            _ => self.hash,
+        };
+        self.range_at(u64::from(sequence.keyless_position(self.keyspace, hash).0))
+    }
+
+    fn range_at(&self, position: u64) -> usize {
+        self.ranges.partition_point(|(end, _)| *end <= position)
     }
 
     pub(super) fn broker_for(&self, range: Option<usize>) -> usize {

@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
+/// How many sequence numbers one request may skip.
+const SKIPPED_MAX: u32 = 16_384;
+
 /// A producer id and its next sequence number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sequencer {
@@ -47,6 +50,19 @@ impl Sequencer {
             first_sent_at: WallTime(self.issued_at_ms.saturating_add(elapsed)),
             is_retry: false,
         })
+    }
+
+    /// Skips to the next sequence number that `is_suitable`, if one is near. Brokers accept gaps, because each
+    /// range sees only some of a producer's requests anyway.
+    pub(crate) fn skip_until(&mut self, is_suitable: impl Fn(&ProducerSequence) -> bool) {
+        let mut trial = *self;
+        for _ in 0..SKIPPED_MAX {
+            let Some(sequence) = trial.next_sequence(1, None, Duration::ZERO) else { return };
+            if is_suitable(&sequence) {
+                self.next = sequence.first;
+                return;
+            }
+        }
     }
 
     /// Whether `sequence` belongs to this producer id.
