@@ -103,15 +103,16 @@ impl Pipe {
         }
     }
 
-    /// What a reader that has closed the pipe may have missed, if anything.
+    /// What the reader may miss if it has read ahead, if anything.
     ///
     /// It does not advise `group reset --to-id`, which could move other ranges forward, past unread records.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(super) fn warning(&self, group: &str) -> Option<String> {
         let (count @ 1.., last) = self.processed else { return None };
         let last = last.map(|id| format!(", up to {id}")).unwrap_or_default();
         let mut text = format!(
-            "the pipe was closed. The group commits {count} record(s) that its reader took{last}, even if it read \
-             ahead and never handled them; --exec avoids that. To go back, use `malachi group reset --to-time`"
+            "The group commits {count} record(s) that the reader took{last}, whether or not it handles them; \
+             --exec avoids that. To go back, run `malachi group reset TOPIC {group} --to-time TIME` with a time \
+             before the oldest unhandled record"
         );
         if (1..=STARTS_MAX).contains(&self.starts.len()) {
             let commands =

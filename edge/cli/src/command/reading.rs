@@ -210,13 +210,26 @@ impl<'a> Reading<'a> {
             matches!(outcome, Ok(Outcome::Done)) && self.args.limit.is_none() && !consumer.has_many_topics();
         // Nothing depends on this any more: the broker also removes a member whose connection closes.
         let _ = consumer.close().await;
-        if let Some(message) = self.pipe.as_ref().filter(|_| output::is_closed()).and_then(Pipe::warning) {
-            warn("pipe_closed", &self.args.topic, &message);
-        }
+        self.report_pipe_commits();
         if is_at_end {
             super::transaction::note_withheld(&self.client, &self.args.topic).await;
         }
         self.finish(outcome)
+    }
+
+    /// A reader that is still running can fail after this process has exited, so it gets a warning too.
+    fn report_pipe_commits(&self) {
+        let (Some(pipe), Some(group)) = (&self.pipe, &self.args.group) else { return };
+        let Some(message) = pipe.warning(&print::printable(group)) else { return };
+        if output::is_closed() {
+            warn("pipe_closed", &self.args.topic, &format!("the pipe was closed. {message}"));
+        } else {
+            warn(
+                "pipe_unconfirmed",
+                &self.args.topic,
+                &format!("the output's reader is still running. {message}"),
+            );
+        }
     }
 
     async fn is_all_processed(&mut self, outcome: &anyhow::Result<Outcome>) -> bool {

@@ -188,6 +188,11 @@ fn a_group_does_not_commit_what_the_reader_of_its_pipe_has_not_finished() {
         assert!(command(&fixture, fixture.port, advice).output().unwrap().stdout.starts_with(b"1000\n"));
         assert!(lag(group) >= 650, "{group}: {}", lag(group));
     }
+    // This reader outlives the command, which therefore cannot see it fail.
+    let outlived = command(&fixture, fixture.port, "consume t --group ahead --limit 7").output().unwrap();
+    let warning = String::from_utf8(outlived.stderr).unwrap();
+    assert!(warning.contains("still running. The group commits 7 record(s)"), "{warning}");
+    assert_eq!(lag("ahead"), 993);
     let full = std::fs::File::create("/dev/full").unwrap();
     assert!(
         !command(&fixture, fixture.port, "consume t --group exact")
