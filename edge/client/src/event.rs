@@ -103,7 +103,7 @@ impl fmt::Display for Event {
             Self::Evicted(_) => f.write_str("evicted from the group by an operator; rejoining"),
             Self::MoreMembersThanRanges { members, ranges } => write!(
                 f,
-                "the group has more members ({members}) than ranges ({ranges}); split the topic to give each \
+                "the group has more members ({members}) than ranges ({ranges}); add ranges to give each \
                  member work"
             ),
             Self::Lost(loss) => loss.fmt(f),

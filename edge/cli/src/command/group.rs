@@ -283,14 +283,22 @@ async fn describe(args: GroupArgs) -> anyhow::Result<()> {
         )));
     }
     if group.idle_members > 0 && group.members.iter().all(|member| member.kafka.is_none()) {
+        let (unit, command) = if has_partitions(&group) {
+            ("partition", format!("topic alter {topic} --partitions {}", group.members.len()))
+        } else {
+            ("range", format!("group split {topic} {}", print::printable(&args.group)))
+        };
         print::note(&format_args!(
-            "note: the group has more members than the topic has ranges, which leaves {} idle; to give each \
-             a range, run `malachi group split {topic} {}`",
-            group.idle_members,
-            print::printable(&args.group)
+            "note: the group has more members than the topic has {unit}s, which leaves {} idle; to give each \
+             a {unit}, run `malachi {command}`",
+            group.idle_members
         ));
     }
     Ok(())
+}
+
+fn has_partitions(group: &Group) -> bool {
+    group.ranges.iter().any(|range| range.partition.is_some())
 }
 
 fn print_group(group: &Group) -> anyhow::Result<()> {
@@ -321,7 +329,7 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
     print_members(&group.members)?;
     print::empty_placeholder("")?;
 
-    if group.ranges.iter().any(|range| range.partition.is_some()) {
+    if has_partitions(group) {
         return Ok(print_partitions(&group.ranges)?);
     }
     let mut table = Table::new(&["RANGE", "LAG", "OLDEST UNREAD", "RETENTION HEADROOM"]);

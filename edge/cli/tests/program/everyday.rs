@@ -161,6 +161,17 @@ fn a_change_that_deletes_records_is_shown_first_and_affects_no_other_topic() {
 }
 
 #[test]
+fn idle_members_of_a_fixed_topic_need_more_partitions() {
+    let fixture = &with_profile();
+    let _broker = fixture.start();
+    run(fixture, "topic create f --partitions 1").unwrap();
+    let _members = [(); 2].map(|()| Running::spawn(&mut command(fixture, "consume f -g g --follow")));
+    let advice = "topic alter f --partitions 2";
+    wait_for("the advice", || run(fixture, "group describe f g").is_ok_and(|group| group.contains(advice)));
+    run(fixture, advice).unwrap();
+}
+
+#[test]
 fn groups_are_listed_together_and_get_a_range_for_each_member() {
     let fixture = &with_profile();
     let _broker = fixture.start();
