@@ -232,10 +232,13 @@ export function GroupPage() {
       {group && !group.kafka && group.idle_members > 0 && (
         <Notice
           tone="warn"
-          title={`More members than ranges: ${plural(group.idle_members, "member")} without work`}
+          title={`More members than ${unitOf(group)}s: ${plural(group.idle_members, "member")} without work`}
         >
-          Each range is read by one member. <Link to={topicPath(topic)}>Split the topic’s ranges</Link> until
-          there are {group.members.length}.
+          Each {unitOf(group)} is read by one member.{" "}
+          <Link to={topicPath(topic)}>
+            {unitOf(group) === "partition" ? "Add partitions" : "Split the topic’s ranges"}
+          </Link>{" "}
+          until there are {group.members.length}.
         </Notice>
       )}
       {group?.state === "blocked" && (
