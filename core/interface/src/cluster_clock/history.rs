@@ -8,8 +8,9 @@ use super::TOLERANCE_MS;
 
 /// Beyond this many steps, the two oldest merge, which can only delay expiry.
 const STEPS_MAX: usize = 64;
-/// Seeks allow for this many corrections of the time.
-const SLOW_PERIODS_MAX: usize = 8;
+/// Beyond this many slow periods, the oldest merge, which can only move a seek to older records. Together with the
+/// steps, they must fit the 4 KiB that the driver loads.
+const SLOW_PERIODS_MAX: usize = 24;
 /// A single node believes a downtime up to this long. Must exceed the interval at which the driver saves.
 const DOWNTIME_BELIEVED_MS: u64 = 300_000;
 
@@ -41,7 +42,8 @@ pub struct History {
     pub highest: WallTime,
     /// Since when the time has run without a step, and so with the same error.
     pub steady_since: WallTime,
-    /// Oldest first. Unlike `steps`, these leave out ordinary downtime.
+    /// Oldest first. Unlike `steps`, these leave out ordinary downtime: a seek also finds where a read by time
+    /// ends, so allowing for it would cut such reads short although no clock was wrong.
     pub slow_periods: Vec<SlowPeriod>,
 }
 
@@ -69,10 +71,10 @@ impl History {
         if doubted_ms > TOLERANCE_MS {
             self.shift_ages(WallTime(now.0 - doubted_ms), now);
         }
-        // A predecessor that stopped behind a time that it had seen may have been slow.
-        if self.highest.0 <= self.last.0.saturating_add(TOLERANCE_MS) {
-            self.steady_since = now;
-        } else if now >= self.highest {
+        // A predecessor that stopped behind a time that it had seen may have been slow. Any other restart
+        // leaves `steady_since` alone, because the clock keeps its error.
+        let was_behind = self.highest.0 > self.last.0.saturating_add(TOLERANCE_MS);
+        if was_behind && now >= self.highest {
             self.end_slow_period(Step { to: now, by_ms: gap_ms });
         }
     }
@@ -91,8 +93,26 @@ impl History {
         let since = std::mem::replace(&mut self.steady_since, correction.to);
         self.slow_periods.push(SlowPeriod { since, correction });
         if self.slow_periods.len() > SLOW_PERIODS_MAX {
-            self.slow_periods.remove(0);
+            self.merge_oldest_slow_periods();
         }
+    }
+
+    /// Replaces three periods with two that each span them all. The largest error bounds the earliest date that
+    /// a seek must consider, and the smallest error the latest.
+    fn merge_oldest_slow_periods(&mut self) {
+        let oldest = self.slow_periods.remove(0);
+        let mut since = oldest.since;
+        let mut to = oldest.correction.to;
+        let mut smallest_ms = oldest.correction.by_ms;
+        let mut largest_ms = oldest.correction.by_ms;
+        for period in &self.slow_periods[..2] {
+            since = since.min(period.since);
+            to = to.max(period.correction.to);
+            smallest_ms = smallest_ms.min(period.correction.by_ms);
+            largest_ms = largest_ms.max(period.correction.by_ms);
+        }
+        self.slow_periods[0] = SlowPeriod { since, correction: Step { to, by_ms: largest_ms } };
+        self.slow_periods[1] = SlowPeriod { since, correction: Step { to, by_ms: smallest_ms } };
     }
 
     fn shift_ages(&mut self, from: WallTime, to: WallTime) {

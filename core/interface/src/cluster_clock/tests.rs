@@ -109,6 +109,37 @@ fn majority_that_ran_behind_between_two_restarts_keeps_ages() {
 }
 
 #[test]
+fn seek_allows_for_a_slow_clock_from_before_a_restart() {
+    let mut rig = Rig::new(3);
+    rig.after(1, &[-MONTH; 3]);
+    let dated = rig.reading.time;
+    let true_time = rig.time(0);
+    rig.restart();
+    rig.after(600, &[-MONTH; 3]);
+    assert_eq!(rig.after(600, &[0; 3]), (0, true));
+    let dates = rig.clock.take_status().and_then(|status| status.slow_dates(true_time, rig.reading.time));
+    assert_eq!(dates.map(|dates| *dates.start()), Some(dated));
+}
+
+#[test]
+fn seek_allows_for_any_number_of_corrections() {
+    let mut status = ClockStatus::default();
+    let mut now = WallTime(0);
+    let mut records = Vec::new();
+    for error_ms in [10_000, 86_400_000, 600_000].into_iter().cycle().take(100) {
+        let dated = WallTime(now.0 + 3_600_000);
+        now = WallTime(dated.0 + error_ms);
+        status.history.step(dated, now);
+        records.push((dated, now));
+    }
+    assert_eq!(status.history.slow_periods.len(), 24);
+    for (dated, true_time) in records {
+        assert!(status.slow_dates(true_time, now).is_some_and(|dates| dates.contains(&dated)), "{dated:?}");
+    }
+    assert_eq!(status.slow_dates(WallTime(now.0 + 1), now), None);
+}
+
+#[test]
 fn small_steps_add_up_to_a_jump() {
     let mut rig = Rig::new(1);
     assert_eq!([0, 3000, 6000].map(|error| rig.after(1, &[error])), [(0, true), (3000, true), (0, false)]);
