@@ -251,17 +251,20 @@ impl KafkaGroups {
         if by.generation >= 0 {
             return Ok(());
         }
+        let is_ambiguous = by.transaction.is_some() && by.leader_epoch.is_none() && topic.name_epoch > 0;
+        let is_unverified = is_ambiguous && !readers.knows_name(connection, name);
         let is_stale = match by.leader_epoch {
             Some(epoch) => epoch < topic.name_epoch,
             // Once is enough, because an application that aborts goes back to its committed offsets.
-            None => {
-                by.transaction.is_some()
-                    && topic.name_epoch > 0
-                    && readers.knows_other_topic(connection, name, topic.id())
-            }
+            None => is_ambiguous && readers.knows_other_topic(connection, name, topic.id()),
         };
         if by.transaction.is_some() {
             readers.record(connection, &session.user, name, Some(topic.id()));
+        }
+        // A full table does not remember the name, and every commit would be logged.
+        if is_unverified && readers.knows_name(connection, name) {
+            let change = Box::new(Change::UnverifiedCommit { topic: name.clone() });
+            ctx.log(LogEvent::KafkaGroup { group: group.clone(), change });
         }
         if !is_stale {
             return Ok(());

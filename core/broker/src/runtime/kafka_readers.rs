@@ -49,6 +49,11 @@ impl KafkaReaders {
         }
     }
 
+    /// Whether the connection has had an offset under `name`.
+    pub(crate) fn knows_name(&self, connection: ConnectionId, name: &TopicName) -> bool {
+        self.connections.get(&connection).is_some_and(|reader| reader.topics.contains_key(name))
+    }
+
     /// Whether the connection's last offset under `name` was not one in `topic`.
     pub(crate) fn knows_other_topic(
         &self,

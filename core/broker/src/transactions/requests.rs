@@ -351,7 +351,8 @@ fn prepare(
 ) -> Result<Reply, Error> {
     let row = ctx.meta.resolve_for_kafka(name).map_err(|_| Error::UnknownPartition)?;
     let id = row.id();
-    let reply = Ok(Reply::Topic { id, partitions: row.partition_count() as u32 });
+    let is_name_reused = row.name_epoch > 0;
+    let reply = Ok(Reply::Topic { id, partitions: row.partition_count() as u32, is_name_reused });
     // Even the marker of an empty transaction would take an offset that belongs to an import.
     if row.life != Life::Open {
         return if is_output { Err(Error::NotWritable) } else { reply };

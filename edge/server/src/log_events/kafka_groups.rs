@@ -71,6 +71,13 @@ pub(super) fn log(group: &GroupName, change: &Change) {
                 "refused a kafka group's offsets, which may be those of an earlier topic of this name"
             );
         }
+        Change::UnverifiedCommit { topic } => {
+            tracing::info!(
+                group,
+                topic = topic.as_str(),
+                "cannot tell which topic of this name a transaction has read; it sent no member id or leader epoch"
+            );
+        }
         Change::Full => {
             tracing::warn!(group, "kafka group cannot grow: it has too many members");
         }
@@ -87,6 +94,7 @@ pub(super) fn kind(change: &Change) -> &'static str {
         Change::Rewound { .. } => "kafka_group_rewound",
         Change::OffsetsTrashed { .. } => "kafka_group_offsets_trashed",
         Change::StaleCommit { .. } => "kafka_group_stale_commit",
+        Change::UnverifiedCommit { .. } => "kafka_group_unverified_commit",
         Change::Full => "kafka_group_full",
     }
 }

@@ -4,6 +4,7 @@ use interface::api::kafka::fetch::{Listed, Reply, Request, Target};
 use kafka::ErrorCode;
 use kafka::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use kafka::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
+use kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
 use kafka::messages::{
     DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -146,6 +147,31 @@ pub(in crate::kafka) async fn begin_replays(
     let results =
         look_up(cx, queries.collect(), |topic, partitions| Request::BeginReplay { topic, partitions }).await;
     results.values().all(|result| matches!(result, Ok(_) | Err(ErrorCode::TopicAuthorizationFailed)))
+}
+
+/// Whether one of these offsets is beyond the end of its partition, so that no consumer can have reached it there.
+pub(in crate::kafka) async fn is_any_beyond_end(
+    cx: &Call,
+    name: &str,
+    commits: &[OffsetCommitRequestPartition],
+) -> Result<bool, ErrorCode> {
+    let mut queries: Queries<'_, Target> = Queries::new();
+    for commit in commits {
+        queries.entry(name).or_default().insert(commit.partition_index, Ok(Target::End));
+    }
+    let request = |topic, partitions| Request::ListOffsets { topic, partitions, is_committed: false };
+    let ends = look_up(cx, queries, request).await;
+    for commit in commits {
+        match ends[&(name, commit.partition_index)] {
+            Ok(Found { listed: Some(end), .. }) if commit.committed_offset > end.offset.cast_signed() => {
+                return Ok(true);
+            }
+            // A retry would not change these errors, and the commit has its own checks for both.
+            Ok(_) | Err(ErrorCode::UnknownTopicOrPartition | ErrorCode::TopicAuthorizationFailed) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(false)
 }
 
 /// What is asked of each topic and partition, or why it cannot be.

@@ -31,7 +31,9 @@ use self::progress::{Key, Progress, Topic};
 use self::session::{NO_SESSION, OPENING_EPOCH, SESSIONLESS_EPOCH};
 use super::{Call, dispatch, redirects, zones};
 
-pub(super) use lookups::{begin_replays, delete_records, list_offsets, offset_for_leader_epoch};
+pub(super) use lookups::{
+    begin_replays, delete_records, is_any_beyond_end, list_offsets, offset_for_leader_epoch,
+};
 pub(super) use producers::describe_producers;
 
 /// The first version of Fetch whose clients know `KAFKA_STORAGE_ERROR`.

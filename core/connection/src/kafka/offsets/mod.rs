@@ -101,7 +101,8 @@ pub(super) async fn commit(
     });
     let offsets = offsets.collect();
     let topic_id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
-    let by = Committer { leader_epoch: earliest_epoch(cx, topic), topic_id, ..by.clone() };
+    let leader_epoch = earliest_epoch(cx, topic).or(by.leader_epoch);
+    let by = Committer { leader_epoch, topic_id, ..by.clone() };
     let result = match name_of(&topic.name, topic.topic_id, names) {
         Ok(name) => change(cx, group, name, |topic| GroupOp::Commit { by, topic, offsets }).await,
         Err(error) => Err(error),
@@ -125,7 +126,7 @@ pub(super) async fn commit(
 }
 
 /// Leaves out offset 0, which skips nothing in any topic.
-fn earliest_epoch(cx: &Call, topic: &OffsetCommitRequestTopic) -> Option<u32> {
+pub(super) fn earliest_epoch(cx: &Call, topic: &OffsetCommitRequestTopic) -> Option<u32> {
     // Some clients send 0 for an epoch that they do not know.
     let lowest = u32::from(!cx.state(|state| state.commits_true_epochs));
     let advanced = topic.partitions.iter().filter(|partition| partition.committed_offset > 0);

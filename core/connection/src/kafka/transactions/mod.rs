@@ -32,7 +32,7 @@ use wire::Reason;
 
 use super::consumer_groups::MATCHING_BYTES;
 use super::groups::{self, FAN_OUT, text};
-use super::{Call, offsets, produce, topic_ids};
+use super::{Call, fetch, offsets, produce, topic_ids};
 
 /// Of TxnOffsetCommit.
 const TOPIC_ID_VERSION: i16 = 6;
@@ -187,14 +187,15 @@ async fn send_offsets(
         .with_topic_id(topic.topic_id)
         .with_name(topic.name.clone())
         .with_partitions(partitions.collect());
+    let mut by = by.clone();
     let refusal = match (permitted, offsets::name_of(&topic.name, topic.topic_id, names)) {
         (Err(error), _) => Some(code(error)),
-        (Ok(()), Ok(name)) => prepare(cx, name, None, Some(group)).await.err(),
+        (Ok(()), Ok(name)) => prepare_input(cx, name, group, &topic, &mut by).await.err(),
         (Ok(()), Err(_)) => None,
     };
     let codes = match refusal {
         // The commit tells which permission is missing, or what is wrong with the id.
-        None | Some(ErrorCode::TopicAuthorizationFailed) => offsets::commit(cx, group, by, &topic, names)
+        None | Some(ErrorCode::TopicAuthorizationFailed) => offsets::commit(cx, group, &by, &topic, names)
             .await
             .partitions
             .iter()
@@ -217,6 +218,27 @@ async fn send_offsets(
         .with_topic_id(topic.topic_id)
         .with_partitions(partitions.collect())
         .with_name(topic.name)
+}
+
+/// Without a member or a leader epoch, only an offset beyond the end shows that it comes from an earlier topic of
+/// this name. `by` then gets the first epoch, for which the group's coordinator refuses the commit.
+async fn prepare_input(
+    cx: &Call,
+    name: &str,
+    group: &GroupId,
+    topic: &OffsetCommitRequestTopic,
+    by: &mut Committer,
+) -> Result<(), ErrorCode> {
+    let prepared = prepare(cx, name, None, Some(group)).await?;
+    if !prepared.is_name_reused || by.generation >= 0 || offsets::earliest_epoch(cx, topic).is_some() {
+        return Ok(());
+    }
+    match fetch::is_any_beyond_end(cx, name, &topic.partitions).await {
+        Ok(true) => by.leader_epoch = Some(0),
+        Ok(false) => {}
+        Err(_) => return Err(code(Error::Unavailable)),
+    }
+    Ok(())
 }
 
 pub(super) async fn describe_transactions(
@@ -301,6 +323,7 @@ struct Prepared {
     id: TopicId,
     name: TopicName,
     partitions: u32,
+    is_name_reused: bool,
 }
 
 async fn prepare(
@@ -316,7 +339,9 @@ async fn prepare(
         group: group.map(|it| it.0.clone().into_bytes()),
     };
     match cx.send(request).await {
-        Ok(Reply::Topic { id, partitions }) => Ok(Prepared { id, name, partitions }),
+        Ok(Reply::Topic { id, partitions, is_name_reused }) => {
+            Ok(Prepared { id, name, partitions, is_name_reused })
+        }
         Ok(Reply::Failed(error)) => Err(code(error)),
         Err(Reason::PermissionDenied) => Err(ErrorCode::TopicAuthorizationFailed),
         _ => Err(code(Error::Unavailable)),

@@ -108,14 +108,48 @@ impl Fixture {
             batch::Codec::None,
             Some(producer),
         );
+        self.send_batch(version, Some(self.named.clone()), records)
+    }
+
+    /// Appends to partition 0, outside the transaction.
+    fn append(&mut self, count: usize) {
+        for _ in 0..count {
+            let record = batch::Record::new(0, None, Some(b"v"));
+            let records = kafka::client::batch(&[record], batch::Codec::None, None);
+            assert_eq!(self.send_batch(9, None, records), None);
+        }
+    }
+
+    fn send_batch(
+        &mut self,
+        version: i16,
+        id: Option<messages::TransactionalId>,
+        records: bytes::Bytes,
+    ) -> Option<ErrorCode> {
         let data = PartitionProduceData::default().with_records(Some(records));
         let topic = TopicProduceData::default().with_name(string("t").into()).with_partition_data(vec![data]);
         let request = messages::ProduceRequest::default()
-            .with_transactional_id(Some(self.named.clone()))
+            .with_transactional_id(id)
             .with_acks(-1)
             .with_topic_data(vec![topic]);
         let response = self.broker.call(self.client, version, request);
         ErrorCode::try_from_code(response.responses[0].partition_responses[0].error_code)
+    }
+
+    fn recreate_topic(&mut self) {
+        let settings = wire::request::SettingChanges::default();
+        for request in [
+            wire::Request::PurgeTopic { topic: t(), id: None, force: false },
+            wire::Request::CreateFixedTopic {
+                topic: t(),
+                partitions: 2,
+                settings,
+                dry_run: false,
+                assignments: Vec::new(),
+            },
+        ] {
+            assert_eq!(self.broker.native(request), broker::Reply::DONE);
+        }
     }
 
     fn setup(&mut self) -> broker::Reply {
@@ -279,21 +313,24 @@ fn existing_id_keeps_working_after_two_users_have_filled_the_table() {
 fn producer_without_a_member_id_must_abort_when_its_input_is_replaced() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.send_offset(5, -1), None);
-    let settings = wire::request::SettingChanges::default();
-    for request in [
-        wire::Request::PurgeTopic { topic: t(), id: None, force: false },
-        wire::Request::CreateFixedTopic {
-            topic: t(),
-            partitions: 2,
-            settings,
-            dry_run: false,
-            assignments: Vec::new(),
-        },
-    ] {
-        assert_eq!(fixture.broker.native(request), broker::Reply::DONE);
-    }
+    fixture.recreate_topic();
+    fixture.append(7);
     assert_eq!(fixture.send_offset(5, -1), Some(ErrorCode::UnknownMemberId));
     assert_eq!(fixture.offsets(true), [(-1, 0), (-1, 0)]);
+    assert_eq!(fixture.send_offset(5, -1), None);
+}
+
+#[test]
+fn offset_beyond_the_end_of_a_recreated_topic_is_refused_on_any_connection() {
+    let mut fixture = Fixture::new();
+    fixture.recreate_topic();
+    for count in [0, 6] {
+        fixture.append(count);
+        assert_eq!(fixture.send_offset(5, -1), Some(ErrorCode::UnknownMemberId));
+        assert_eq!(fixture.offsets(true), [(-1, 0), (-1, 0)]);
+    }
+    fixture.append(1);
+    fixture.client = fixture.broker.connect("admin");
     assert_eq!(fixture.send_offset(5, -1), None);
 }
 

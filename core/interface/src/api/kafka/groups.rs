@@ -376,6 +376,10 @@ pub enum Change {
     StaleCommit {
         topic: TopicName,
     },
+    /// Nothing shows whether a transaction's offsets are those of this topic, or of an earlier one of its name.
+    UnverifiedCommit {
+        topic: TopicName,
+    },
     /// A request got [`GroupError::Full`].
     Full,
 }

@@ -95,6 +95,8 @@ pub enum Reply {
     Topic {
         id: TopicId,
         partitions: u32,
+        /// Whether another topic may have had its name.
+        is_name_reused: bool,
     },
     /// What the producer uses from now on.
     Producer(Producer),
