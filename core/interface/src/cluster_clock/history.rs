@@ -42,8 +42,8 @@ pub struct History {
     pub highest: WallTime,
     /// Since when the time has run without a step, and so with the same error.
     pub steady_since: WallTime,
-    /// Oldest first. Unlike `steps`, these leave out ordinary downtime: a seek also finds where a read by time
-    /// ends, so allowing for it would cut such reads short although no clock was wrong.
+    /// Oldest first. Unlike `steps`, these leave out ordinary downtime: allowing for it would move every seek
+    /// to a time before a restart, although no clock was wrong.
     pub slow_periods: Vec<SlowPeriod>,
 }
 

@@ -229,3 +229,20 @@ fn seek_allows_for_a_clock_that_was_always_slow() {
     assert_eq!(run(&node, &["consume", "t", "--since", "+1h"]), "");
     broker.stop();
 }
+
+#[test]
+#[ignore = "needs faketime"]
+fn clock_step_does_not_end_a_period_early() {
+    let node = with_fake_clock(Node::new("a"));
+    write_clock(&node, -2);
+    let mut broker = node.start();
+    broker.allow_log(SKEW_WARNING);
+    broker.allow_log(HOLD_WARNING);
+    run(&node, &["topic", "create", "t"]);
+    produce(&node, "old");
+    write_clock(&node, 0);
+    wait_for("the hold metric", || node.metric(HELD) == Some(1));
+    assert_eq!(run(&node, &["consume", "t", "--until", "1h"]), "old\n");
+    assert_eq!(run(&node, &["consume", "t", "--until", "72h"]), "");
+    broker.stop();
+}

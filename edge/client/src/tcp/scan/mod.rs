@@ -163,6 +163,10 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
         return Err(Error::TopicDeleted);
     }
     let slot = source.selection.span(&layout)?;
+    let end = match end {
+        Some(end) if !is_end_early(source, &layout, &end).await? => Some(end),
+        _ => None,
+    };
     let mut plan = Plan::new();
     for (&seq, range) in &layout.ranges {
         let span = slot.unwrap_or(range.span);
@@ -181,6 +185,27 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
         }
     }
     Ok((layout, plan))
+}
+
+/// Whether the period goes on after `end`. After a step of the broker's clock, a seek errs toward older records.
+async fn is_end_early(source: &mut Source, layout: &Layout, end: &Cursor) -> Result<bool, Error> {
+    let slot = source.selection.span(layout)?;
+    for position in &end.positions {
+        let Some(range) = layout.ranges.get(&position.range) else { continue };
+        if slot.is_some_and(|slot| !range.span.covers(slot)) {
+            continue;
+        }
+        let mut from = SpanPosition { span: range.span, ..*position };
+        while from.next < range.end {
+            let (fetched, reached) = source.read(layout.topic, from, range.end, 1).await?;
+            match fetched.first_append_time {
+                Some(time) if Some(time) < source.selection.until_ms => return Ok(true),
+                Some(_) => break,
+                None => from.next = reached,
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// The cursor after the last record of `layout`, for one key, one partition or all.
