@@ -12,6 +12,7 @@ import org.apache.kafka.common.*;
 import org.apache.kafka.common.acl.*;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.message.*;
+import org.apache.kafka.common.message.ListOffsetsResponseData.ListOffsetsPartitionResponse;
 import org.apache.kafka.common.message.MetadataResponseData.MetadataResponsePartition;
 import org.apache.kafka.common.metadata.*;
 import org.apache.kafka.common.metrics.KafkaMetric;
@@ -166,9 +167,20 @@ public class Views {
         Node.await("another leader of " + partition, () -> {
             if (partitions(any(), partition.topic()).size() <= partition.partition()) return false;
             Integer leader = describe(partition).leaderId();
-            return expected.isDefined() ? expected.contains(leader) : leader >= 0 && !old.contains(leader);
+            if (expected.isDefined()) return expected.contains(leader);
+            return leader >= 0 && !old.contains(leader) && (old.isEmpty() || hasTakenOver(leader, partition));
         });
         return describe(partition).leaderId();
+    }
+
+    /** Kafka's helper waits until the broker acts as the leader. Metadata names it before the old segment is sealed. */
+    private static boolean hasTakenOver(int leader, TopicPartition partition) throws IOException {
+        for (Node node : Cluster.running()) {
+            if (node.id != leader) continue;
+            var end = listOffset(node, partition, ListOffsetsRequest.LATEST_TIMESTAMP);
+            return end.errorCode() != Errors.NOT_LEADER_OR_FOLLOWER.code();
+        }
+        return false;
     }
 
     public static int follower(TopicPartition partition) throws IOException {
@@ -182,16 +194,19 @@ public class Views {
 
     public static void awaitLogStarts(Map<TopicPartition, Integer> starts) throws Exception {
         for (var start : starts.entrySet()) {
-            var earliest = new ListOffsetsRequestData.ListOffsetsPartition()
-                .setPartitionIndex(start.getKey().partition())
-                .setTimestamp(ListOffsetsRequest.EARLIEST_TIMESTAMP);
-            var request = ListOffsetsRequest.Builder.forConsumer(false, IsolationLevel.READ_UNCOMMITTED)
-                .setTargetTimes(ListOffsetsRequest.toListOffsetsTopics(Map.of(start.getKey(), earliest)));
-            Node.await("the log start " + start, () -> {
-                ListOffsetsResponse response = any().ask(request);
-                return response.topics().get(0).partitions().get(0).offset() == start.getValue();
-            });
+            Node.await("the log start " + start, () ->
+                listOffset(any(), start.getKey(), ListOffsetsRequest.EARLIEST_TIMESTAMP).offset() == start.getValue());
         }
+    }
+
+    private static ListOffsetsPartitionResponse listOffset(Node node, TopicPartition partition, long timestamp)
+        throws IOException {
+        var asked = new ListOffsetsRequestData.ListOffsetsPartition()
+            .setPartitionIndex(partition.partition())
+            .setTimestamp(timestamp);
+        var request = ListOffsetsRequest.Builder.forConsumer(false, IsolationLevel.READ_UNCOMMITTED)
+            .setTargetTimes(ListOffsetsRequest.toListOffsetsTopics(Map.of(partition, asked)));
+        return node.<ListOffsetsResponse>ask(request).topics().get(0).partitions().get(0);
     }
 
     /** Waits until all nodes list the same topics and quotas. */
