@@ -59,7 +59,8 @@ def run(run: Run) -> Iterator[tuple[str, bool]]:
 
 PART = Part(
     title=f"kafka-python {VERSION}",
-    about="The client's own integration tests, without those for TLS, which configure a broker of their own.",
+    about="The client's own integration tests, without those for TLS, which configure a broker of their own. "
+    "One race in the client is patched: it missed a subscription made during a Metadata request.",
     install=install,
     run=run,
 )

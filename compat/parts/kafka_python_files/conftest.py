@@ -5,6 +5,7 @@ import sys
 from unittest.mock import Mock
 
 from kafka import KafkaAdminClient
+from kafka.cluster import ClusterMetadata
 
 
 def pytest_sessionstart():
@@ -26,5 +27,15 @@ def pytest_sessionstart():
     KafkaFixture.instance = Running
 
 
+async def refresh_again_for_new_topics(self, node_id, refresh=ClusterMetadata._do_refresh_metadata):
+    """If a consumer subscribes during a Metadata request, the client takes the answer for complete. It then
+    does not ask for its topic for five minutes. A busy machine causes that while a consumer starts."""
+    asked = set(self._topics)
+    await refresh(self, node_id)
+    if self._topics - asked:
+        self.request_update()
+
+
+ClusterMetadata._do_refresh_metadata = refresh_again_for_new_topics
 # The source package lacks the module that starts brokers.
 sys.modules["test.service"] = Mock()
