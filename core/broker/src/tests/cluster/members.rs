@@ -219,7 +219,8 @@ fn ranges_of_members_on_a_lost_node_are_reassigned() {
         cluster.advance(Duration::from_secs(2));
     }
     assert_eq!(numbers(&read), (0..80).collect::<Vec<_>>(), "each record exactly once");
-    // The isolated node must not serve from its stale assignments.
+    // The isolated node must not serve from its stale assignments, even while its permissions are valid.
+    cluster.nodes[isolated].node.ctx.rt.config.permissions_age_max = Duration::from_secs(100);
     let reply = cluster.call(isolated, Request::Fetch(as_member("b")));
     assert_eq!(reply, Reply::Failed(Reason::NotOwner));
     assert_eq!(cluster.call(isolated, leave("b")), Reply::DONE);
