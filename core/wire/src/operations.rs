@@ -196,6 +196,7 @@ operations! {
     48 "seek_time" SeekTime {
         topic: Str,
         /// Append time in Unix milliseconds. 0 seeks to the earliest position and `u64::MAX` to the latest.
+        /// For the end of a period, see [`TimeBound`](crate::scan::TimeBound).
         at_ms: u64,
     } -> Cursor;
     /// Lists a topic's consumer groups, sorted by name.

@@ -10,6 +10,35 @@ use types::{KeySpan, Keyspace, Offset, RangeSeq, TopicId};
 
 use crate::Str;
 
+/// The values of `at_ms` in `seek_time` that stand for a [`TimeBound::End`]. As times, they are millions of years away.
+const END_BOUNDS: Range<u64> = (1 << 63)..(3 << 62);
+
+/// Which side of a period a seek by time looks for. The two differ only after a step of the cluster's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeBound {
+    /// The caller reads what follows. The seek goes back over the records that a slow clock may have dated too early.
+    Start,
+    /// The caller reads what precedes. The seek follows the stored times, because going back would omit records.
+    End,
+}
+
+impl TimeBound {
+    /// The `at_ms` of a `seek_time` for this bound at `time_ms`.
+    #[must_use]
+    pub fn encode(self, time_ms: u64) -> u64 {
+        match self {
+            Self::End if time_ms < END_BOUNDS.end - END_BOUNDS.start => END_BOUNDS.start + time_ms,
+            _ => time_ms,
+        }
+    }
+
+    /// The bound and the time that `at_ms` stands for.
+    #[must_use]
+    pub fn decode(at_ms: u64) -> (Self, u64) {
+        if END_BOUNDS.contains(&at_ms) { (Self::End, at_ms - END_BOUNDS.start) } else { (Self::Start, at_ms) }
+    }
+}
+
 /// A request to read only the ranges that cover one span of keys. The response has all their records,
 /// including those of other spans.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -83,6 +112,15 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn end_bound_keeps_its_time_and_leaves_the_special_times_alone() {
+        assert_eq!(TimeBound::End.encode(7), 0x8000_0000_0000_0007);
+        assert_eq!(TimeBound::decode(0x8000_0000_0000_0007), (TimeBound::End, 7));
+        for at_ms in [crate::backup::SEEK_HIGH_WATERMARK, u64::MAX] {
+            assert_eq!(TimeBound::decode(TimeBound::End.encode(at_ms)), (TimeBound::Start, at_ms));
+        }
+    }
 
     #[test]
     fn layout_round_trips_and_no_prefix_decodes() {

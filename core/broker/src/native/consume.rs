@@ -1,9 +1,10 @@
 //! Serves the consumers that name no group: their fetches and seeks.
 
 use bytes::Bytes;
-use types::{TopicId, WallTime};
+use types::TopicId;
 use wire::Reason;
 use wire::partitions::PartitionPage;
+use wire::scan::TimeBound;
 
 use super::fetch::{ActiveFetch, Fetches, Resumed, Start};
 use super::lookup::{self, Address, Lookup};
@@ -46,7 +47,7 @@ impl Consumers {
     }
 
     pub(crate) fn seek(&mut self, deps: &mut Deps<'_>, id: RequestId, topic: &Bytes, at_ms: u64) {
-        self.seeks.start(deps, id, topic, WallTime(at_ms));
+        self.seeks.start(deps, id, topic, at_ms);
     }
 
     /// Replies with `page` once it has the ends of its partitions.
@@ -90,7 +91,7 @@ impl Consumers {
             && let Some((position, at)) = fetch.read.first_record()
         {
             deps.reader.cancel(deps.ctx, fetch.read.caller.tag);
-            return self.seeks.begin(deps, fetch.id, fetch.read.topic, at, Some(position));
+            return self.seeks.begin(deps, fetch.id, fetch.read.topic, at, TimeBound::Start, Some(position));
         }
         self.fetches.proceed(deps, fetch, next);
     }

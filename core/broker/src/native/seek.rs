@@ -11,6 +11,7 @@ use types::collections::{SharedSort, SortedMap};
 use types::cursor::{Cursor, SpanPosition};
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId, WallTime, limits};
+use wire::scan::TimeBound;
 use wire::{Payload, Reason};
 
 use super::consume::{Deps, reason_of};
@@ -32,6 +33,7 @@ pub(super) struct Seeks(SortedMap<RequestId, Seek>);
 struct Seek {
     topic: TopicId,
     at: WallTime,
+    bound: TimeBound,
     /// Whether it stops at the last stable offset, so that its reader gets whole transactions.
     is_stable: bool,
     /// The freshness ticket issued when the seek arrived.
@@ -46,11 +48,12 @@ struct Seek {
 }
 
 impl Seeks {
-    /// Replies with a cursor at the first record appended at or after `at`.
-    pub(super) fn start(&mut self, deps: &mut Deps<'_>, id: RequestId, name: &Bytes, at: WallTime) {
+    /// Replies with a cursor at the first record appended at or after the time that `at_ms` stands for.
+    pub(super) fn start(&mut self, deps: &mut Deps<'_>, id: RequestId, name: &Bytes, at_ms: u64) {
         let ctx = &mut *deps.ctx;
         let Some(topic) = ctx.meta.topic(name) else { return ctx.reply(id, Err(Reason::NoSuchTopic)) };
-        self.begin(deps, id, topic, at, None);
+        let (bound, time_ms) = TimeBound::decode(at_ms);
+        self.begin(deps, id, topic, WallTime(time_ms), bound, None);
     }
 
     /// Starts a seek in a topic that is resolved.
@@ -60,6 +63,7 @@ impl Seeks {
         id: RequestId,
         topic: TopicId,
         at: WallTime,
+        bound: TimeBound,
         record: Option<SpanPosition>,
     ) {
         let Deps { ctx, reader, .. } = deps;
@@ -72,6 +76,7 @@ impl Seeks {
             Seek {
                 topic,
                 at,
+                bound,
                 is_stable,
                 ticket,
                 record,
@@ -132,7 +137,8 @@ impl Seeks {
         while seek.in_flight < SEARCHES_MAX
             && let Some(SpanPosition { range, span, .. }) = seek.pending.pop_oldest()
         {
-            let search = Search::new(RangeId { topic: seek.topic, seq: range }, seek.at, seek.ticket);
+            let search = Search::new(RangeId { topic: seek.topic, seq: range }, seek.at, seek.ticket)
+                .upper_bound(seek.bound == TimeBound::End);
             let tag = ReadTag::Native(NativeRead::Search(id, range, span));
             let result = deps.reader.search(deps.ctx, deps.writer, search, tag);
             match result.map(|found| seek.record(deps, (range, span), found?)) {

@@ -3,7 +3,7 @@
 //! Append times never decrease within a range. The search therefore skips entire segments by their seal
 //! times, and queries only the segment that contains the timestamp. Segments that a wrong clock dated in the
 //! future are skipped by the opening times of their successors. Where the clock may have been slow, the search
-//! starts that much earlier.
+//! for the start of a period begins that much earlier.
 //!
 //! It sends one replica request at a time. It first waits for a high watermark that covers the acknowledged
 //! records: it queries a remote primary, and lets a local one finish its fsync.
@@ -35,6 +35,8 @@ use crate::write::{Writer, ended_before};
 pub(crate) struct Search {
     range: RangeId,
     at: WallTime,
+    /// Whether it ends a period, which an earlier result would cut short.
+    is_upper_bound: bool,
     ticket: u64,
     /// The records before this offset are older.
     next: Offset,
@@ -50,7 +52,19 @@ impl Search {
 
     /// The search sees every record acknowledged before `ticket` was issued, if it follows `confirm_end`.
     pub(crate) fn new(range: RangeId, at: WallTime, ticket: u64) -> Self {
-        Self { range, at, ticket, next: Offset::ZERO, has_awaited_fsync: false, attempts: None }
+        Self {
+            range,
+            at,
+            is_upper_bound: false,
+            ticket,
+            next: Offset::ZERO,
+            has_awaited_fsync: false,
+            attempts: None,
+        }
+    }
+
+    pub(crate) fn upper_bound(self, is_upper_bound: bool) -> Self {
+        Self { is_upper_bound, ..self }
     }
 }
 
@@ -113,7 +127,7 @@ impl Reader {
                 let source = primary.map_or_else(|| ctx.first_source(segment, from), Source::Node);
                 search.next = from;
                 search.attempts = primary.is_none().then(|| Attempts::new(segment, from));
-                query_replica(ctx, tag, source, segment, search.at);
+                query_replica(ctx, tag, source, segment, &search);
             }
             Step::AwaitFsync(end) => {
                 probe!("read: a seek waits for the local primary's fsync");
@@ -188,7 +202,7 @@ impl Reader {
             attempts.record(&ctx.rt, &ctx.meta, source, &response);
             match ctx.verdict(attempts) {
                 Verdict::Try(next) => {
-                    query_replica(ctx, tag, next, segment, search.at);
+                    query_replica(ctx, tag, next, segment, &search);
                     self.searches.waiting.insert(tag, search);
                     return;
                 }
@@ -244,19 +258,24 @@ impl Reader {
     }
 }
 
-fn query_replica(ctx: &mut Context, tag: ReadTag, source: Source, segment: SegmentId, at: WallTime) {
-    let at = ctx.meta.segment(segment).map_or(at, |entry| sought_in(ctx, entry, at));
+fn query_replica(ctx: &mut Context, tag: ReadTag, source: Source, segment: SegmentId, search: &Search) {
+    let at = ctx.meta.segment(segment).map_or(search.at, |entry| sought_in(ctx, entry, search));
     ctx.request_replica(source, ReadIo::Search(tag, segment), store::Request::SeekTime { segment, at });
 }
 
-/// The earlier dates that a slow clock may have given to records that were appended at or after `at`.
-fn slow_dates(ctx: &Context, at: WallTime) -> Option<RangeInclusive<WallTime>> {
-    ctx.rt.clock.as_ref()?.slow_dates(at, ctx.rt.wall)
+/// The earlier dates that a slow clock may have given to records that were appended at or after the sought time.
+fn slow_dates(ctx: &Context, search: &Search) -> Option<RangeInclusive<WallTime>> {
+    if search.is_upper_bound {
+        return None;
+    }
+    ctx.rt.clock.as_ref()?.slow_dates(search.at, ctx.rt.wall)
 }
 
 /// The append time to look for in `segment`.
-fn sought_in(ctx: &Context, segment: &Segment, at: WallTime) -> WallTime {
-    slow_dates(ctx, at).filter(|dates| segment.opened_at <= *dates.end()).map_or(at, |dates| *dates.start())
+fn sought_in(ctx: &Context, segment: &Segment, search: &Search) -> WallTime {
+    slow_dates(ctx, search)
+        .filter(|dates| segment.opened_at <= *dates.end())
+        .map_or(search.at, |dates| *dates.start())
 }
 
 fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &Search) -> Step {
@@ -295,7 +314,7 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
     };
     // A segment that was sealed before a slow period, but at a later date than any in it, separates that period
     // from older segments with the same dates.
-    let older = slow_dates(ctx, at).and_then(|dates| {
+    let older = slow_dates(ctx, search).and_then(|dates| {
         let is_older = |sealed| *dates.end() < sealed && sealed < at;
         Some(vnode.segments_of(range).rev().find(|(_, it)| it.sealed_at().is_some_and(is_older))?.0)
     });
@@ -303,7 +322,7 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
     let candidate = vnode.segments_of(range).find(|(id, segment)| {
         has_records(segment)
             && segment.sealed_at().is_none_or(|sealed| {
-                sealed >= if Some(*id) > older { sought_in(ctx, segment, at) } else { at }
+                sealed >= if Some(*id) > older { sought_in(ctx, segment, search) } else { at }
             })
             && !ended_before(ctx, *id, segment, at)
     });

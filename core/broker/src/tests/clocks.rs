@@ -1,6 +1,7 @@
 //! Ranges that were written under a wrong clock recover when the clock does.
 
 use wire::request::Subject;
+use wire::scan::TimeBound;
 
 use super::idempotence::Producer;
 use super::*;
@@ -126,6 +127,18 @@ fn seek_finds_records_that_were_dated_behind() {
         for (index, time) in times.into_iter().enumerate() {
             assert_eq!(read_from(&mut node.broker, time), values[index..], "{restarts} {segment_bytes}");
         }
+    }
+}
+
+#[test]
+fn only_the_start_of_a_period_goes_back_by_a_step() {
+    for segment_bytes in [1, 1 << 20] {
+        let mut node = Clocked::new(segment_bytes);
+        let at_ms = node.store(0, "before") + 1000;
+        node.store(0, "after");
+        node.store(60_000, "stepped");
+        assert_eq!(read_from(&mut node.broker, at_ms), ["before", "after", "stepped"]);
+        assert_eq!(read_from(&mut node.broker, TimeBound::End.encode(at_ms)), ["after", "stepped"]);
     }
 }
 

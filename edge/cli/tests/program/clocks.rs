@@ -2,7 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use serde_json::{Value, json};
+
 use crate::explain::wait_told;
+use crate::http::client::enable_console;
+use crate::http::records::{RECORDS, read as read_pages, records};
 use crate::policies::malachi;
 use crate::process::node::{Node, runtime, start_cluster, three_nodes, wait_converged};
 use crate::process::{wait_for, write};
@@ -244,5 +248,38 @@ fn clock_step_does_not_end_a_period_early() {
     wait_for("the hold metric", || node.metric(HELD) == Some(1));
     assert_eq!(run(&node, &["consume", "t", "--until", "1h"]), "old\n");
     assert_eq!(run(&node, &["consume", "t", "--until", "72h"]), "");
+    broker.stop();
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn clock_step_hides_nothing_from_a_newest_first_read() {
+    let mut node = with_fake_clock(Node::new("a"));
+    let console = enable_console(&mut node.fixture);
+    // After a start with a slow clock, the node accepts the return to its predecessor's time at once.
+    let broker = node.start();
+    wait_for_saved_time(&node);
+    broker.stop();
+    write_clock(&node, -2);
+    let mut broker = node.start();
+    broker.allow_log(SKEW_WARNING);
+    broker.allow_log(HOLD_WARNING);
+    broker.allow_log(STEP_WARNING);
+    run(&node, &["topic", "create", "t"]);
+    run(&node, &["range", "split", "t", "0"]);
+    let in_both_ranges: Value =
+        (0..20).map(|key| json!({ "key": format!("k{key}"), "value": "old" })).collect();
+    console.login("admin", "admin123").post(RECORDS, json!({ "records": in_both_ranges })).ok();
+    produce(&node, "last");
+    write_clock(&node, 0);
+    wait_for("the step", || broker.output().contains(STEP_WARNING));
+
+    let api = console.login("admin", "admin123");
+    let read = |query: &str| -> Vec<Value> { records(&read_pages(&api, query)).cloned().collect() };
+    let last = read("contains=last").remove(0);
+    let from = format!("from={}", last["append_time"]);
+    assert_eq!(read(&from).len(), 21, "a start goes back by the step");
+    assert_eq!(read(&format!("order=newest&{from}")).len(), 20);
+    assert_eq!(read(&format!("order=newest&from_id={}", last["id"].as_str().unwrap())).len(), 20);
     broker.stop();
 }

@@ -25,7 +25,8 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
         0 => 0,
         1 => u64::MAX,
         2 => now,
-        3 => world.rng.random(),
+        // The highest bit would ask for the end of a period.
+        3 => world.rng.random::<u64>() >> 1,
         _ => now.saturating_sub(world.rng.random_range(0..2 * (world.clock.now / 1000) + 2)),
     };
     let topic = world.name_to_send(name);

@@ -11,7 +11,7 @@ mod metrics;
 mod offsets;
 mod prometheus;
 mod record_ids;
-mod records;
+pub(crate) mod records;
 mod schemas;
 mod skip;
 mod tier;

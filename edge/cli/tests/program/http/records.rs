@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::client::{Event, Http, Response, enable_console, with_console};
 use crate::process::{Broker, Fixture, node, wait_for};
 
-pub(super) const RECORDS: &str = "/api/v1/topics/t/records";
+pub(crate) const RECORDS: &str = "/api/v1/topics/t/records";
 pub(super) const ORDERS: [&str; 3] = ["log", "oldest", "newest"];
 pub(super) const FORBIDDEN: &str = "403 errors.auth.insufficient_permissions";
 const KEYS: usize = 17;
@@ -75,11 +75,11 @@ fn read_across(nodes: &[&Http], query: &str) -> Vec<Value> {
     pages
 }
 
-pub(super) fn read(api: &Http, query: &str) -> Vec<Value> {
+pub(crate) fn read(api: &Http, query: &str) -> Vec<Value> {
     read_across(&[api], query)
 }
 
-pub(super) fn records(pages: &[Value]) -> impl Iterator<Item = &Value> {
+pub(crate) fn records(pages: &[Value]) -> impl Iterator<Item = &Value> {
     pages.iter().flat_map(|page| page["records"].as_array().unwrap())
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset};
-use wire::scan::Layout;
+use wire::scan::{Layout, TimeBound};
 use wire::{Page, Reason};
 
 use self::merge::{Direction, Merge, Plan};
@@ -155,7 +155,7 @@ impl Scanner {
 /// Finds the offsets from `start` to the end of the selection, in the ranges that can hold its key.
 async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Error> {
     let end = match source.selection.until_ms {
-        Some(until_ms) => Some(source.seek(until_ms).await?),
+        Some(until_ms) => Some(source.seek(TimeBound::End.encode(until_ms)).await?),
         None => None,
     };
     let layout = source.snapshot().await?;
@@ -163,10 +163,6 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
         return Err(Error::TopicDeleted);
     }
     let slot = source.selection.span(&layout)?;
-    let end = match end {
-        Some(end) if !is_end_early(source, &layout, &end).await? => Some(end),
-        _ => None,
-    };
     let mut plan = Plan::new();
     for (&seq, range) in &layout.ranges {
         let span = slot.unwrap_or(range.span);
@@ -185,27 +181,6 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
         }
     }
     Ok((layout, plan))
-}
-
-/// Whether the period goes on after `end`. After a step of the broker's clock, a seek errs toward older records.
-async fn is_end_early(source: &mut Source, layout: &Layout, end: &Cursor) -> Result<bool, Error> {
-    let slot = source.selection.span(layout)?;
-    for position in &end.positions {
-        let Some(range) = layout.ranges.get(&position.range) else { continue };
-        if slot.is_some_and(|slot| !range.span.covers(slot)) {
-            continue;
-        }
-        let mut from = SpanPosition { span: range.span, ..*position };
-        while from.next < range.end {
-            let (fetched, reached) = source.read(layout.topic, from, range.end, 1).await?;
-            match fetched.first_append_time {
-                Some(time) if Some(time) < source.selection.until_ms => return Ok(true),
-                Some(_) => break,
-                None => from.next = reached,
-            }
-        }
-    }
-    Ok(false)
 }
 
 /// The cursor after the last record of `layout`, for one key, one partition or all.

@@ -53,8 +53,6 @@ pub(super) struct Fetched {
     /// Records skipped because retention had removed them.
     pub(super) expired: u64,
     pub(super) runs: VecDeque<Run>,
-    /// That of the first record, selected or not.
-    pub(super) first_append_time: Option<u64>,
 }
 
 /// One topic, seen through a selection.
@@ -206,7 +204,6 @@ impl Source {
         let Payload::CompressedBatches(page) = response? else { return Err(unexpected_payload()) };
         let expired = page.notices.expired;
         let appends: Vec<_> = page.batches.iter().map(|batch| (batch.append_time, batch.count)).collect();
-        let first_append_time = page.batches.first().map(|batch| batch.append_time);
         let page = batch_codec::decompress(page, self.client.options().frame_bytes_max)?;
         let period = self.selection.since_ms.unwrap_or(0)..self.selection.until_ms.unwrap_or(u64::MAX);
         let mut runs = VecDeque::new();
@@ -237,7 +234,7 @@ impl Source {
             }
             index += count;
         }
-        Ok(Fetched { page, expired, runs, first_append_time })
+        Ok(Fetched { page, expired, runs })
     }
 
     async fn call(&mut self, request: Request, wait: Duration) -> Result<Payload, Error> {

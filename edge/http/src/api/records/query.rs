@@ -260,8 +260,11 @@ impl Read {
         if let Some((partition, offset)) = self.partition.zip(self.offset) {
             return topic.seek_offset(partition, offset).await;
         }
+        let is_end = self.order == RecordOrder::Newest;
         match &self.from_id {
+            Some(id) if is_end => topic.seek_end_at_record(id.clone()).await,
             Some(id) => topic.seek_record(id.clone()).await,
+            None if is_end => topic.seek_end(self.from).await,
             None => topic.seek(self.from).await,
         }
     }
