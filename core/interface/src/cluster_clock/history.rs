@@ -31,6 +31,22 @@ pub struct SlowPeriod {
     pub correction: Step,
 }
 
+/// Adds to each period's correction those that follow it without a step back, because they may be stages of one.
+/// Takes the oldest period first, and returns it last.
+pub(super) fn with_later_stages(
+    periods: impl DoubleEndedIterator<Item = SlowPeriod>,
+) -> impl Iterator<Item = SlowPeriod> {
+    let mut summed: Vec<SlowPeriod> = Vec::new();
+    for SlowPeriod { since, correction } in periods.rev() {
+        let next_stage = summed.last().filter(|next| next.since <= correction.to);
+        let later_ms = next_stage.map_or(0, |next| next.correction.by_ms);
+        let to = WallTime(correction.to.0.saturating_add(later_ms));
+        let by_ms = correction.by_ms.saturating_add(later_ms);
+        summed.push(SlowPeriod { since, correction: Step { to, by_ms } });
+    }
+    summed.into_iter()
+}
+
 /// What a node remembers about time. The driver keeps it across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {

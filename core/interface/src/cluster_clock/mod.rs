@@ -108,6 +108,7 @@ impl ClockStatus {
                 correction: Step { to: WallTime(now.0.saturating_add(by_ms)), by_ms },
             });
         let periods = self.history.slow_periods.iter().copied().chain(ongoing);
+        let periods = history::with_later_stages(periods);
         let dates = periods.filter(|it| it.since < at && at <= it.correction.to).map(|period| {
             let date = |time: WallTime| WallTime(time.0.saturating_sub(period.correction.by_ms));
             // The saved time, from which a step across a restart is measured, can be a minute old.

@@ -140,6 +140,25 @@ fn seek_allows_for_any_number_of_corrections() {
 }
 
 #[test]
+fn seek_allows_for_a_correction_in_stages() {
+    let mut rig = Rig::new(3);
+    let mut records = Vec::new();
+    for error in [-900_000, -600_000, -300_000] {
+        for seconds in [1, 3600] {
+            rig.after(seconds, &[error; 3]);
+            records.push((rig.reading.time, rig.time(0)));
+        }
+    }
+    assert_eq!(rig.after(1, &[0; 3]), (0, true));
+    let status = ClockStatus { history: rig.clock.history.clone(), ..ClockStatus::default() };
+    let now = rig.reading.time;
+    for (dated, true_time) in records {
+        assert!(status.slow_dates(true_time, now).is_some_and(|dates| dates.contains(&dated)), "{dated:?}");
+    }
+    assert_eq!(status.slow_dates(WallTime(now.0 + 1), now), None);
+}
+
+#[test]
 fn small_steps_add_up_to_a_jump() {
     let mut rig = Rig::new(1);
     assert_eq!([0, 3000, 6000].map(|error| rig.after(1, &[error])), [(0, true), (3000, true), (0, false)]);
