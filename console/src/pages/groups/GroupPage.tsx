@@ -25,6 +25,7 @@ import { LagCharts } from "./LagCharts";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
 import { NextRecords } from "./NextRecords";
 import { TopicTable } from "./tables";
+import { growthAdvice, unitOf } from "./units";
 
 type Group = Schema<"Group">;
 
@@ -120,11 +121,6 @@ function partitionColumns(topic: string): ColumnDef<Schema<"RangeLag">>[] {
     },
     { header: "End offset", meta: { numeric: true }, cell: ({ row }) => row.original.end_offset ?? "–" },
   ];
-}
-
-/** The ranges of a fixed topic are its partitions. */
-function unitOf(group?: Group) {
-  return group?.ranges.some((range) => range.partition !== null) ? "partition" : "range";
 }
 
 function LagTable({ group }: { group: Group }) {
@@ -235,10 +231,8 @@ export function GroupPage() {
           title={`More members than ${unitOf(group)}s: ${plural(group.idle_members, "member")} without work`}
         >
           Each {unitOf(group)} is read by one member.{" "}
-          <Link to={topicPath(topic)}>
-            {unitOf(group) === "partition" ? "Add partitions" : "Split the topic’s ranges"}
-          </Link>{" "}
-          until there are {group.members.length}.
+          <Link to={topicPath(topic)}>{growthAdvice(unitOf(group))}</Link> until there are{" "}
+          {group.members.length}.
         </Notice>
       )}
       {group?.state === "blocked" && (
