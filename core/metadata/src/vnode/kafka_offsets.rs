@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use types::codec::Codec;
 use types::collections::{SharedSort, SortedMap};
-use types::{GroupName, KeySpan, TopicId, WallTime, limits};
+use types::{GroupName, KeySpan, TopicId, TopicName, WallTime, limits};
 
 use super::kind::fixed_span;
 use super::overlay::{overlay, without};
@@ -104,22 +104,49 @@ impl OffsetChanges {
     }
 }
 
-/// Each group's last deletion of offsets on a topic, oldest first. It must outlast the group's row.
+/// Each group's last deletion of offsets on a topic. It must outlast the group's row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
-pub(super) struct OffsetDeletions(Option<Arc<Vec<(GroupName, CommitOrder)>>>);
+#[repr(u8)]
+pub(super) enum OffsetDeletions {
+    #[default]
+    Empty = 0,
+    All(DeletionList) = 1,
+    Latest(DeletionList, ForgottenDeletions) = 2,
+}
+
+/// Oldest first.
+type DeletionList = Arc<Vec<(GroupName, CommitOrder)>>;
+/// The highest forgotten order of each coordinator topic. Its groups share one sequence, so a retry is above it.
+type ForgottenDeletions = Arc<SortedMap<TopicName, CommitOrder>>;
 
 impl OffsetDeletions {
+    /// No deletion of the group's offsets is later than this.
     fn last(&self, group: &GroupName) -> Option<CommitOrder> {
-        self.0.as_ref()?.iter().find(|(name, _)| name == group).map(|(_, order)| *order)
+        let find = |list: &DeletionList| list.iter().find(|(name, _)| name == group).map(|(_, order)| *order);
+        match self {
+            Self::Empty => None,
+            Self::All(list) => find(list),
+            Self::Latest(list, forgotten) => {
+                find(list).or_else(|| forgotten.get(&group.coordinator_topic()).copied())
+            }
+        }
     }
 
     fn record(&mut self, group: &GroupName, order: CommitOrder) {
-        let all = Arc::make_mut(self.0.get_or_insert_default());
-        all.retain(|(name, _)| name != group);
-        if all.len() >= DELETED_GROUPS_MAX {
-            all.remove(0);
+        let (mut list, mut forgotten) = match std::mem::take(self) {
+            Self::Empty => (DeletionList::default(), ForgottenDeletions::default()),
+            Self::All(list) => (list, ForgottenDeletions::default()),
+            Self::Latest(list, forgotten) => (list, forgotten),
+        };
+        let entries = Arc::make_mut(&mut list);
+        entries.retain(|(name, _)| name != group);
+        if entries.len() >= DELETED_GROUPS_MAX {
+            let (oldest, deleted_at) = entries.remove(0);
+            let highest = Arc::make_mut(&mut forgotten).entry(oldest.coordinator_topic()).or_default();
+            *highest = deleted_at.max(*highest);
         }
-        all.push((group.clone(), order));
+        entries.push((group.clone(), order));
+        *self = if forgotten.is_empty() { Self::All(list) } else { Self::Latest(list, forgotten) };
     }
 }
 
@@ -348,7 +375,8 @@ impl Vnode {
         } else if is_new && changes.transaction.is_none() && tables.positions.is_full(topic) {
             return Err(Refusal::TooManyGroups);
         } else if is_new {
-            tables.positions.set(topic, group.clone(), GroupPositions::default());
+            let new = tables.new_group(topic, &group);
+            tables.positions.set(topic, group.clone(), new);
         }
         tables.positions.update(topic, &group, |row| {
             (row.positions, row.committed_at) = (positions, row.committed_at.max(commit.at));
@@ -370,7 +398,7 @@ impl Vnode {
 
 impl super::tables::Tables {
     pub(super) fn forget_offset_deletions(&mut self) {
-        let used = self.topics.iter().filter(|(_, topic)| topic.offset_deletions.0.is_some());
+        let used = self.topics.iter().filter(|(_, topic)| topic.offset_deletions != OffsetDeletions::Empty);
         for id in Vec::from_iter(used.map(|(id, _)| id)) {
             self.topics.get_mut(id).expect("listed above").offset_deletions = OffsetDeletions::default();
         }

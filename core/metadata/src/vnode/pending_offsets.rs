@@ -5,7 +5,7 @@
 //! - Committed offsets keep the order in which their group accepted them, as in Kafka. A later commit or reset
 //!   therefore wins.
 //! - Only the end of its own transaction releases an offset. One that arrives after that stays until the vnode's
-//!   leader has asked the coordinator, and is aborted.
+//!   leader has asked the coordinator, and is aborted. One that its group's deletion has made void may go earlier.
 
 use std::sync::Arc;
 
@@ -78,6 +78,15 @@ impl PendingOffsets {
         let rows = self.rows.range(((topic, name), first, CommitOrder::default())..);
         let rows = rows.take_while(|((it, ..), _)| it.0 == topic && group.is_none_or(|group| *group == it.1));
         rows.map(|(key, row)| (key.clone(), row.clone())).collect()
+    }
+
+    /// Removes the group's offsets that were accepted before `epoch`.
+    pub(super) fn remove_before(&mut self, topic: TopicId, group: &GroupName, epoch: ResetEpoch) {
+        for (key, row) in self.of(topic, Some(group)) {
+            if row.reset_epoch < epoch {
+                self.remove(&key);
+            }
+        }
     }
 
     fn insert(&mut self, key: Key, row: Arc<Row>) {
@@ -234,7 +243,7 @@ impl Vnode {
         let new = Row { changes: *kafka.expect("it names the transaction"), reset_epoch, at, user };
         let order = new.changes.order;
         let offsets = &new.changes.offsets;
-        if reset_epoch < self.last_reset(topic, &group) {
+        if reset_epoch < self.oldest_valid_epoch(topic, &group) {
             return Err(Refusal::GroupReset);
         } else if offsets.keys().any(|partition| self.chain(topic, *partition).is_none()) {
             return Err(Refusal::InvalidPosition);

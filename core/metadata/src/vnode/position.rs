@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use imbl::{OrdMap, OrdSet};
 use types::codec::{Codec, Reader, Writer};
+use types::collections::SortedMap;
 use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
 use super::expired::Expired;
@@ -26,7 +27,7 @@ use super::table::Table;
 use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition, Topic};
 use crate::machine::Version;
-use crate::sections::Error;
+use crate::sections::{Error, Sections, put_section};
 
 /// A commit by one consumer group on one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -70,6 +71,9 @@ pub(super) struct GroupPositions {
     pub(super) positions: Vec<SpanPosition>,
     pub(super) kafka: Option<Box<KafkaOffsets>>,
     pub(super) expired: Expired,
+    /// Earlier reads may be those of a deleted group of this name. It is stored in [`Positions::FLOOR_SECTION`].
+    #[codec(absent = ResetEpoch::ZERO)]
+    pub(super) floor: ResetEpoch,
 }
 
 impl GroupPositions {
@@ -113,7 +117,9 @@ impl GroupPositions {
     fn row_bytes(&self, group: &GroupName) -> usize {
         let positions = self.positions.first().map_or(0, Codec::encoded_len) * self.positions.len();
         let kafka = self.kafka.as_deref().map_or(0, KafkaOffsets::encoded_bytes);
-        TopicId::BYTES_MIN + group.encoded_len() + Self::BYTES_MIN + positions + kafka
+        let key = TopicId::BYTES_MIN + group.encoded_len();
+        let floor = if self.floor > ResetEpoch::ZERO { key + self.floor.encoded_len() } else { 0 };
+        key + Self::BYTES_MIN + positions + kafka + floor
     }
 
     fn offset_bytes(&self) -> usize {
@@ -281,6 +287,38 @@ impl Positions {
     }
 }
 
+/// The groups' floors.
+impl Positions {
+    /// Holds those above zero, which few topics have.
+    pub(super) const FLOOR_SECTION: u16 = 22;
+
+    pub(super) fn put_floor_section(&self, out: &mut BytesMut) {
+        let with_floor = || self.iter().filter(|(.., row)| row.floor > ResetEpoch::ZERO);
+        let count = with_floor().count();
+        if count > 0 {
+            let rows = with_floor().map(|(topic, group, row)| ((topic, group.clone()), &row.floor));
+            put_section(out, Self::FLOOR_SECTION, |out| out.put_rows(count, rows));
+        }
+    }
+
+    pub(super) fn read_floor_section(&mut self, sections: &Sections) -> Result<(), Error> {
+        if sections.get(Self::FLOOR_SECTION).is_none() {
+            return Ok(());
+        }
+        let floors: SortedMap<(TopicId, GroupName), ResetEpoch> = sections.read(Self::FLOOR_SECTION)?;
+        if floors.is_empty() {
+            return Err(Error::Inconsistent("a section has no rows"));
+        }
+        for ((topic, group), floor) in floors {
+            if floor == ResetEpoch::ZERO || self.get(topic, &group).is_none() {
+                return Err(Error::Inconsistent("a floor is zero or has no group"));
+            }
+            self.update(topic, &group, |row| row.floor = floor);
+        }
+        Ok(())
+    }
+}
+
 impl Table for Positions {
     const SECTION: u16 = 19;
     const SINCE: Version = Version::FIRST;
@@ -319,6 +357,11 @@ impl Table for Positions {
 }
 
 impl Tables {
+    /// The row of a group that is created now, still without positions.
+    pub(super) fn new_group(&self, topic: TopicId, group: &GroupName) -> GroupPositions {
+        GroupPositions { floor: self.horizon(topic, group), ..GroupPositions::default() }
+    }
+
     pub(super) fn commit(&mut self, commit: Commit) -> Result<(), Refusal> {
         let Commit { topic, group, positions, at, .. } = commit;
         if self.topics.get(topic).is_none() {
@@ -337,7 +380,7 @@ impl Tables {
         if self.positions.is_full(topic) {
             return Err(Refusal::TooManyGroups);
         }
-        let mut committed = GroupPositions::default();
+        let mut committed = self.new_group(topic, &group);
         committed.merge(&positions, at)?;
         self.positions.set(topic, group, committed);
         Ok(())

@@ -3,6 +3,11 @@
 //! Each raises the topic's *reset epoch*. A commit carries the epoch in which its consumer started to read,
 //! and is refused if its group was reset later. The epochs are in the topic's row, so partial states have
 //! them and they outlast a deleted group.
+//!
+//! The row lists only the last deletions. One that it has forgotten still refuses the earlier reads:
+//! - A read from before the topic's *horizon* creates no group. No forgotten deletion is later than that epoch.
+//! - A group's own row has a *floor*: the horizon at its creation, or its name's deletion if that was forgotten since.
+//!   The deletions of other groups never raise it.
 
 use std::sync::Arc;
 
@@ -11,6 +16,7 @@ use types::collections::SortedMap;
 use types::{GroupName, ResetEpoch, TopicId, WallTime};
 
 use super::kind::fixed_span;
+use super::tables::Tables;
 use super::{Commit, ExpireGroup, Refusal, Reply, SpanPosition, Vnode};
 use crate::machine::CappedList;
 
@@ -43,22 +49,23 @@ impl Resets {
         Some(CappedList { name: "deleted_groups", entries, entries_max: DELETED_GROUPS_MAX, bytes })
     }
 
-    fn record(&mut self, group: GroupName, is_deletion: bool) {
+    /// Returns the deletions that it forgets to make room.
+    fn record(&mut self, group: GroupName, is_deletion: bool) -> Vec<(GroupName, ResetEpoch)> {
         let Table { epoch, reset, deleted, skips } = Arc::make_mut(self.0.get_or_insert_default());
         epoch.0 = epoch.0.saturating_add(1);
         reset.remove(&group);
         deleted.remove(&group);
         skips.retain(|(_, other, _)| *other != group);
+        let mut forgotten = Vec::new();
         if is_deletion && deleted.len() >= DELETED_GROUPS_MAX {
-            let oldest = deleted.values().min().copied();
-            deleted.retain(|_, at| Some(*at) != oldest);
+            forgotten.extend(take_oldest(deleted, |_| true));
         }
         while deleted.keys().map(GroupName::excess_bytes).sum::<usize>() > EXCESS_BYTES_MAX {
-            let oldest = deleted.iter().filter(|(name, _)| name.excess_bytes() > 0).map(|(_, at)| *at).min();
-            deleted.retain(|_, at| Some(*at) != oldest);
+            forgotten.extend(take_oldest(deleted, |name| name.excess_bytes() > 0));
         }
         let table = if is_deletion { deleted } else { reset };
         table.insert(group, *epoch);
+        forgotten
     }
 
     /// Restricts all skips to partition 0, in the topic's first growth.
@@ -86,6 +93,34 @@ impl Resets {
     }
 }
 
+fn take_oldest(
+    deleted: &mut SortedMap<GroupName, ResetEpoch>,
+    is_candidate: fn(&GroupName) -> bool,
+) -> Option<(GroupName, ResetEpoch)> {
+    let (oldest, _) = deleted.iter().filter(|(name, _)| is_candidate(name)).min_by_key(|(_, at)| **at)?;
+    let oldest = oldest.clone();
+    deleted.remove_entry(&oldest)
+}
+
+impl Tables {
+    /// The latest epoch that a forgotten deletion of this name can have begun.
+    pub(super) fn horizon(&self, topic: TopicId, group: &GroupName) -> ResetEpoch {
+        let table = self.topics.get(topic).and_then(|row| row.resets.0.as_deref());
+        // Each deletion takes an epoch. A few of them are enough to displace a long name.
+        let remembered = if group.excess_bytes() > 0 { 0 } else { DELETED_GROUPS_MAX as u64 };
+        ResetEpoch(table.map_or(0, |table| table.epoch.0.saturating_sub(remembered)))
+    }
+
+    fn record_reset(&mut self, topic: TopicId, group: GroupName, is_deletion: bool) -> Result<(), Refusal> {
+        let resets = &mut self.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets;
+        for (forgotten, deleted_at) in resets.record(group, is_deletion) {
+            self.positions.update(topic, &forgotten, |row| row.floor = deleted_at);
+            self.pending_offsets.remove_before(topic, &forgotten, deleted_at);
+        }
+        Ok(())
+    }
+}
+
 impl Vnode {
     /// The epoch of a read that starts from this state.
     #[must_use]
@@ -98,6 +133,18 @@ impl Vnode {
     pub fn last_reset(&self, topic: TopicId, group: &GroupName) -> ResetEpoch {
         let last = self.resets(topic).and_then(|table| table.reset.get(group).or(table.deleted.get(group)));
         last.copied().unwrap_or_default()
+    }
+
+    /// The oldest epoch whose reads can commit for the group. Unlike [`last_reset`](Self::last_reset), it covers
+    /// forgotten deletions. A partial state does not know the group's floor, and may answer with a later epoch.
+    #[must_use]
+    pub fn oldest_valid_epoch(&self, topic: TopicId, group: &GroupName) -> ResetEpoch {
+        let last_reset = self.last_reset(topic, group);
+        if last_reset > ResetEpoch::ZERO {
+            return last_reset;
+        }
+        let row = self.tables.positions.get(topic, group);
+        row.map_or_else(|| self.tables.horizon(topic, group), |row| row.floor)
     }
 
     /// The epoch that each of the group's skips after `epoch` began, and the position after its record.
@@ -126,7 +173,14 @@ impl Vnode {
         if self.resets(commit.topic).is_some()
             && let Ok(group) = GroupName::new(&commit.group)
         {
-            if commit.reset_epoch < self.last_reset(commit.topic, &group) {
+            // Held offsets must commit at any age. A deletion removes them when it is forgotten.
+            let was_held = commit.kafka.as_ref().is_some_and(|changes| changes.transaction.is_some());
+            let oldest = if was_held {
+                self.last_reset(commit.topic, &group)
+            } else {
+                self.oldest_valid_epoch(commit.topic, &group)
+            };
+            if commit.reset_epoch < oldest {
                 return Err(Refusal::GroupReset);
             }
             self.keep_skips((commit.topic, &group), commit.reset_epoch, &mut commit.positions);
@@ -154,7 +208,7 @@ impl Vnode {
         } else if !is_partial {
             tables.commit(to)?;
         }
-        tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets.record(group.clone(), is_deletion);
+        tables.record_reset(topic, group.clone(), is_deletion)?;
         self.forget_expired(topic, &group);
         Ok(Reply::GroupReset)
     }
@@ -170,7 +224,7 @@ impl Vnode {
         self.writable_tables(topic)?;
         let next_epoch = ResetEpoch(self.reset_epoch(topic).0.saturating_add(1));
         self.renew_pending_offsets(topic, &group, next_epoch, partition);
-        self.tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets.record(group, false);
+        self.tables.record_reset(topic, group, false)?;
         Ok(Reply::GroupReset)
     }
 }

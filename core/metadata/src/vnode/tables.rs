@@ -32,16 +32,18 @@ macro_rules! tables {
 
         impl Tables {
             pub(super) fn has_section(number: u16) -> bool {
-                [$(<$table>::SECTION),*].contains(&number)
+                [$(<$table>::SECTION,)* Positions::FLOOR_SECTION].contains(&number)
             }
 
             pub(super) fn encode(&self, out: &mut BytesMut) {
                 $(put_table(out, &self.$name);)*
+                self.positions.put_floor_section(out);
             }
 
             pub(super) fn decode(sections: &Sections) -> Result<Self, Error> {
                 let mut tables = Self::default();
                 $(read_table::<$table>(sections, &mut tables)?;)*
+                tables.positions.read_floor_section(sections)?;
                 Ok(tables)
             }
 

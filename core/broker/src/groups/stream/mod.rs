@@ -425,7 +425,7 @@ impl Streams {
             };
             let share = members.member_assignment(&deps.ctx.meta, key, &old.member);
             // A new coordinator does not have its predecessor's fences.
-            let is_outdated = *reset_epoch < deps.ctx.meta.last_reset(key);
+            let is_outdated = *reset_epoch < deps.ctx.meta.oldest_valid_epoch(key);
             let is_reset = is_outdated
                 || is_fenced(old.generation, share.standing.reset_after)
                 || super::skip::must_restart(deps.ctx, key, positions, reset_epoch);
@@ -515,14 +515,14 @@ impl Streams {
         }
     }
 
-    /// Ends the streams that can no longer commit, because their group was reset and no new assignment has
+    /// Ends the streams that can no longer commit, because their epoch is too old and no new assignment has
     /// restarted them since the previous check.
     pub(super) fn end_outdated_streams(&mut self, deps: &mut Deps<'_>, members: &mut Members) {
         self.end_where(deps, members, Reason::NotOwner, |stream, _| {
             stream.progress.as_ref().is_some_and(|progress| progress.is_outdated)
         });
         for progress in self.streams.values_mut().filter_map(|stream| stream.progress.as_mut()) {
-            progress.is_outdated = progress.reset_epoch < deps.ctx.meta.last_reset(&progress.key);
+            progress.is_outdated = progress.reset_epoch < deps.ctx.meta.oldest_valid_epoch(&progress.key);
         }
     }
 

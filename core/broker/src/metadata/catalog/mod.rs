@@ -260,6 +260,11 @@ impl Catalog {
         self.state_for(key.topic).last_reset(key.topic, &key.group)
     }
 
+    /// Reads from before this epoch may be unable to commit for the group.
+    pub(crate) fn oldest_valid_epoch(&self, key: &GroupKey) -> ResetEpoch {
+        self.state_for(key.topic).oldest_valid_epoch(key.topic, &key.group)
+    }
+
     /// Estimated memory of all committed positions, in bytes.
     pub(crate) fn position_bytes(&self) -> usize {
         self.all_states().map(|(_, state)| state.position_usage().bytes()).sum()

@@ -308,3 +308,28 @@ fn stream_that_missed_a_reset_ends() {
     cluster.advance(Duration::from_secs(7));
     assert_eq!(cluster.nodes[0].ended_streams, [(running.stream, Reason::NotOwner)]);
 }
+
+/// Otherwise the vnode would refuse all its commits, and its client never learn of that.
+#[test]
+fn stream_that_is_too_old_to_create_its_group_ends_and_the_next_one_commits() {
+    for node in [0, OUTSIDER] {
+        let cluster = &mut cluster_with_outsider();
+        let old = Subscriber::open(cluster, node, "a");
+        let end = types::cursor::Cursor::decode(old.cursor.as_ref().unwrap()).unwrap();
+        let other =
+            metadata::vnode::Commit::new(end.topic, "other".into(), end.positions, cluster.nodes[0].wall);
+        let reset_other = Command::ResetGroup(other);
+        let leader = coordinator(cluster);
+        for _ in 0..1025 {
+            cluster.nodes[leader].apply_command(&reset_other);
+        }
+        // The session timeout, which would end it too, is longer.
+        cluster.advance(Duration::from_secs(8));
+        assert_eq!(cluster.nodes[node].ended_streams, [(old.stream, Reason::NotOwner)]);
+
+        let new = Subscriber::open(cluster, node, "a");
+        assert_eq!(new.records, 40);
+        new.ack(cluster);
+        assert_eq!(describe(cluster, node).lag, 0);
+    }
+}

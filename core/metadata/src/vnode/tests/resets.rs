@@ -32,19 +32,106 @@ fn reset_refuses_earlier_reads_of_its_group_only_and_reaches_snapshots_and_parti
     }
 }
 
-#[test]
-fn only_the_oldest_deleted_groups_are_forgotten() {
-    let mut vnode = vnode();
-    run(&mut vnode, &Command::ResetGroup(to("kept", Some(0))));
-    for group in 0..=DELETED_GROUPS_MAX {
-        for next in [Some(0), None] {
-            assert_eq!(
-                run(&mut vnode, &Command::ResetGroup(to(&group.to_string(), next))),
-                Reply::GroupReset
-            );
-        }
+/// Takes one epoch.
+fn create_and_delete(vnode: &mut Vnode, group: &str) {
+    let epoch = vnode.reset_epoch(TOPIC).0;
+    assert!(accepts(vnode, group, epoch));
+    assert_eq!(run(vnode, &Command::ResetGroup(to(group, None))), Reply::GroupReset);
+}
+
+fn forget_deletions(vnode: &mut Vnode) {
+    for group in 0..DELETED_GROUPS_MAX {
+        create_and_delete(vnode, &group.to_string());
     }
-    assert_eq!(["kept", "0", "1"].map(|group| accepts(&mut vnode, group, 0)), [false, true, false]);
+}
+
+fn assert_survives_encoding(vnode: &Vnode) {
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).as_ref(), Ok(vnode));
+    let export = Export::decode(vnode.export(TOPIC).unwrap().encode()).unwrap();
+    assert_eq!(export.tables.positions, vnode.tables.positions);
+    checks::check_sizes(vnode);
+}
+
+/// Sets or deletes the offset of partition 0.
+fn kafka_change(group: &str, sequence: u64, offset: Option<i64>, step: Option<OffsetsStep>) -> Commit {
+    let changes = OffsetChanges {
+        order: CommitOrder { coordinator_epoch: 1, sequence },
+        offsets: [(0, offset.map(CommittedOffset::new))].into(),
+        replaces: None,
+        partitions_seen: 0,
+        transaction: step.map(|step| (TransactionKey { producer: types::ProducerId(7), number: 1 }, step)),
+    };
+    Commit { kafka: Some(Box::new(changes)), ..to(group, None) }
+}
+
+#[test]
+fn forgotten_deletion_refuses_earlier_reads_whenever_its_name_is_reused() {
+    let mut vnode = vnode();
+    assert!(accepts(&mut vnode, "live", 0));
+    let deleted = ["reused_before", "reused_after", "reused_by_kafka", "unused"];
+    for group in deleted {
+        create_and_delete(&mut vnode, group);
+    }
+    assert!(accepts(&mut vnode, "reused_before", 1));
+    forget_deletions(&mut vnode);
+    let reset_epoch = vnode.reset_epoch(TOPIC);
+    assert!(accepts(&mut vnode, "reused_after", reset_epoch.0));
+    let by_kafka = Commit { reset_epoch, ..kafka_change("reused_by_kafka", 1, Some(2), None) };
+    assert_eq!(vnode.commit_or_hold(by_kafka), Ok(()));
+    assert_survives_encoding(&vnode);
+
+    for (epoch_before, group) in (0..).zip(deleted) {
+        assert_eq!(vnode.last_reset(TOPIC, &GroupName::new(group.as_bytes()).unwrap()).0, 0);
+        assert!(!accepts(&mut vnode, group, epoch_before), "{group}");
+    }
+    for (group, epoch) in [("live", 0), ("reused_before", 1), ("unused", 4)] {
+        assert!(accepts(&mut vnode, group, epoch), "{group}");
+    }
+}
+
+#[test]
+fn forgotten_deletion_of_a_long_name_refuses_earlier_reads() {
+    let mut vnode = vnode();
+    let long_name = |number: u32| format!("{number}{}", "x".repeat(30_000));
+    for number in 0..12 {
+        create_and_delete(&mut vnode, &long_name(number));
+    }
+    assert_eq!(vnode.last_reset(TOPIC, &GroupName::new(long_name(0).as_bytes()).unwrap()).0, 0);
+    assert!(!accepts(&mut vnode, &long_name(0), 0));
+    assert!(accepts(&mut vnode, "short", 0));
+}
+
+#[test]
+fn forgotten_deletion_voids_the_held_offsets_of_its_own_group_only() {
+    let mut vnode = vnode();
+    run(&mut vnode, &Command::SetPin { topic: TOPIC, pin: Some(by_ann()) });
+    let hold = |group: &str| kafka_change(group, 1, Some(5), Some(OffsetsStep::Hold("ann".into())));
+    for group in ["deleted", "new"] {
+        assert_eq!(vnode.commit_or_hold(hold(group)), Ok(()));
+    }
+    create_and_delete(&mut vnode, "deleted");
+    forget_deletions(&mut vnode);
+    assert_eq!(vnode.commit_or_hold(hold("deleted")), Err(Refusal::GroupReset));
+    for group in ["deleted", "new"] {
+        assert_eq!(vnode.commit_or_hold(kafka_change(group, 2, None, Some(OffsetsStep::Commit))), Ok(()));
+    }
+    assert!(positions(&vnode, "deleted").is_empty());
+    assert_eq!(positions(&vnode, "new"), [span_position(0, 16, 5)]);
+}
+
+#[test]
+fn forgotten_deletion_of_offsets_refuses_earlier_commits_of_its_coordinator_only() {
+    let mut vnode = vnode();
+    for group in 0..=DELETED_GROUPS_MAX {
+        assert_eq!(vnode.commit_or_hold(kafka_change(&group.to_string(), 10, None, None)), Ok(()));
+    }
+    assert_survives_encoding(&vnode);
+    assert_eq!(vnode.commit_or_hold(kafka_change("0", 9, Some(5), None)), Err(Refusal::StaleCommit));
+    assert_eq!(vnode.commit_or_hold(kafka_change("0", 11, Some(5), None)), Ok(()));
+
+    let coordinator = |group: &str| GroupName::new(group.as_bytes()).unwrap().coordinator_topic();
+    let elsewhere = ["a", "b", "c"].into_iter().find(|group| coordinator(group) != coordinator("0")).unwrap();
+    assert_eq!(vnode.commit_or_hold(kafka_change(elsewhere, 9, Some(5), None)), Ok(()));
 }
 
 #[test]
