@@ -235,3 +235,35 @@ fn members_lose_their_positions_when_another_topic_takes_the_name() {
         );
     }
 }
+
+#[test]
+fn unverified_commit_under_a_reused_name_is_logged_once_for_its_connection() {
+    for (is_reused, leader_epoch, lines) in [(true, None, 1), (true, Some(1), 0), (false, None, 0)] {
+        let cluster = &mut Cluster::with_nodes(1);
+        if is_reused {
+            cluster.succeed(0, create("t"));
+            cluster.succeed(0, wire::Request::PurgeTopic { topic: name("t"), id: None, force: false });
+        }
+        cluster.succeed(0, create("t"));
+        cluster.succeed(0, wire::Request::PinTopic { topic: name("t"), pinned: true });
+        let producer = super::transactions::Client::new(cluster, "x").producer;
+        for _ in 0..2 {
+            let by = Committer {
+                transaction: Some(InTransaction { id: IdDigest::of(b"x"), producer, may_add: true }),
+                leader_epoch,
+                member: "".into(),
+                instance: None,
+                generation: -1,
+                knows_member_epochs: true,
+                topic_id: None,
+            };
+            let offsets = [(0, CommittedOffset::new(0))].into();
+            run(cluster, "g", GroupOp::Commit { by, topic: topic(), offsets });
+        }
+        let logged = cluster.nodes[0].log_events.iter().filter(|event| {
+            let LogEvent::KafkaGroup { change, .. } = event else { return false };
+            matches!(**change, Change::UnverifiedCommit { .. })
+        });
+        assert_eq!(logged.count(), lines, "reused: {is_reused}, leader epoch: {leader_epoch:?}");
+    }
+}
