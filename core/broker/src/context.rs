@@ -13,6 +13,7 @@ use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::metadata::follower::Follower;
 use crate::metadata::leader_calls::{LeaderCalls, Retry, Target};
+use crate::metadata::permission_expiry::PermissionExpiry;
 use crate::metadata::positions::Positions;
 use crate::metadata::summaries::Summaries;
 use crate::metadata::{
@@ -37,6 +38,7 @@ pub(crate) struct Context {
     calls: LeaderCalls,
     service: PeerService,
     startup: StartupBarrier,
+    permission_expiry: PermissionExpiry,
     pub(crate) replicas: Replicas,
 }
 
@@ -56,6 +58,7 @@ impl Context {
             calls: LeaderCalls::default(),
             service: PeerService::default(),
             startup: StartupBarrier::default(),
+            permission_expiry: PermissionExpiry::default(),
             replicas: Replicas::new(store, &config.budget),
             rt: Runtime::new(config),
         }
@@ -212,12 +215,14 @@ impl Context {
         2 * self.raft.connected_peers().len() < peers
     }
 
-    /// Whether open sessions may no longer rely on the local users and grants. A node that reaches most others goes
-    /// on, so that an outage of the cluster Raft group alone stops no healthy range.
+    /// Whether open sessions may no longer rely on the local users and grants.
     pub(crate) fn have_permissions_expired(&self) -> bool {
-        self.barriers.cluster_metadata_age(self.rt.now) >= self.rt.config.permissions_age_max
-            && !self.raft.has_cluster_leader()
-            && self.is_in_minority()
+        self.permission_expiry.has_passed(&self.rt, &self.raft, &self.barriers)
+    }
+
+    pub(crate) fn tick_permission_expiry(&mut self, peer_hears_leader: bool) {
+        let mut env = Env { rt: &mut self.rt, meta: &self.meta, raft: &mut self.raft };
+        self.permission_expiry.tick(&mut env, &mut self.barriers, peer_hears_leader);
     }
 
     /// Whether `period`, which is a setting of the cluster, has certainly passed since `at`. The time for which this

@@ -562,7 +562,7 @@ impl Node {
             Completion::Job(tag, result) => self.resume_job(tag, result),
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
             Completion::Barrier { tag, confirmed } => match tag {
-                Barrier::Quorum(_) => {}
+                Barrier::Quorum(_) | Barrier::Permissions => {}
                 Barrier::ProducerState(range) => self.writer.on_barrier(ctx, range, confirmed),
                 Barrier::KafkaProducers(range, ticket) => {
                     self.writer.on_kafka_barrier(ctx, range, ticket, confirmed)

@@ -232,6 +232,8 @@ impl Health {
         self.ticks += 1;
         self.volumes.tick();
         self.judge_speed(ctx);
+        let peer_hears_leader = self.peers.values().any(|peer| peer.is_up && !peer.heartbeat.leaderless);
+        ctx.tick_permission_expiry(peer_hears_leader);
         ctx.rt.space.was_cluster_full = nodes::is_cluster_full(&ctx.rt, &ctx.meta);
         let local = self.next_heartbeat(ctx);
         let ticks = self.ticks;

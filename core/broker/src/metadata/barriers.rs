@@ -98,6 +98,10 @@ impl Barriers {
         rt.after(timeout(tag), MetadataTimer::BarrierTimeout(tag));
     }
 
+    pub(super) fn is_pending(&self, tag: Barrier) -> bool {
+        self.pending.contains_key(&tag)
+    }
+
     /// Removes a barrier and returns its groups.
     fn remove(&mut self, rt: &mut Runtime, tag: Barrier) -> Vec<VnodeId> {
         rt.timers.cancel(MetadataTimer::BarrierTimeout(tag));
@@ -181,6 +185,9 @@ impl Barriers {
         } else {
             groups.into_iter().for_each(|group| self.probe_quorum(env.rt, env.meta, env.raft, group));
         }
+        if confirmed && tag == Barrier::Permissions {
+            self.confirm_cluster_metadata(started_at);
+        }
         if let Barrier::Quorum(vnode) = tag {
             env.raft.on_quorum_probe(vnode, confirmed);
         }
@@ -202,7 +209,7 @@ impl Barriers {
     ) {
         let tag = Barrier::Quorum(vnode);
         if vnode != CLUSTER
-            && !self.pending.contains_key(&tag)
+            && !self.is_pending(tag)
             && !raft.connected_peers().is_empty()
             && meta.is_loaded(vnode)
         {

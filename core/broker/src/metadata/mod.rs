@@ -7,6 +7,7 @@
 //! | `LeaderCalls` | Requests to a Raft group's leader, for this module and those above it. |
 //! | `Proposals` | This node's commands, until each has an outcome. |
 //! | `Barriers` | Read barriers and quorum probes. |
+//! | `PermissionExpiry` | How long open sessions may rely on the local users and grants. |
 //! | `Follower` | Fetches from peers the state that no local Raft replica supplies. |
 //! | `PeerService` | Answers the proposals, barriers and polls of other nodes. |
 //! | `Bootstrap`, `StartupBarrier` | When the Raft groups may start, and when their state may be served. |
@@ -36,6 +37,7 @@ mod observer;
 mod origin;
 mod partial_view;
 mod peer_service;
+pub(crate) mod permission_expiry;
 pub(crate) mod placement_rules;
 pub(crate) mod positions;
 mod proposals;

@@ -44,6 +44,7 @@ mod operator;
 mod partial_orphans;
 mod partial_partition;
 mod partial_views;
+mod permission_expiry;
 mod placement;
 mod positions;
 mod prepared_segment;
@@ -358,6 +359,13 @@ impl Cluster {
             self.advance(Duration::from_millis(100));
         }
         panic!("timed out waiting until {what}");
+    }
+
+    /// A node that was cut off for long refuses its sessions until it has caught up with the cluster Raft group too.
+    fn wait_for_permissions(&mut self, node: usize) {
+        self.wait_until("the node serves its sessions", |it| {
+            !it.nodes[node].node.ctx.have_permissions_expired()
+        });
     }
 
     /// The number of voters according to the leader.

@@ -39,7 +39,7 @@ fn changes_hold_at_once_on_other_nodes() {
 }
 
 #[test]
-fn node_without_a_quorum_refuses_logins_and_keeps_its_sessions() {
+fn node_without_a_quorum_refuses_logins_and_gives_its_sessions_only_descriptions() {
     let mut nodes = three_nodes();
     let console = enable_console(&mut nodes[2].fixture);
     let [a, b, c] = nodes;
@@ -54,9 +54,18 @@ fn node_without_a_quorum_refuses_logins_and_keeps_its_sessions() {
         runtime.block_on(Client::connect_with(Options { fallback_addresses, ..options })).map(drop)
     };
 
+    runtime.block_on(async { nodes[0].admin().await.create_topic("t", 0).await.unwrap() });
+    let records = "/api/v1/topics/t/records";
+    // The permission is checked before the body is parsed, and neither step needs a quorum.
+    let post_malformed = || browser.send("POST", records, "{");
+    wait_for("the body to be parsed", || post_malformed().status == 400);
+
     brokers[..2].iter_mut().for_each(|broker| broker.take().unwrap().kill());
     wait_for("a refusal", || log_in(vec![]).is_err_and(|it| it.reason() == Some(Reason::StalePermissions)));
     assert_eq!(console.try_login("admin", "admin123").error(), "503 errors.auth.stale_permissions");
+    wait_for("the session's permissions to expire", || post_malformed().status == 503);
+    assert_eq!(post_malformed().error(), "503 errors.cluster.unavailable");
+    assert_eq!(browser.get(records).error(), "503 errors.cluster.unavailable");
     runtime.block_on(session.users()).unwrap();
     browser.get("/api/v1/users").ok();
 
@@ -70,6 +79,7 @@ fn node_without_a_quorum_refuses_logins_and_keeps_its_sessions() {
     let mut restarted = nodes[0].spawn();
     restarted.allow_log(" WARN ");
     wait_for("a login", || log_in(vec![]).is_ok());
+    wait_for("the session to work again", || post_malformed().status == 400);
 }
 
 #[test]

@@ -95,19 +95,15 @@ impl View<'_> {
     /// Builds an explanation, with the cluster-wide facts that qualify it. `cluster status` prints them too.
     pub(super) fn conclude(&self, cause: Cause, mut facts: Facts) -> Explanation {
         let local = self.ctx.rt.config.node;
+        if self.is_view_stale() || self.ctx.have_permissions_expired() {
+            facts.insert(0, ("logins", self.describe_logins()));
+        }
         if self.is_view_stale() {
             let text = format!(
                 "stale: {} reaches no quorum, so this report may be out of date",
                 self.node_name(local)
             );
             facts.insert(0, ("view", text));
-            let age = self.ctx.barriers.cluster_metadata_age(self.ctx.rt.now).as_secs();
-            let name = self.node_name(local);
-            let max = self.ctx.rt.config.permissions_age_max.as_secs();
-            let text = format!(
-                "{name} confirmed users and grants {age} s ago, and refuses new logins after {max} s"
-            );
-            facts.insert(1, ("logins", text));
         }
         if nodes::full_nodes(&self.ctx.rt, &self.ctx.meta).next().is_some() {
             facts.push((
@@ -128,6 +124,18 @@ impl View<'_> {
         let slow = self.node_names(self.ctx.rt.liveness.slow_nodes());
         facts.extend((!slow.is_empty()).then(|| ("slow_disk", format!("the disk of {slow} is slow"))));
         cause.into_explanation(local, facts)
+    }
+
+    fn describe_logins(&self) -> String {
+        let name = self.node_name(self.ctx.rt.config.node);
+        let age = self.ctx.barriers.cluster_metadata_age(self.ctx.rt.now).as_secs();
+        let max = self.ctx.rt.config.permissions_age_max.as_secs();
+        let sessions =
+            if self.ctx.have_permissions_expired() { "get only descriptions" } else { "still work" };
+        format!(
+            "{name} confirmed users and grants {age} s ago, and refuses new logins after {max} s; \
+             open sessions {sessions}"
+        )
     }
 
     /// Whether neither this node nor any connected peer hears from a leader of the cluster Raft group.

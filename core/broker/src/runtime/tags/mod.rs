@@ -195,6 +195,8 @@ pub(crate) enum Barrier {
     TopicEnd(VnodeId),
     /// The vnode may have lost its quorum.
     Quorum(VnodeId),
+    /// The users and grants of open sessions are about to expire, or have expired.
+    Permissions,
 }
 
 /// The Raft groups whose metadata a deferred request depends on.

@@ -325,8 +325,7 @@ fn node_refuses_logins_30_seconds_after_it_last_confirmed_its_users() {
         cluster.advance(6 * SECOND);
         assert_eq!(log_in(&mut cluster, node), [(); 3].map(|()| failed(Reason::StalePermissions)));
         assert!(matches!(password, Reply::Credentials(Credentials { is_fresh: false, .. })));
-        let expected = if is_isolated { failed(Reason::Unavailable) } else { Reply::DONE };
-        assert_eq!(cluster.call(node, Request::CheckAdmin), expected, "sessions stop only in a minority");
+        assert_eq!(cluster.call(node, Request::CheckAdmin), failed(Reason::Unavailable));
 
         if is_isolated {
             cluster.reconnect(node)

@@ -446,6 +446,7 @@ fn lost_majority_that_returns_is_stopped() {
         cluster.wait_until("the old Raft group has a leader", |cluster| {
             lost.iter().any(|node| cluster.nodes[*node].node.ctx.raft.is_ready_leader(FIRST_VNODE))
         });
+        cluster.wait_for_permissions(lost[0]);
         assert_eq!(cluster.call(lost[0], wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
         // First they do not obey, like an older release.
         cluster.hold(|_, _, message| *message == peer::Message::Expelled);

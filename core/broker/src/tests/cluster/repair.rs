@@ -461,6 +461,7 @@ fn isolated_primary_recovers_after_its_empty_segment_is_deleted() {
     cluster.wait_until("the primary applies the deletion", |cluster| {
         cluster.segments(primary, "t").iter().all(|(other_id, _)| *other_id != segment)
     });
+    cluster.wait_for_permissions(primary);
     for node in 0..3 {
         assert_eq!(cluster.call(node, produce("t", &["a"])), produced(1), "{node}");
     }

@@ -504,6 +504,7 @@ fn isolated_primary_acks_nothing_and_is_truncated() {
         let segment = cluster.segments(other, "t").into_iter().find(|(segment, _)| *segment == old.0);
         segment.is_some_and(|segment| cluster.is_complete(primary, &segment))
     });
+    cluster.wait_for_permissions(primary);
     assert_eq!(cluster.read_all(primary, "t"), values(1));
     let sealed = cluster.extent(primary, old.0).unwrap();
     assert_eq!((sealed.end, sealed.state), (Offset(1), State::Sealed));

@@ -50,6 +50,8 @@ fn records_are_not_skipped_because_of_an_outdated_replica_set() {
     let stale = cluster.join();
     cluster.wait_until("the node is ready", |cluster| cluster.nodes[stale].ready);
     cluster.keep_complete_views(stale);
+    // Expired permissions would refuse the fetches with the same error.
+    cluster.nodes[stale].node.ctx.rt.config.permissions_age_max = 300 * SECOND;
     // Keeps the new replica off the stale node.
     drain(&mut cluster, corrupt, stale);
     cluster.advance(SECOND);

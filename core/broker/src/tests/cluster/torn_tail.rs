@@ -168,6 +168,7 @@ fn kafka_producer_and_consumer_continue_across_the_gap() {
         let next = cluster.segments(torn, "t")[0].1.next_start().unwrap().0;
         cluster.reconnect(silent);
         cluster.wait_until("all is repaired", |cluster| cluster.is_fully_replicated(silent, "t", 3));
+        cluster.wait_for_permissions(silent);
         // A primary that was only cut off still has `b` in its producer table.
         let primary = if tears_primary { torn } else { silent };
         let replies = [(0, "a"), (2, "c"), (1, "b"), (1, "b"), (2, "c")]

@@ -1,0 +1,116 @@
+//! When the open sessions of a node that reaches most other nodes stop, and when they go on.
+
+use super::admin_order::{is_update, lag};
+use super::explain::explain_node;
+use super::regressions::SECOND;
+use super::*;
+
+fn serves_sessions(cluster: &mut Cluster, node: usize) -> bool {
+    let reply = cluster.call(node, Request::CheckAdmin);
+    assert!(reply == Reply::DONE || reply == failed(Reason::Unavailable), "{reply:?}");
+    reply == Reply::DONE
+}
+
+#[track_caller]
+fn assert_keeps_serving(cluster: &mut Cluster, node: usize, seconds: u32) {
+    for step in 0..10 * seconds {
+        cluster.advance(SECOND / 10);
+        assert!(serves_sessions(cluster, node), "step {step}");
+    }
+}
+
+/// Returns a cluster with five voters, and its nodes: the leader, then the other voters, then the rest.
+fn with_five_voters(count: usize) -> (Cluster, Vec<usize>) {
+    let mut cluster = Cluster::with_nodes(3);
+    for _ in 3..count {
+        cluster.join();
+    }
+    cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
+    cluster.advance(SECOND);
+    let mut nodes: Vec<usize> = (0..count).collect();
+    nodes.sort_by_key(|node| {
+        let raft = &cluster.nodes[*node].node.ctx.raft;
+        (!raft.leads(CLUSTER), !raft.hosts_group(CLUSTER))
+    });
+    (cluster, nodes)
+}
+
+#[test]
+fn larger_side_stops_if_the_smaller_one_may_have_the_quorum() {
+    let (mut cluster, nodes) = with_five_voters(7);
+    let (smaller, larger) = nodes.split_at(3);
+    for one in smaller {
+        for other in larger {
+            cluster.disconnect(*one, *other);
+        }
+    }
+    cluster.advance(31 * SECOND);
+    for node in &nodes {
+        assert_eq!(serves_sessions(&mut cluster, *node), smaller.contains(node), "node {node}");
+    }
+
+    for node in smaller {
+        cluster.reconnect(*node);
+    }
+    cluster.advance(10 * SECOND);
+    for node in larger {
+        assert!(serves_sessions(&mut cluster, *node), "node {node}");
+    }
+}
+
+#[test]
+fn node_that_gets_no_entries_stops_and_explains_it() {
+    let mut cluster = Cluster::with_nodes(3);
+    let node = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    lag(&mut cluster, node);
+    cluster.advance(31 * SECOND);
+    assert!(!serves_sessions(&mut cluster, node));
+    let report = format!("{:?}", cluster.call(node, explain_node(node)));
+    assert!(report.contains("open sessions get only descriptions"), "{report}");
+}
+
+#[test]
+fn hearing_a_leader_confirms_nothing() {
+    let mut cluster = Cluster::with_nodes(3);
+    let follower = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    let ctx = &mut cluster.nodes[follower].node.ctx;
+    ctx.rt.now = ctx.rt.now.plus(30 * SECOND);
+    assert!(ctx.raft.has_cluster_leader());
+    assert!(ctx.have_permissions_expired());
+}
+
+#[test]
+fn sessions_outlast_two_lost_nodes_of_five_and_a_halt_of_the_other_voters() {
+    let (mut cluster, nodes) = with_five_voters(5);
+    cluster.isolate(nodes[0]);
+    cluster.isolate(nodes[1]);
+    assert_keeps_serving(&mut cluster, nodes[2], 35);
+
+    cluster.hold(|_, _, message| matches!(message, peer::Message::Raft(_)));
+    assert_keeps_serving(&mut cluster, nodes[2], 35);
+    assert_eq!(cluster.leader(CLUSTER), None);
+
+    cluster.hold = None;
+    assert_keeps_serving(&mut cluster, nodes[2], 10);
+}
+
+#[test]
+fn halt_revives_no_expired_permissions() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.isolate(2);
+    cluster.advance(31 * SECOND);
+    cluster.hold(|_, _, message| is_update(message));
+    cluster.wait_until("the leader steps down", |cluster| cluster.leader(CLUSTER).is_none());
+    cluster.reconnect(2);
+    cluster.advance(5 * SECOND);
+    assert!(!serves_sessions(&mut cluster, 2));
+}
+
+#[test]
+fn node_with_a_fast_clock_keeps_its_sessions() {
+    let mut cluster = Cluster::with_nodes(3);
+    let node = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    cluster.nodes[node].wall.0 += 3_600_000;
+    assert_keeps_serving(&mut cluster, node, 35);
+}
