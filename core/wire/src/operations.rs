@@ -411,7 +411,13 @@ operations! {
     /// Reads exactly the record with this id.
     121 "fetch_record" FetchRecord { topic: Str, id: Bytes } -> CompressedBatches;
     /// Returns the cursor before the record with this id. Other ranges start at that record's append time.
-    122 "seek_record" SeekRecord { topic: Str, id: Bytes } -> Cursor;
+    122 "seek_record" SeekRecord {
+        topic: Str,
+        id: Bytes,
+        /// Whether that time is the [end](crate::scan::TimeBound::End) of a period. It is sent only if set.
+        #[codec(trailing, valid = bool::clone)]
+        is_end: bool,
+    } -> Cursor;
     /// Lists a topic's partitions from the number `from` on, with their offsets, leaders and replicas.
     200 "list_partitions" ListPartitions { topic: Str, from: u32, max: u32 } -> Partitions;
     /// Reads exactly the record that a Kafka consumer gets at this partition and offset.

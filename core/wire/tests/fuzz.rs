@@ -184,7 +184,7 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
         }
         ApiKey::SeekTime => Request::SeekTime { topic: a, at_ms: x },
         ApiKey::FetchRecord => Request::FetchRecord { topic: a, id: b.unwrap_or_default() },
-        ApiKey::SeekRecord => Request::SeekRecord { topic: a, id: b.unwrap_or_default() },
+        ApiKey::SeekRecord => Request::SeekRecord { topic: a, id: b.unwrap_or_default(), is_end: n % 2 == 1 },
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
         ApiKey::DescribeKafkaGroup => Request::DescribeKafkaGroup { topic: a, group: b },
@@ -725,7 +725,9 @@ proptest! {
             request,
             Request::ListUsers | Request::ListUsersV2 | Request::ListPolicies | Request::MtlsAuth
         );
-        prop_assert_eq!(Request::decode(request.api_key(), payload.into()).is_ok(), ignored || compressed);
+        let sets_flag = byte == 1 && matches!(request, Request::SeekRecord { is_end: false, .. });
+        let is_accepted = Request::decode(request.api_key(), payload.into()).is_ok();
+        prop_assert_eq!(is_accepted, ignored || compressed || sets_flag);
     }
 }
 

@@ -378,9 +378,8 @@ impl Admin {
                 PENDING
             }
             ref request @ (R::FetchRecord { ref topic, id: ref record }
-            | R::SeekRecord { ref topic, id: ref record }) => {
-                let lookup =
-                    if matches!(request, R::SeekRecord { .. }) { Lookup::Seek } else { Lookup::Fetch };
+            | R::SeekRecord { ref topic, id: ref record, .. }) => {
+                let lookup = Lookup::of(request);
                 let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
                 deps.consumers.look_up(
                     lower,

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use types::TopicId;
 use wire::Reason;
 use wire::partitions::PartitionPage;
-use wire::scan::TimeBound;
 
 use super::fetch::{ActiveFetch, Fetches, Resumed, Start};
 use super::lookup::{self, Address, Lookup};
@@ -87,11 +86,11 @@ impl Consumers {
 
     fn run(&mut self, deps: &mut Deps<'_>, fetch: Box<ActiveFetch>) {
         let Some((fetch, next)) = self.fetches.read(deps, fetch) else { return };
-        if fetch.read.lookup == Some(Lookup::Seek)
+        if let Some(Lookup::Seek(bound)) = fetch.read.lookup
             && let Some((position, at)) = fetch.read.first_record()
         {
             deps.reader.cancel(deps.ctx, fetch.read.caller.tag);
-            return self.seeks.begin(deps, fetch.id, fetch.read.topic, at, TimeBound::Start, Some(position));
+            return self.seeks.begin(deps, fetch.id, fetch.read.topic, at, bound, Some(position));
         }
         self.fetches.proceed(deps, fetch, next);
     }

@@ -8,6 +8,7 @@ use metadata::vnode::Live;
 use types::RecordId;
 use types::cursor::{Cursor, SpanPosition};
 use wire::Reason;
+use wire::scan::TimeBound;
 
 use crate::api::request::{Fetch, FetchFormat, Scan};
 use crate::metadata::{Catalog, absent_reason};
@@ -16,7 +17,17 @@ use crate::metadata::{Catalog, absent_reason};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
     Fetch,
-    Seek,
+    Seek(TimeBound),
+}
+
+impl Lookup {
+    pub(crate) fn of(request: &wire::Request) -> Self {
+        match request {
+            wire::Request::SeekRecord { is_end: true, .. } => Self::Seek(TimeBound::End),
+            wire::Request::SeekRecord { .. } => Self::Seek(TimeBound::Start),
+            _ => Self::Fetch,
+        }
+    }
 }
 
 /// How the client names a record.

@@ -32,7 +32,7 @@ fn fetch_record(id: RecordId) -> Request {
 }
 
 fn seek_record(id: RecordId) -> Request {
-    wire::Request::SeekRecord { topic: name("t"), id: id.to_string().into() }.into()
+    wire::Request::SeekRecord { topic: name("t"), id: id.to_string().into(), is_end: false }.into()
 }
 
 #[test]

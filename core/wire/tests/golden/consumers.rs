@@ -19,7 +19,7 @@ fn check_payload(name: &str, key: ApiKey, payload: Payload) {
 #[test]
 fn record_ids() {
     check_request("RI1", 1, Request::FetchRecord { topic: s("t"), id: "id".into() });
-    check_request("RI2", 1, Request::SeekRecord { topic: s("t"), id: "id".into() });
+    check_request("RI2", 1, Request::SeekRecord { topic: s("t"), id: "id".into(), is_end: false });
     let runs = vec![Run { first: ID, count: 2, span: KeySpan::new(4, 8).unwrap() }];
     let keyspace = Keyspace::from_bits(3).unwrap();
     let stored = StoredAt { count: 2, keyspace, hash: KeyHash::Xxh32, runs: runs.clone() };

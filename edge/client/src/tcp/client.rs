@@ -206,7 +206,8 @@ impl Client {
     /// Returns a cursor before the record with this id. The keys of its range continue exactly there, and all
     /// other keys at its append time. Fails like [`fetch_record`](Self::fetch_record).
     pub async fn seek_record(&self, topic: &str, id: &str) -> Result<Bytes, Error> {
-        let request = Request::SeekRecord { topic: string(topic.as_bytes()), id: id.to_owned().into() };
+        let request =
+            Request::SeekRecord { topic: string(topic.as_bytes()), id: id.to_owned().into(), is_end: false };
         let Payload::Cursor(cursor) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(cursor)
     }

@@ -262,8 +262,7 @@ impl Read {
         }
         let is_end = self.order == RecordOrder::Newest;
         match &self.from_id {
-            Some(id) if is_end => topic.seek_end_at_record(id.clone()).await,
-            Some(id) => topic.seek_record(id.clone()).await,
+            Some(id) => topic.seek_record(id.clone(), is_end).await,
             None if is_end => topic.seek_end(self.from).await,
             None => topic.seek(self.from).await,
         }

@@ -61,30 +61,14 @@ impl Topic {
     }
 
     /// The position before the record `id`, and at its append time in other ranges.
-    pub(super) async fn seek_record(&mut self, id: String) -> Result<Cursor, ApiError> {
-        self.request_cursor(wire::Request::SeekRecord { topic: self.name.clone(), id: id.into() }).await
+    pub(super) async fn seek_record(&mut self, id: String, is_end: bool) -> Result<Cursor, ApiError> {
+        self.request_cursor(wire::Request::SeekRecord { topic: self.name.clone(), id: id.into(), is_end })
+            .await
     }
 
     /// The position after the records appended before `at_ms`, for a read toward older records.
     pub(super) async fn seek_end(&mut self, at_ms: u64) -> Result<Cursor, ApiError> {
         self.seek(TimeBound::End.encode(at_ms)).await
-    }
-
-    /// Like [`seek_record`](Self::seek_record), for a read toward older records.
-    pub(super) async fn seek_end_at_record(&mut self, id: String) -> Result<Cursor, ApiError> {
-        let found = match self.fetch_record(id.clone()).await {
-            Ok(fetched) => fetched.slices.first().map(|slice| {
-                let position = SpanPosition { range: slice.range, span: slice.span, next: slice.batch.first };
-                (position, slice.batch.append_time)
-            }),
-            Err(error) if error.is(Reason::RecordExpired) => None,
-            Err(error) => return Err(error),
-        };
-        // Only the broker knows the time of a record that compaction has removed.
-        let Some((position, append_time)) = found else { return self.seek_record(id).await };
-        let mut cursor = self.seek_end(append_time.0).await?;
-        cursor.set(position);
-        Ok(cursor)
     }
 
     /// The position before `offset` in a partition, and at the start of the others.
