@@ -20,7 +20,7 @@ use types::{GroupName, KeySpan, TopicId, TopicName, WallTime, limits};
 use super::kind::fixed_span;
 use super::overlay::{overlay, without};
 use super::position::GroupPositions;
-use super::reset::DELETED_GROUPS_MAX;
+use super::reset::{DELETED_GROUPS_MAX, EXCESS_BYTES_MAX};
 use super::skip::undoes;
 use super::{Chain, Commit, Refusal, SpanPosition, Vnode};
 
@@ -140,8 +140,10 @@ impl OffsetDeletions {
         };
         let entries = Arc::make_mut(&mut list);
         entries.retain(|(name, _)| name != group);
-        if entries.len() >= DELETED_GROUPS_MAX {
+        let mut excess_bytes: usize = entries.iter().map(|(name, _)| name.excess_bytes()).sum();
+        while entries.len() >= DELETED_GROUPS_MAX || excess_bytes > EXCESS_BYTES_MAX {
             let (oldest, deleted_at) = entries.remove(0);
+            excess_bytes -= oldest.excess_bytes();
             let highest = Arc::make_mut(&mut forgotten).entry(oldest.coordinator_topic()).or_default();
             *highest = deleted_at.max(*highest);
         }

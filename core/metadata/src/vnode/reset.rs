@@ -25,7 +25,7 @@ pub(super) const DELETED_GROUPS_MAX: usize = 1024;
 /// Skips that one topic remembers. A late commit can undo an older one, which only repeats its record.
 const SKIPS_MAX: usize = 1024;
 /// What long names may add to each of those lists. They displace only each other.
-const EXCESS_BYTES_MAX: usize = 256 * 1024;
+pub(super) const EXCESS_BYTES_MAX: usize = 256 * 1024;
 
 /// The last reset of each of a topic's consumer groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]

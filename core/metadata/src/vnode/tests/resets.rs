@@ -120,6 +120,20 @@ fn forgotten_deletion_voids_the_held_offsets_of_its_own_group_only() {
 }
 
 #[test]
+fn deletions_of_offsets_keep_few_long_names() {
+    let mut vnode = vnode();
+    let long_name = |number: u32| format!("{number}{}", "x".repeat(30_000));
+    for number in 0..40 {
+        assert_eq!(vnode.commit_or_hold(kafka_change(&long_name(number), 10, None, None)), Ok(()));
+    }
+    assert!(vnode.encode_snapshot().len() < 400_000);
+    assert_eq!(
+        vnode.commit_or_hold(kafka_change(&long_name(0), 9, Some(5), None)),
+        Err(Refusal::StaleCommit)
+    );
+}
+
+#[test]
 fn forgotten_deletion_of_offsets_refuses_earlier_commits_of_its_coordinator_only() {
     let mut vnode = vnode();
     for group in 0..=DELETED_GROUPS_MAX {
