@@ -122,7 +122,6 @@ impl Barriers {
 
     /// Probes the vnodes that are in doubt, and repeats the requests that failed.
     pub(super) fn tick(&mut self, env: &mut Env<'_>, is_isolated_from: impl Fn(VnodeId) -> bool) {
-        self.observe_lease_renewal(env.rt, env.meta);
         self.count_leases.retain(|_, end| *end > env.rt.now);
         for vnode in env.meta.ring_vnodes() {
             if env.raft.failed_quorum_probe(vnode)
@@ -151,8 +150,9 @@ impl Barriers {
         }
     }
 
-    /// Finishes each barrier that has succeeded or cannot succeed soon.
+    /// Takes note of a renewed lease, and finishes each barrier that has succeeded or cannot succeed soon.
     pub(super) fn complete(&mut self, env: &mut Env<'_>) {
+        self.observe_lease_renewal(env.rt, env.meta);
         if self.pending.is_empty() {
             return;
         }

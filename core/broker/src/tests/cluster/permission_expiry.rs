@@ -71,6 +71,25 @@ fn node_that_gets_no_entries_stops_and_explains_it() {
 }
 
 #[test]
+fn sessions_resume_as_soon_as_their_node_has_caught_up() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = cluster.leader(CLUSTER).unwrap();
+    let node = (leader + 1) % 3;
+    cluster.isolate(node);
+    cluster.advance(31 * SECOND);
+    assert!(!serves_sessions(&mut cluster, node));
+
+    cluster.reconnect(node);
+    let has_caught_up = (0..1000).any(|_| {
+        cluster.advance(SECOND / 50);
+        let renewed_at = |at: usize| cluster.nodes[at].node.ctx.meta.cluster().lease().renewed_at;
+        renewed_at(node) == renewed_at(leader)
+    });
+    assert!(has_caught_up);
+    assert!(!cluster.nodes[node].node.ctx.have_permissions_expired());
+}
+
+#[test]
 fn hearing_a_leader_confirms_nothing() {
     let mut cluster = Cluster::with_nodes(3);
     let follower = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
