@@ -203,7 +203,7 @@ const USERS: &[Setting] = &[
     advanced("OIDC_ROLE_CLAIM", Text, "groups", "ID token claim whose values `MALACHI_OIDC_ROLES` maps. Dots select a nested claim.").needs("OIDC_CLIENT_ID"),
     advanced("OIDC_ROLES", Pairs, "", "Role for each value of the role claim, as in `sre=admin,dev=viewer`. The highest applies.").needs("OIDC_CLIENT_ID"),
     advanced("OIDC_LOCAL_USERS", List, "", "Local users as whom single sign-on may log in, or `*` for all.").needs("OIDC_CLIENT_ID"),
-    advanced("PERMISSIONS_MAX_AGE_MS", MILLIS_FROM_1, "30s", "A node that has not confirmed its users and grants with a majority for this long refuses new logins with `stale_permissions`. Open sessions then get only descriptions, unless the node can see that no quorum exists."),
+    advanced("PERMISSIONS_MAX_AGE_MS", Millis(2000, MILLIS_MAX), "30s", "A node that has not confirmed its users and grants with a majority for this long refuses new logins with `stale_permissions`. Open sessions then get only descriptions, unless the node can see that no quorum exists."),
     basic("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group and a `transaction` grant for every transactional id, and not only for those that a grant reserves."),
     basic("ACL_STRICT", Bool, "false", "Requires an ACL grant for topic access, ignoring the global `produce` and `consume` permissions."),
 ];
