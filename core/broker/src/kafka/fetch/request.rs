@@ -177,10 +177,14 @@ impl ActiveFetch {
         self.partitions.len()
     }
 
-    /// Fails the topics that the session may not consume.
+    /// Fails the topics that the session may not consume, and all of them if this node cannot tell.
     pub(super) fn check_access(&mut self, ctx: &Context, error: Error) {
+        let has_expired = ctx.have_permissions_expired();
+        let error = if has_expired { Error::Unavailable } else { error };
         for topic in &mut self.topics {
-            if topic.error.is_none() && !auth::can_consume(ctx, &self.session, &topic.name, None) {
+            if topic.error.is_none()
+                && (has_expired || !auth::can_consume(ctx, &self.session, &topic.name, None))
+            {
                 (topic.error, self.phase) = (Some(error), self.phase.max(Phase::Due));
             }
         }

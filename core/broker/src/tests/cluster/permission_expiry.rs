@@ -4,6 +4,7 @@ use super::admin_order::{is_update, lag};
 use super::explain::explain_node;
 use super::regressions::SECOND;
 use super::*;
+use crate::api::kafka::{Exchange, fetch as reads};
 
 fn serves_sessions(cluster: &mut Cluster, node: usize) -> bool {
     let reply = cluster.call(node, Request::CheckAdmin);
@@ -87,6 +88,37 @@ fn sessions_resume_as_soon_as_their_node_has_caught_up() {
     });
     assert!(has_caught_up);
     assert!(!cluster.nodes[node].node.ctx.have_permissions_expired());
+}
+
+#[test]
+fn kafka_fetch_of_a_resolved_topic_stops() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.succeed(0, create("t"));
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    let topic = cluster.nodes[0].root_range().topic;
+    let partition = reads::PartitionFetch {
+        topic,
+        partition: 0,
+        offset: 0,
+        bytes_max: 1000,
+        span: None,
+        continues: false,
+    };
+    for (age_max, expected) in [(30 * SECOND, None), (Duration::ZERO, Some(reads::Error::Unavailable))] {
+        cluster.nodes[0].node.ctx.rt.config.permissions_age_max = age_max;
+        let request = reads::Request::Fetch(reads::Fetch {
+            partitions: vec![partition],
+            idle: reads::Idle::default(),
+            wait: SECOND,
+            bytes_min: 1,
+            bytes_max: 1000,
+            accepts_zstd: true,
+            is_committed: false,
+        });
+        let reply = reads::Request::reply(cluster.call(0, request));
+        let Some(reads::Reply::Fetched(fetched)) = reply else { panic!("{reply:?}") };
+        assert_eq!(fetched.partitions[0].as_ref().err().copied(), expected);
+    }
 }
 
 #[test]
