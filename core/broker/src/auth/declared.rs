@@ -20,7 +20,7 @@ pub(crate) fn permits(ctx: &Context, session: &Session, access: Access<'_>, topi
         || authorize_with_role(ctx, session, Operation::Read, Resource::Topic(topic), Role::Operator);
     match access {
         Access::Unchecked => true,
-        Access::Session => session_user(&ctx.meta, session).is_some(),
+        Access::Session | Access::AlterOwnUser => session_user(&ctx.meta, session).is_some(),
         Access::Superuser => session_user(&ctx.meta, session).is_some_and(|user| user.permissions.admin),
         Access::Role(role) => has(role),
         Access::On(operation, resource) => authorize(ctx, session, operation, resource),

@@ -155,7 +155,8 @@ impl Skips {
             Err(reason) => ctx.reply(id, Err(reason)),
             Ok(Outcome::Passed) => ctx.reply(id, Ok(Payload::Skipped(None))),
             Ok(Outcome::Listed) => {
-                if !job.may_read(ctx) {
+                // A list needs only `Describe`, so it also runs with expired permissions.
+                if ctx.have_permissions_expired() || !job.may_read(ctx) {
                     job.page.records.iter_mut().for_each(|record| record.preview = None);
                 }
                 ctx.reply(id, Ok(Payload::NextRecords(job.page)));

@@ -254,7 +254,7 @@ pub struct NextRecord {
     pub append_time: u64,
     /// The expired or lost records between the committed position and this one. A skip passes them too.
     pub missing: u64,
-    /// `None` unless the user may consume the topic.
+    /// `None` unless the user may consume the topic. In a list, also if the node's permissions have expired.
     pub preview: Option<Preview>,
 }
 

@@ -43,7 +43,10 @@ async fn list(client: &Client, GroupArgs { topic, group, json, .. }: &GroupArgs)
         next.records.iter().for_each(|record| table.row(row(record)));
         table.print("(no uncommitted records)")?;
         if next.records.iter().any(|it| it.record.preview.is_none()) {
-            print::note(&"note: keys and values are hidden, because this user may not consume the topic");
+            print::note(
+                &"note: keys and values are hidden, because this user may not consume the topic, or the node \
+                  cannot confirm its permissions",
+            );
         }
     }
     if next.unknown_ranges.is_empty() {

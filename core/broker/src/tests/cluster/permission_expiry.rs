@@ -3,6 +3,7 @@
 use super::admin_order::{is_update, lag};
 use super::explain::explain_node;
 use super::regressions::SECOND;
+use super::skip::{consume, list};
 use super::*;
 use crate::api::kafka::{Exchange, fetch as reads};
 
@@ -119,6 +120,34 @@ fn kafka_fetch_of_a_resolved_topic_stops() {
         let Some(reads::Reply::Fetched(fetched)) = reply else { panic!("{reply:?}") };
         assert_eq!(fetched.partitions[0].as_ref().err().copied(), expected);
     }
+}
+
+#[test]
+fn requests_that_need_no_grant_stop_only_if_they_change_something() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.nodes[0].node.ctx.rt.config.permissions_age_max = Duration::ZERO;
+    let change = NewPassword::Own { username: Bytes::new() };
+    let requests = [
+        (Request::SetPassword { change, hash: "$new$".into() }, true),
+        (Request::Wire(wire::Request::NodeNames), false),
+        (Request::CloseStream { stream: 1 }, false),
+        (reads::Request::Session(reads::SessionRequest::Close(1)).into(), false),
+    ];
+    for (request, stops) in requests {
+        let reply = cluster.call(0, request.clone());
+        assert_eq!(reply == failed(Reason::Unavailable), stops, "{request:?}: {reply:?}");
+    }
+}
+
+#[test]
+fn next_records_are_listed_without_their_contents() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.succeed(0, create("t"));
+    assert_eq!(cluster.call(0, produce("t", &["a", "b"])), produced(2));
+    consume(&mut cluster, 0, 1);
+    assert!(list(&mut cluster, 0)[0].preview.is_some());
+    cluster.nodes[0].node.ctx.rt.config.permissions_age_max = Duration::ZERO;
+    assert_eq!(list(&mut cluster, 0)[0].preview, None);
 }
 
 #[test]

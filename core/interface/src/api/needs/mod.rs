@@ -37,9 +37,12 @@ pub struct Needs<'a> {
 pub enum Access<'a> {
     /// None at all, not even a valid session.
     Unchecked,
-    /// A session that has not been revoked.
+    /// A session that has not been revoked. Expired permissions suffice, so this alone must not allow a change or
+    /// show records.
     #[default]
     Session,
+    /// Like `Session`, to change its own user.
+    AlterOwnUser,
     On(Operation, Resource<'a>),
     /// Like `On`, but this role allows it in place of the usual one.
     OnOrRole(Operation, Resource<'a>, Role),

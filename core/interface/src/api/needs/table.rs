@@ -38,7 +38,7 @@ impl Request {
             Self::AckStream { .. } | Self::RewindStream { .. } | Self::CloseStream { .. } => {
                 only(Access::Unchecked)
             }
-            Self::SetPassword { change: NewPassword::Own { .. }, .. } => only(Access::Session),
+            Self::SetPassword { change: NewPassword::Own { .. }, .. } => only(Access::AlterOwnUser),
             Self::CheckAdmin | Self::SetPassword { .. } => on_cluster(Alter),
             Self::DefinePolicy { .. } => on_cluster(AlterConfigs).fresh(Metadata::Cluster),
         }
