@@ -87,6 +87,8 @@ impl Node {
             Some("this node has withdrawn because of its storage")
         } else if without_quorum >= CUT_OFF_TIMEOUT && is_apart() {
             Some("this node is cut off from the cluster")
+        } else if without_quorum >= CUT_OFF_TIMEOUT && self.ctx.have_permissions_expired() {
+            Some("this node cannot confirm its users and grants")
         } else {
             None
         }

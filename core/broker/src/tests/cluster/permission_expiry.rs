@@ -73,6 +73,15 @@ fn node_that_gets_no_entries_stops_and_explains_it() {
 }
 
 #[test]
+fn node_that_reaches_all_others_sends_kafka_clients_away_once_its_permissions_expire() {
+    let mut cluster = Cluster::with_nodes(3);
+    let node = &mut cluster.nodes[0].node;
+    assert_eq!(node.kafka_problem(30 * SECOND), None);
+    node.ctx.rt.config.permissions_age_max = Duration::ZERO;
+    assert!(node.kafka_problem(30 * SECOND).is_some());
+}
+
+#[test]
 fn sessions_resume_as_soon_as_their_node_has_caught_up() {
     let mut cluster = Cluster::with_nodes(3);
     let leader = cluster.leader(CLUSTER).unwrap();
