@@ -124,7 +124,8 @@ fn deletions_of_offsets_keep_few_long_names() {
     let mut vnode = vnode();
     let long_name = |number: u32| format!("{number}{}", "x".repeat(30_000));
     for number in 0..40 {
-        assert_eq!(vnode.commit_or_hold(kafka_change(&long_name(number), 10, None, None)), Ok(()));
+        let deletion = kafka_change(&long_name(number), 10 + u64::from(number), None, None);
+        assert_eq!(vnode.commit_or_hold(deletion), Ok(()));
     }
     assert!(vnode.encode_snapshot().len() < 400_000);
     assert_eq!(
