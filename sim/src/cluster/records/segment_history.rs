@@ -182,7 +182,7 @@ impl World {
         }
         self.check_placements(&placed)?;
         if let Some(state) = for_operator {
-            self.observe_careless(state)?;
+            self.observe_careless(group, state)?;
         }
         for change in changes {
             match change {

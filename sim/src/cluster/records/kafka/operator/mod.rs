@@ -36,7 +36,7 @@ use metadata::vnode::{Life, Vnode};
 use rand::Rng;
 use types::collections::{SortedMap, SortedSet};
 use types::settings::RETENTION_NODE_BYTES;
-use types::{NodeId, Offset, RangeId};
+use types::{NodeId, Offset, RangeId, VnodeId};
 
 use self::commands::Command;
 use self::copies::Copies;
@@ -183,11 +183,11 @@ impl World {
     }
 
     /// Takes the newest state of a vnode.
-    pub(in crate::cluster) fn observe_careless(&mut self, vnode: Vnode) -> Checked {
+    pub(in crate::cluster) fn observe_careless(&mut self, group: VnodeId, vnode: Vnode) -> Checked {
         self.observe_node_limit();
         let vnode = Rc::new(vnode);
         for topic in 0..state(self).model.topics.len() {
-            if self.careless().model.observe(topic, &vnode)? {
+            if self.careless().model.observe(topic, group, &vnode)? {
                 self.track_segments(topic)?;
             }
         }

@@ -14,7 +14,7 @@ use metadata::vnode::{self, Vnode};
 use types::collections::{SortedMap, SortedSet};
 use types::record::Record;
 use types::settings::{self, CLEANUP_POLICY, DELETE_RETENTION_MS, MIN_INSYNC_REPLICAS, REPLICAS};
-use types::{Offset, RangeSeq, TopicId, TopicName};
+use types::{Offset, RangeSeq, TopicId, TopicName, VnodeId};
 
 use super::Checked;
 use super::settings::{Asked, DEFAULT_FACTOR, TRASH_MS, is_age_limit};
@@ -70,6 +70,7 @@ pub(super) struct Topic {
 #[derive(Clone)]
 pub(super) struct Stored {
     pub(super) id: TopicId,
+    group: VnodeId,
     pub(super) vnode: Rc<Vnode>,
 }
 
@@ -98,8 +99,13 @@ impl Model {
         (0..self.topics.len()).filter(|topic| self.row(*topic).is_some_and(&matches)).collect()
     }
 
-    /// Returns whether the vnode owns the topic.
-    pub(super) fn observe(&mut self, index: usize, vnode: &Rc<Vnode>) -> Result<bool, Violation> {
+    /// Returns whether the vnode has the topic's current state.
+    pub(super) fn observe(
+        &mut self,
+        index: usize,
+        group: VnodeId,
+        vnode: &Rc<Vnode>,
+    ) -> Result<bool, Violation> {
         let name = TopicName::new(topic_name(index).as_bytes()).expect("the name is valid");
         let topic = &self.topics[index];
         if topic.stored.as_ref().is_some_and(|stored| vnode.has_deleted(stored.id)) {
@@ -108,11 +114,14 @@ impl Model {
             ensure(topic.may_be_purged || has_left_trash, "INV-1", || format!("nobody purged {name:?}"))?;
             self.topics[index].stored = None;
         }
-        let Some((id, _)) = vnode.topics_named(&name).next().filter(|_| vnode.owns(&name)) else {
+        // The source of a migration gives up the name first, but has the last changes until the target takes it.
+        let was_last_owner = self.topics[index].stored.as_ref().is_some_and(|stored| stored.group == group);
+        let Some((id, _)) = vnode.topics_named(&name).next().filter(|_| was_last_owner || vnode.owns(&name))
+        else {
             return Ok(false);
         };
         let topic = &mut self.topics[index];
-        topic.stored = Some(Stored { id, vnode: Rc::clone(vnode) });
+        topic.stored = Some(Stored { id, group, vnode: Rc::clone(vnode) });
         topic.sizes.observe(vnode, id);
         Ok(true)
     }
