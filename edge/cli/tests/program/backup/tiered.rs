@@ -17,6 +17,13 @@ fn start() -> (Broker, Fixture) {
     (fixture.start(), fixture)
 }
 
+/// A kill can fall between the commit of an eviction and the deletion of its files, which are then orphans.
+fn restart(fixture: &Fixture) -> Broker {
+    let mut broker = fixture.start();
+    broker.allow_log("found orphaned segment replicas");
+    broker
+}
+
 fn enable(fixture: &Fixture) -> String {
     let dir = fixture.dir.path().join("location").display().to_string();
     fs::create_dir(&dir).unwrap();
@@ -173,7 +180,7 @@ fn a_copy_of_the_directories_sweeps_nothing_that_the_original_serves() {
     // The copy runs in the original's place, so that the two need no other names or ports.
     let saved = files(original.dir.path()).into_iter().filter(|path| !path.starts_with(&dir));
     let saved = Vec::from_iter(saved.map(|path| (fs::read(&path).unwrap(), path)));
-    let copy = original.start();
+    let copy = restart(&original);
     ok(&original, "topic delete t --purge --yes");
     for _ in 0..6 {
         ok(&original, "tier backup");
@@ -186,7 +193,7 @@ fn a_copy_of_the_directories_sweeps_nothing_that_the_original_serves() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     }
-    let mut broker = original.start();
+    let mut broker = restart(&original);
     broker.allow_log("another cluster owns");
     assert_eq!(history(&original, None), records);
     wait_for("the protection", || json(&original, "tier status")["protected"][0].is_u64());
