@@ -9,8 +9,8 @@ use peer::Message;
 use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
-    ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
-    ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockPeriod, ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
         MembersReply, OffsetCommit,
@@ -435,6 +435,13 @@ fn message() -> impl Strategy<Value = Message> {
                 probed_at: Instant(a),
                 wall: WallTime(b),
                 cluster_time: (variant > 0).then_some(WallTime(offset)),
+                periods: vec![ClockPeriod {
+                    first: WallTime(a),
+                    last: WallTime(b),
+                    ended_at: WallTime(offset),
+                    behind_ms: a.cast_signed(),
+                    unmeasured_ms: b,
+                }],
             }),
             Kind::Raft => Message::Raft(batch),
             Kind::RaftBulk => Message::RaftBulk(batch[0].clone()),

@@ -8,8 +8,8 @@ use bytes::{Buf, Bytes};
 use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
-    ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
-    ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockPeriod, ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     follow::{Changes, Follow, FollowReply, TopicKey},
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
@@ -567,11 +567,20 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                 probed_at: Instant(1),
                 wall: WallTime(2),
                 cluster_time: Some(WallTime(3)),
+                periods: vec![CLOCK_PERIOD],
             }),
-            format!("{}{}01{}", n(1), n(2), n(3)),
+            format!("{}{}01{}00000001{}", n(1), n(2), n(3), [4, 5, 6, 7, 8].map(n).concat()),
         ),
     ]
 }
+
+const CLOCK_PERIOD: ClockPeriod = ClockPeriod {
+    first: WallTime(4),
+    last: WallTime(5),
+    ended_at: WallTime(6),
+    behind_ms: 7,
+    unmeasured_ms: 8,
+};
 
 const LOAD: &str = concat!(
     "00000000000000000000000000000001",

@@ -318,13 +318,15 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
         let is_older = |sealed| *dates.end() < sealed && sealed < at;
         Some(vnode.segments_of(range).rev().find(|(_, it)| it.sealed_at().is_some_and(is_older))?.0)
     });
+    // A slow clock may have dated the opening of a successor too.
+    let earliest = slow_dates(ctx, search).map_or(at, |dates| *dates.start());
     // A segment's seal time is at least its last append time.
     let candidate = vnode.segments_of(range).find(|(id, segment)| {
         has_records(segment)
             && segment.sealed_at().is_none_or(|sealed| {
                 sealed >= if Some(*id) > older { sought_in(ctx, segment, search) } else { at }
             })
-            && !ended_before(ctx, *id, segment, at)
+            && !ended_before(ctx, *id, segment, earliest)
     });
     if let Some((segment, entry)) = candidate {
         if !entry.is_active() && ctx.are_replicas_removed(entry) {

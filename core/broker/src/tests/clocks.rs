@@ -121,12 +121,31 @@ fn seek_finds_records_that_were_dated_behind() {
         let times = [(0, 0), (1, -MONTH_MS), (2, -MONTH_MS), (3, 0)].map(|(index, error_ms)| {
             if restarts {
                 node.restart_clock();
+                node.clock.set_downtime(node.now, 0);
             }
             node.store(error_ms, values[index])
         });
         for (index, time) in times.into_iter().enumerate() {
             assert_eq!(read_from(&mut node.broker, time), values[index..], "{restarts} {segment_bytes}");
         }
+    }
+}
+
+#[test]
+fn seek_passes_no_record_after_reboots_with_wrong_clocks() {
+    for first_error_ms in [0, MONTH_MS] {
+        let mut node = Clocked::new(1);
+        let first = node.store(first_error_ms, "first");
+        node.restart_clock();
+        let slow = node.store(-MONTH_MS, "slow");
+        node.restart_clock();
+        // Only a return to the highest time so far shows a correction without a measurement.
+        if first_error_ms > 0 {
+            node.clock.set_downtime(node.now, 0);
+        }
+        node.store(0, "right");
+        assert_eq!(read_from(&mut node.broker, first), ["first", "slow", "right"]);
+        assert!(read_from(&mut node.broker, slow).concat().ends_with("slowright"));
     }
 }
 

@@ -2,16 +2,14 @@
 //!
 //! Invariant: [`History::age_ms`] never exceeds the true age of a timestamp, if every step since is recorded.
 
+use peer::message::ClockPeriod;
 use types::WallTime;
 
-use super::TOLERANCE_MS;
+use super::{TOLERANCE_MS, periods};
 
 /// Beyond this many steps, the two oldest merge, which can only delay expiry.
 const STEPS_MAX: usize = 64;
-/// Beyond this many slow periods, the oldest merge, which can only move a seek to older records. Together with the
-/// steps, they must fit the 4 KiB that the driver loads.
-const SLOW_PERIODS_MAX: usize = 24;
-/// A single node believes a downtime up to this long. Must exceed the interval at which the driver saves.
+/// A single node believes an unmeasured downtime up to this long. Must exceed the interval between saves.
 const DOWNTIME_BELIEVED_MS: u64 = 300_000;
 
 /// A forward step of the cluster time.
@@ -23,30 +21,6 @@ pub struct Step {
     pub by_ms: u64,
 }
 
-/// A stretch of time that ended with a forward step, so that its timestamps may be too early.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlowPeriod {
-    /// Its first timestamp.
-    pub since: WallTime,
-    pub correction: Step,
-}
-
-/// Adds to each period's correction those that follow it without a step back, because they may be stages of one.
-/// Takes the oldest period first, and returns it last.
-pub(super) fn with_later_stages(
-    periods: impl DoubleEndedIterator<Item = SlowPeriod>,
-) -> impl Iterator<Item = SlowPeriod> {
-    let mut summed: Vec<SlowPeriod> = Vec::new();
-    for SlowPeriod { since, correction } in periods.rev() {
-        let next_stage = summed.last().filter(|next| next.since <= correction.to);
-        let later_ms = next_stage.map_or(0, |next| next.correction.by_ms);
-        let to = WallTime(correction.to.0.saturating_add(later_ms));
-        let by_ms = correction.by_ms.saturating_add(later_ms);
-        summed.push(SlowPeriod { since, correction: Step { to, by_ms } });
-    }
-    summed.into_iter()
-}
-
 /// What a node remembers about time. The driver keeps it across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
@@ -56,24 +30,36 @@ pub struct History {
     pub last: WallTime,
     /// The highest time that the node has used or disputed.
     pub highest: WallTime,
-    /// Since when the time has run without a step, and so with the same error.
+    /// Since when the time has run without a step, and so with the same error. Zero before the first step,
+    /// because the cluster may be older than this node.
     pub steady_since: WallTime,
     /// Oldest first. Unlike `steps`, these leave out ordinary downtime: allowing for it would move every seek
     /// to a time before a restart, although no clock was wrong.
-    pub slow_periods: Vec<SlowPeriod>,
+    pub periods: Vec<ClockPeriod>,
 }
 
 impl History {
     /// The milliseconds that have certainly passed since `at`. Zero if `at` is in the future.
     pub fn age_ms(&self, at: WallTime, now: WallTime) -> u64 {
         let shift = |at: u64, step: &Step| at.saturating_add(step.by_ms).min(step.to.0).max(at);
-        now.0.saturating_sub(self.steps.iter().fold(at.0, shift))
+        let stepped = self.steps.iter().fold(at.0, shift);
+        // Only the periods tell of the steps that this node missed.
+        let containing = self.periods.iter().filter(|it| (it.first..=periods::latest_date(it)).contains(&at));
+        let corrected = containing
+            .filter_map(|it| Some(at.0.saturating_add(periods::slow_by_ms(it)?).min(it.ended_at.0)));
+        now.0.saturating_sub(corrected.fold(stepped, u64::max))
     }
 
     /// Compares the first time of this process with the last one of its predecessor.
-    pub(super) fn resume(&mut self, now: WallTime, is_alone: bool) {
+    /// `expected` is what the predecessor's time would be by now, if the downtime was measured.
+    pub(super) fn resume(&mut self, now: WallTime, expected: Option<WallTime>, is_alone: bool) {
         if self.last == WallTime(0) {
-            self.steady_since = now;
+            return;
+        }
+        if let Some(expected) = expected {
+            if expected.0.abs_diff(now.0) > TOLERANCE_MS {
+                self.step(expected, now);
+            }
             return;
         }
         let Some(gap_ms) = now.0.checked_sub(self.last.0) else { return self.step(self.last, now) };
@@ -91,44 +77,21 @@ impl History {
         // leaves `steady_since` alone, because the clock keeps its error.
         let was_behind = self.highest.0 > self.last.0.saturating_add(TOLERANCE_MS);
         if was_behind && now >= self.highest {
-            self.end_slow_period(Step { to: now, by_ms: gap_ms });
+            return self.end_period(self.last, now);
+        }
+        for period in &mut self.periods {
+            period.unmeasured_ms = period.unmeasured_ms.saturating_add(gap_ms);
         }
     }
 
     pub(super) fn step(&mut self, from: WallTime, to: WallTime) {
         self.shift_ages(from, to);
-        if to > from {
-            return self.end_slow_period(Step { to, by_ms: to.0 - from.0 });
-        }
-        // Steps into what is now the future corrected nothing.
-        let undone = self.slow_periods.extract_if(.., |period| period.correction.to > to);
-        self.steady_since = undone.map(|period| period.since).fold(to, WallTime::min);
+        self.end_period(from, to);
     }
 
-    fn end_slow_period(&mut self, correction: Step) {
-        let since = std::mem::replace(&mut self.steady_since, correction.to);
-        self.slow_periods.push(SlowPeriod { since, correction });
-        if self.slow_periods.len() > SLOW_PERIODS_MAX {
-            self.merge_oldest_slow_periods();
-        }
-    }
-
-    /// Replaces three periods with two that each span them all. The largest error bounds the earliest date that
-    /// a seek must consider, and the smallest error the latest.
-    fn merge_oldest_slow_periods(&mut self) {
-        let oldest = self.slow_periods.remove(0);
-        let mut since = oldest.since;
-        let mut to = oldest.correction.to;
-        let mut smallest_ms = oldest.correction.by_ms;
-        let mut largest_ms = oldest.correction.by_ms;
-        for period in &self.slow_periods[..2] {
-            since = since.min(period.since);
-            to = to.max(period.correction.to);
-            smallest_ms = smallest_ms.min(period.correction.by_ms);
-            largest_ms = largest_ms.max(period.correction.by_ms);
-        }
-        self.slow_periods[0] = SlowPeriod { since, correction: Step { to, by_ms: largest_ms } };
-        self.slow_periods[1] = SlowPeriod { since, correction: Step { to, by_ms: smallest_ms } };
+    fn end_period(&mut self, from: WallTime, to: WallTime) {
+        let first = std::mem::replace(&mut self.steady_since, to);
+        periods::end(&mut self.periods, first, from, to);
     }
 
     fn shift_ages(&mut self, from: WallTime, to: WallTime) {

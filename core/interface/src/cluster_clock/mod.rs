@@ -9,20 +9,23 @@
 //! - Only raw clocks vote. Otherwise one wrong clock could gain a majority through the nodes that adopt it.
 //! - Without a majority, time continues on the monotonic clock and no segment expires by age.
 //! - A step of the cluster time does not age the segments that were sealed before it. On a single node, neither
-//!   does a long downtime, which looks the same.
+//!   does a long downtime that the driver could not measure, which looks the same.
+//! - Nodes that agree on the time learn from each other of the steps that led to it.
 
 mod history;
+mod periods;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use peer::message::ClockSample;
+use peer::message::{ClockPeriod, ClockSample};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, WallTime};
 
-pub use self::history::{History, SlowPeriod, Step};
+pub use self::history::{History, Step};
 
 /// A timestamp that is more than this ahead of the cluster time came from a wrong clock.
 pub const FUTURE_MS: u64 = 60_000;
@@ -53,6 +56,8 @@ pub struct ClusterClock {
     offset: i64,
     /// The offset before the last step, or at which the previous process stopped.
     previous_offset: Option<i64>,
+    /// The offset that continues the time of the previous process, if the downtime was measured.
+    expected_offset: Option<i64>,
     /// Whether this process may have sealed a segment, so that `history` must follow its time.
     is_resumed: bool,
     confirmed: bool,
@@ -66,11 +71,13 @@ pub struct ClusterClock {
 }
 
 /// A peer's [`ClockSample`], as offsets.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct PeerClock {
     received_at: Instant,
     wall: i64,
     cluster_time: Option<i64>,
+    /// Empty once adopted.
+    periods: Vec<ClockPeriod>,
 }
 
 /// The cluster time at one instant.
@@ -102,17 +109,14 @@ impl ClockStatus {
     pub fn slow_dates(&self, at: WallTime, now: WallTime) -> Option<RangeInclusive<WallTime>> {
         // A client that asks for the future sides with the jump that this node still disputes.
         let disputed = u64::try_from(self.skew_ms).ok().filter(|ms| *ms > TOLERANCE_MS && !self.is_confirmed);
-        let ongoing =
-            disputed.filter(|_| at.0 > now.0.saturating_add(TOLERANCE_MS)).map(|by_ms| SlowPeriod {
-                since: self.history.steady_since,
-                correction: Step { to: WallTime(now.0.saturating_add(by_ms)), by_ms },
-            });
-        let periods = self.history.slow_periods.iter().copied().chain(ongoing);
-        let periods = history::with_later_stages(periods);
-        let dates = periods.filter(|it| it.since < at && at <= it.correction.to).map(|period| {
-            let date = |time: WallTime| WallTime(time.0.saturating_sub(period.correction.by_ms));
-            // The saved time, from which a step across a restart is measured, can be a minute old.
-            (date(at).max(period.since), WallTime(date(period.correction.to).0.saturating_add(FUTURE_MS)))
+        let mut known = Cow::Borrowed(self.history.periods.as_slice());
+        if let Some(by_ms) = disputed.filter(|_| at.0 > now.0.saturating_add(TOLERANCE_MS)) {
+            let to = WallTime(now.0.saturating_add(by_ms));
+            periods::end(known.to_mut(), self.history.steady_since, now, to);
+        }
+        let dates = known.iter().filter(|it| it.first < at && at <= it.ended_at).filter_map(|period| {
+            let earliest = WallTime(at.0.saturating_sub(periods::slow_by_ms(period)?));
+            Some((earliest.max(period.first), periods::latest_date(period)))
         });
         dates.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))).map(|(first, last)| first..=last)
     }
@@ -123,6 +127,12 @@ impl ClusterClock {
     #[must_use]
     pub fn new(history: History) -> Self {
         Self { history, ..Self::default() }
+    }
+
+    /// Tells how much time has really passed between [`History::last`] and `now`, so that a clock that was set
+    /// meanwhile is not taken for downtime. Must precede the first [`Self::read`].
+    pub fn set_downtime(&mut self, now: Instant, downtime_ms: u64) {
+        self.expected_offset = Some(offset_of(self.history.last, now).saturating_add_unsigned(downtime_ms));
     }
 
     /// What the next process must be given.
@@ -174,7 +184,12 @@ impl ClusterClock {
     #[must_use]
     pub fn sample(&self, now: Instant, probed_at: Instant) -> ClockSample {
         let cluster_time = self.ever_confirmed.then(|| time_at(self.offset, now));
-        ClockSample { probed_at, wall: time_at(self.local, now), cluster_time }
+        ClockSample {
+            probed_at,
+            wall: time_at(self.local, now),
+            cluster_time,
+            periods: self.history.periods.clone(),
+        }
     }
 
     /// Records a peer's reply to a probe.
@@ -186,7 +201,8 @@ impl ClusterClock {
         let offset = |time| offset_of(time, sample.probed_at.plus(round_trip / 2));
         let wall = offset(sample.wall);
         let cluster_time = sample.cluster_time.map(offset);
-        self.samples.insert(from, PeerClock { received_at: now, wall, cluster_time });
+        self.samples
+            .insert(from, PeerClock { received_at: now, wall, cluster_time, periods: sample.periods });
         self.vote_due = Instant(0);
     }
 
@@ -209,6 +225,21 @@ impl ClusterClock {
             None => self.provisional_offset(),
         };
         self.move_to(now, offset);
+        if self.is_resumed {
+            self.adopt_periods(now);
+        }
+    }
+
+    /// A peer's periods are judged by its time. They apply only once both nodes have taken the same steps.
+    fn adopt_periods(&mut self, now: Instant) {
+        let offset = self.offset;
+        let agreeing =
+            self.samples.values_mut().filter(|it| agree(it.cluster_time.unwrap_or(it.wall), offset));
+        for period in agreeing.flat_map(|it| std::mem::take(&mut it.periods)) {
+            if periods::adopt(&mut self.history.periods, period, time_at(offset, now)) {
+                self.reported = None;
+            }
+        }
     }
 
     /// The middle of the `quorum` clocks that are closest together, if they agree.
@@ -260,7 +291,8 @@ impl ClusterClock {
         let Some(peers) = &self.peers else { return };
         if !std::mem::replace(&mut self.is_resumed, true) {
             let last = self.history.last;
-            self.history.resume(time, peers.is_empty());
+            let expected = self.expected_offset.map(|it| time_at(it, now));
+            self.history.resume(time, expected, peers.is_empty());
             (self.previous_offset, self.reported) =
                 ((last > WallTime(0)).then(|| offset_of(last, now)), None);
         } else if !agree(offset, before) {

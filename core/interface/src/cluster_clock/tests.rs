@@ -32,7 +32,12 @@ impl Rig {
     fn after(&mut self, seconds: u64, clocks: &[i64]) -> (i64, bool) {
         self.now = self.now.plus(Duration::from_secs(seconds));
         for (node, error) in (1..).zip(&clocks[1..]) {
-            let sample = ClockSample { probed_at: self.now, wall: self.time(*error), cluster_time: None };
+            let sample = ClockSample {
+                probed_at: self.now,
+                wall: self.time(*error),
+                cluster_time: None,
+                periods: Vec::new(),
+            };
             self.clock.on_sample(self.now, NodeId(node), sample);
         }
         self.reading = self.clock.read(self.now, self.time(clocks[0]));
@@ -46,6 +51,28 @@ impl Rig {
     fn restart(&mut self) {
         let peers = self.clock.peers.take();
         self.clock = ClusterClock { peers, ..ClusterClock::new(self.clock.history.clone()) };
+    }
+
+    /// Restarts without a reboot of the machine.
+    fn restart_measured(&mut self) {
+        self.restart();
+        self.clock.set_downtime(self.now, 0);
+    }
+
+    /// Takes a sample of `other`, with a right local clock.
+    fn hear(&mut self, other: &Self) {
+        self.now = other.now;
+        self.clock.on_sample(self.now, NodeId(1), other.clock.sample(self.now, self.now));
+        self.after(0, &[0]);
+    }
+
+    fn slow_dates(&self, at: WallTime) -> Option<RangeInclusive<WallTime>> {
+        let status = ClockStatus { history: self.clock.history.clone(), ..ClockStatus::default() };
+        status.slow_dates(at, self.reading.time)
+    }
+
+    fn finds(&self, dated: WallTime, at: WallTime) -> bool {
+        dated >= at || self.slow_dates(at).is_some_and(|dates| dates.contains(&dated))
     }
 }
 
@@ -132,7 +159,7 @@ fn seek_allows_for_any_number_of_corrections() {
         status.history.step(dated, now);
         records.push((dated, now));
     }
-    assert_eq!(status.history.slow_periods.len(), 24);
+    assert_eq!(status.history.periods.len(), 24);
     for (dated, true_time) in records {
         assert!(status.slow_dates(true_time, now).is_some_and(|dates| dates.contains(&dated)), "{dated:?}");
     }
@@ -156,6 +183,61 @@ fn seek_allows_for_a_correction_in_stages() {
         assert!(status.slow_dates(true_time, now).is_some_and(|dates| dates.contains(&dated)), "{dated:?}");
     }
     assert_eq!(status.slow_dates(WallTime(now.0 + 1), now), None);
+}
+
+#[test]
+fn measured_downtime_and_an_undone_jump_move_no_seek() {
+    let mut rig = Rig::new(1);
+    rig.after(1, &[0]);
+    let dated = rig.reading.time;
+    for error in [0, MONTH, 0] {
+        rig.restart_measured();
+        rig.after(1000, &[error]);
+    }
+    assert_eq!((rig.slow_dates(dated), rig.age_ms(dated)), (None, 3_000_000));
+}
+
+#[test]
+fn correction_outlasts_a_reboot_with_a_wrong_clock() {
+    for error in [MONTH, -MONTH] {
+        let mut rig = Rig::new(3);
+        rig.after(1, &[-600_000; 3]);
+        let dated = rig.reading.time;
+        let true_time = rig.time(0);
+        rig.after(1, &[0; 3]);
+        rig.restart();
+        rig.after(100, &[error; 3]);
+        rig.after(100, &[0; 3]);
+        assert!(rig.finds(dated, true_time), "{error}");
+    }
+}
+
+#[test]
+fn stopped_node_counts_a_missed_step_once() {
+    for restart in [Rig::restart, Rig::restart_measured] {
+        let mut witness = Rig::new(3);
+        let mut stopped = Rig::new(3);
+        witness.after(1, &[-60_000; 3]);
+        stopped.after(1, &[-60_000; 3]);
+        let dated = stopped.reading.time;
+        let true_time = stopped.time(0);
+        restart(&mut stopped);
+        witness.after(1000, &[0; 3]);
+        stopped.hear(&witness);
+        assert_eq!(stopped.slow_dates(true_time).map(|dates| *dates.start()), Some(dated));
+        assert_eq!(stopped.age_ms(dated), 1_000_000);
+    }
+}
+
+#[test]
+fn periods_of_a_peer_with_another_time_are_ignored() {
+    let mut wrong = Rig::new(3);
+    wrong.after(1, &[-2 * MONTH; 3]);
+    wrong.after(1, &[-MONTH; 3]);
+    let mut rig = Rig::new(3);
+    rig.after(1, &[0; 3]);
+    rig.hear(&wrong);
+    assert!(rig.clock.history.periods.is_empty());
 }
 
 #[test]
@@ -211,7 +293,7 @@ fn expired_delayed_and_unregistered_samples_do_not_vote() {
     assert_eq!(rig.after(11, &[0]), (0, false));
     for (node, second, votes) in [(1, 9, false), (1, 13, false), (7, 12, false), (1, 11, true)] {
         let probed_at = Instant(second * 1_000_000);
-        let sample = ClockSample { probed_at, wall: rig.time(0), cluster_time: None };
+        let sample = ClockSample { probed_at, wall: rig.time(0), cluster_time: None, periods: Vec::new() };
         rig.clock.on_sample(rig.now, NodeId(node), sample);
         assert_eq!(rig.after(0, &[0]), (0, votes));
     }
@@ -222,6 +304,39 @@ fn clock_error() -> impl Strategy<Value = i64> {
 }
 
 proptest! {
+    #[test]
+    fn no_sequence_of_steps_hides_a_record_on_any_node(
+        rounds in vec((1..5000_u64, -500..500_i64, any::<bool>()), 1..100),
+        earlier_ms in 0..10_000_000_u64,
+    ) {
+        let mut witness = Rig::new(3);
+        let mut records = Vec::new();
+        for (seconds, error, restarts) in rounds {
+            if restarts {
+                witness.restart_measured();
+            }
+            for _ in 0..2 {
+                witness.after(seconds, &[error * 10_000; 3]);
+                records.push((witness.reading.time, witness.time(0)));
+            }
+        }
+        witness.after(1, &[0; 3]);
+        let mut joined = Rig::new(3);
+        joined.hear(&witness);
+        let adopted = joined.clock.history.clone();
+        joined.hear(&witness);
+        prop_assert_eq!(&joined.clock.history, &adopted);
+        for rig in [&witness, &joined] {
+            let now = rig.reading.time;
+            for &(dated, true_time) in &records {
+                prop_assert!(rig.finds(dated, true_time));
+                prop_assert!(rig.finds(dated, WallTime(true_time.0 - earlier_ms)));
+                prop_assert!(rig.age_ms(dated) <= now.0 - true_time.0);
+            }
+            prop_assert_eq!(rig.slow_dates(WallTime(now.0 + 1)), None);
+        }
+    }
+
     #[test]
     fn minority_cannot_move_the_time(
         node_count in 3..8_usize,

@@ -171,7 +171,7 @@ pub struct DiskSpeed {
 }
 
 /// A node's clocks, sent in answer to [`Message::ClockProbe`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct ClockSample {
     /// Echoed from the probe, to measure the round trip.
     pub probed_at: Instant,
@@ -179,6 +179,43 @@ pub struct ClockSample {
     pub wall: WallTime,
     /// The sender's cluster time, if it has been confirmed since the sender started.
     pub cluster_time: Option<WallTime>,
+    /// Tells of the steps that the receiver may have missed.
+    #[codec(len = ..=CLOCK_PERIODS_MAX)]
+    pub periods: Vec<ClockPeriod>,
+}
+
+/// How many periods a node remembers. They must fit the 4 KiB file in which it saves its clock's history.
+pub const CLOCK_PERIODS_MAX: usize = 24;
+
+/// A stretch of the cluster time that ended with a step, judged by the present cluster time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct ClockPeriod {
+    /// The earliest timestamp that it gave out.
+    pub first: WallTime,
+    /// The latest timestamp that it gave out.
+    pub last: WallTime,
+    /// When it really ended, at the latest.
+    pub ended_at: WallTime,
+    /// How much too early its timestamps are, at most. Negative if they are too late.
+    #[codec(with = Signed)]
+    pub behind_ms: i64,
+    /// The time since that was taken for downtime, but may hide a forward step.
+    pub unmeasured_ms: u64,
+}
+
+/// Two's complement.
+struct Signed;
+
+impl codec::Format<i64> for Signed {
+    const BYTES_MIN: usize = size_of::<i64>();
+
+    fn encode_to(value: &i64, out: &mut impl codec::Writer) {
+        value.cast_unsigned().encode_to(out);
+    }
+
+    fn decode_from(reader: &mut codec::Reader) -> codec::Result<i64> {
+        reader.u64().map(u64::cast_signed)
+    }
 }
 
 /// An encoded Raft message and the Raft group it belongs to.

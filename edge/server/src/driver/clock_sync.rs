@@ -46,6 +46,9 @@ impl ClockSync {
 
     pub(super) fn set_local_clocks(&mut self, now: Instant, wall: WallTime) {
         (self.now, self.wall) = (now, wall);
+        if let Some(downtime_ms) = self.steps.take_downtime_ms() {
+            self.clock.set_downtime(now, downtime_ms);
+        }
     }
 
     /// Passes the cluster time to the node.
@@ -93,7 +96,7 @@ impl ClockSync {
                 false
             }
             Event::Peer(node, PeerEvent::Message(Message::ClockSample(sample))) => {
-                self.clock.on_sample(self.now, *node, *sample);
+                self.clock.on_sample(self.now, *node, sample.clone());
                 sampled = true;
                 false
             }
