@@ -42,7 +42,7 @@ pub(crate) const PARTITION_COUNT_LEASE: Duration = Duration::from_secs(2);
 fn timeout(tag: Barrier) -> Duration {
     match tag {
         Barrier::TopicEnd(_) | Barrier::Quorum(_) => TOPIC_END_TIMEOUT,
-        Barrier::Retention | Barrier::OrphanGc => BARRIER_TIMEOUT,
+        Barrier::Retention | Barrier::OrphanGc | Barrier::Permissions => BARRIER_TIMEOUT,
         Barrier::Login(_) | Barrier::Report(_) => FALLBACK_TIMEOUT,
         _ => STALE_METADATA_TIMEOUT,
     }
@@ -150,9 +150,8 @@ impl Barriers {
         }
     }
 
-    /// Takes note of a renewed lease, and finishes each barrier that has succeeded or cannot succeed soon.
+    /// Finishes each barrier that has succeeded or cannot succeed soon.
     pub(super) fn complete(&mut self, env: &mut Env<'_>) {
-        self.observe_lease_renewal(env.rt, env.meta);
         if self.pending.is_empty() {
             return;
         }
@@ -186,7 +185,8 @@ impl Barriers {
             groups.into_iter().for_each(|group| self.probe_quorum(env.rt, env.meta, env.raft, group));
         }
         if confirmed && tag == Barrier::Permissions {
-            self.confirm_cluster_metadata(started_at);
+            // Nothing waits for it, and a report would wake every owner of an idle node.
+            return self.confirm_cluster_metadata(started_at);
         }
         if let Barrier::Quorum(vnode) = tag {
             env.raft.on_quorum_probe(vnode, confirmed);
@@ -231,14 +231,23 @@ impl Barriers {
         }
     }
 
-    /// The leader renews its lease through the cluster Raft group every few seconds, and a node that has
-    /// applied a renewal has every change that was acknowledged before it. A node that catches up applies old
-    /// renewals, so each counts from its own time. A wrong clock can at most make it count from now.
-    fn observe_lease_renewal(&mut self, rt: &Runtime, meta: &Catalog) {
-        let renewed_at = meta.cluster().lease().renewed_at;
-        if std::mem::replace(&mut self.renewed_at, renewed_at) != renewed_at {
-            let age_micros = rt.wall.0.saturating_sub(renewed_at.0).saturating_mul(1000);
-            self.confirm_cluster_metadata(Instant(rt.now.0.saturating_sub(age_micros)));
+    /// The leader renews its lease through the cluster Raft group every few seconds, which paces the confirmations.
+    /// A renewal is not one itself: a node that lags applies old ones, and only a wall clock could tell their age.
+    pub(super) fn observe_lease_renewal(&mut self, env: &mut Env<'_>) {
+        let renewed_at = env.meta.cluster().lease().renewed_at;
+        if env.meta.is_cluster_recovered()
+            && std::mem::replace(&mut self.renewed_at, renewed_at) != renewed_at
+        {
+            self.request_confirmation(env);
+        }
+    }
+
+    /// Starts to confirm the cluster metadata, unless that is in progress.
+    pub(super) fn request_confirmation(&mut self, env: &mut Env<'_>) {
+        if env.raft.is_sole_voter(CLUSTER) {
+            self.confirm_cluster_metadata(env.rt.now);
+        } else if !self.is_pending(Barrier::Permissions) {
+            self.start(env.rt, Barrier::Permissions, [CLUSTER]);
         }
     }
 

@@ -251,6 +251,8 @@ impl Dispatcher<'_> {
         }
         self.meta.report_cluster_change(self.rt);
         self.rt.finish_metadata_step();
+        // These wake the next step, which finishing this one would undo.
+        self.barriers.observe_lease_renewal(env_of!(self));
         for (group, node) in lost_members {
             self.raft.change_members(self.rt, group, raft::Change::Remove(node));
         }

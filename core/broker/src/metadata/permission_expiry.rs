@@ -13,7 +13,6 @@ use super::barriers::Barriers;
 use super::nodes::FAULT_TOLERANT_MIN;
 use super::raft_groups::{Env, RaftGroups};
 use crate::runtime::Runtime;
-use crate::runtime::tags::Barrier;
 
 /// How long sessions go on after the group was last seen halted. It lets a barrier pass once there is a leader again.
 const HALT_GRACE: Duration = Duration::from_secs(2);
@@ -37,11 +36,8 @@ impl PermissionExpiry {
             return;
         }
         if peer_hears_leader || env.raft.has_cluster_leader() {
-            // The lease's renewals confirm nothing if the clocks differ, or if the observed member is cut off.
-            if !barriers.is_pending(Barrier::Permissions) {
-                barriers.start(env.rt, Barrier::Permissions, [CLUSTER]);
-            }
-            return;
+            // No renewal of the lease arrives while its holder is replaced, or the observed member is cut off.
+            return barriers.request_confirmation(env);
         }
         // A halt says nothing about the revocations before it, so it revives no expired permissions.
         if !may_have_unseen_quorum(env) && !self.has_passed(env.rt, env.raft, barriers) {

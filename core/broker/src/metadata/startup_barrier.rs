@@ -37,6 +37,8 @@ pub(crate) struct StartupBarrier {
     in_flight: SortedSet<VnodeId>,
     read_indexes: SortedMap<VnodeId, RaftIndex>,
     done: SortedSet<VnodeId>,
+    /// When the read index of the cluster Raft group was requested. Later changes may be missing.
+    cluster_requested_at: Instant,
     cluster_done_at: Instant,
     version_check: VersionCheck,
     /// The ring version at a partial start, unless the ring was changing.
@@ -70,7 +72,8 @@ impl StartupBarrier {
                 return;
             }
             self.cluster_done_at = rt.now;
-            barriers.confirm_cluster_metadata(rt.now);
+            let leads = raft.is_ready_leader(CLUSTER);
+            barriers.confirm_cluster_metadata(if leads { rt.now } else { self.cluster_requested_at });
             meta.set_loaded(Loaded::Cluster);
             meta.mark_cluster_changed();
             rt.report_metadata(InternalEvent::ClusterRecovered);
@@ -158,6 +161,9 @@ impl StartupBarrier {
                 continue;
             }
             self.in_flight.insert(group);
+            if group == CLUSTER {
+                self.cluster_requested_at = env.rt.now;
+            }
             let request = Message::ReadIndex { vnode: group };
             let tag = MetadataCall::StartupIndex(group);
             calls.start(env, Target::Group(group), request, Retry::Idempotent, tag.into());

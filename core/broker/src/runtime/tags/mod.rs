@@ -195,7 +195,7 @@ pub(crate) enum Barrier {
     TopicEnd(VnodeId),
     /// The vnode may have lost its quorum.
     Quorum(VnodeId),
-    /// The users and grants of open sessions are about to expire, or have expired.
+    /// Confirms the users and grants of open sessions, which expire otherwise.
     Permissions,
 }
 

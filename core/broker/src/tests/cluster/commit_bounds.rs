@@ -92,7 +92,8 @@ fn only_a_commit_ahead_of_the_cached_watermark_asks_the_primary() {
     for (next, queries) in [(3, 0), (4, 1)] {
         cluster.rpc_log.clear();
         assert_eq!(cluster.call(other, commit("t", "g", &at(&end, next))), Reply::DONE);
-        let is_query = |it: &&Message| matches!(it, Message::Watermark(_) | Message::ReadIndex { .. });
+        let is_query =
+            |it: &&Message| matches!(it, Message::Watermark(_) | Message::ReadIndex { vnode: FIRST_VNODE });
         assert_eq!(cluster.rpc_log.iter().filter(is_query).count(), queries);
     }
 }
