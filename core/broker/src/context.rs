@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use metadata::{cluster, vnode};
 use peer::Message;
+use peer::message::{Heartbeat, Revocations};
 use storage::store::{self, SegmentStore};
 use types::{NodeId, Offset, SegmentId, TopicId, VnodeId, WallTime};
 
@@ -220,9 +221,12 @@ impl Context {
         self.permission_expiry.has_passed(&self.rt, &self.raft, &self.barriers)
     }
 
-    pub(crate) fn tick_permission_expiry(&mut self, peer_hears_leader: bool) {
+    pub(crate) fn tick_permission_expiry<'a>(
+        &mut self,
+        peers: impl Iterator<Item = (NodeId, &'a Heartbeat)>,
+    ) -> Revocations {
         let mut env = Env { rt: &mut self.rt, meta: &self.meta, raft: &mut self.raft };
-        self.permission_expiry.tick(&mut env, &mut self.barriers, peer_hears_leader);
+        self.permission_expiry.tick(&mut env, &mut self.barriers, peers)
     }
 
     /// Whether `period`, which is a setting of the cluster, has certainly passed since `at`. The time for which this

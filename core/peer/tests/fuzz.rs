@@ -10,7 +10,7 @@ use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
     ClockPeriod, ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, Revocations,
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
         MembersReply, OffsetCommit,
@@ -420,6 +420,12 @@ fn message() -> impl Strategy<Value = Message> {
                 raft_log_failed: a & 2 == 2,
                 full: a & 8 == 8,
                 leaderless: a & 16 == 16,
+                revocations: Revocations {
+                    last_logged: (b & 2 == 2).then_some(RaftIndex(offset)),
+                    last_acknowledged: (b & 4 == 4).then_some(RaftIndex(a)),
+                },
+                sent_at: Instant(a),
+                echo: Instant(b),
                 fault: (b & 1 == 1).then(|| b.to_string()),
             }),
             Kind::TraceParent => Message::TraceParent(TraceParent {

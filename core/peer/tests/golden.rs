@@ -9,7 +9,7 @@ use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
     ClockPeriod, ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, Revocations,
     follow::{Changes, Follow, FollowReply, TopicKey},
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
@@ -515,9 +515,12 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                 raft_log_failed: false,
                 full: true,
                 leaderless: false,
+                revocations: Revocations { last_logged: Some(RaftIndex(7)), last_acknowledged: None },
+                sent_at: Instant(8),
+                echo: Instant(9),
                 fault: Some("a".to_owned()),
             }),
-            "01000100010000000161".to_owned(),
+            format!("0100010001{}00{}{}010000000161", n(7), n(8), n(9)),
         ),
         (
             Message::TraceParent(TraceParent { range: load().range, index: 3, crc: 4, trace: 5, span: 6 }),

@@ -17,8 +17,8 @@ use std::time::Duration;
 use peer::Message;
 use peer::message::{DiskSpeed, Heartbeat};
 use storage::disk::{Completion, ErrorKind};
-use types::NodeId;
 use types::collections::SortedMap;
+use types::{Instant, NodeId};
 
 use self::speed::Speed;
 use self::volumes::Volumes;
@@ -193,7 +193,7 @@ impl Health {
     ) -> [Option<PeerEvent>; 2] {
         if matches!(event, PeerEvent::Up) {
             self.peers.entry(node).or_default().speed = None;
-            ctx.rt.out.extend(self.heartbeat_to(node));
+            ctx.rt.out.extend(self.heartbeat_to(node, ctx.rt.now));
         }
         let Some(peer) = self.peers.get_mut(&node) else { return [None, Some(event)] };
         let withdrawn = self.local.withdrawn;
@@ -232,10 +232,10 @@ impl Health {
         self.ticks += 1;
         self.volumes.tick();
         self.judge_speed(ctx);
-        let peer_hears_leader = self.peers.values().any(|peer| peer.is_up && !peer.heartbeat.leaderless);
-        ctx.tick_permission_expiry(peer_hears_leader);
+        let in_service = self.peers.iter().filter(|(_, peer)| peer.is_up);
+        let revocations = ctx.tick_permission_expiry(in_service.map(|(node, peer)| (*node, &peer.heartbeat)));
         ctx.rt.space.was_cluster_full = nodes::is_cluster_full(&ctx.rt, &ctx.meta);
-        let local = self.next_heartbeat(ctx);
+        let local = Heartbeat { revocations, ..self.next_heartbeat(ctx) };
         let ticks = self.ticks;
         if local.withdrawn != self.is_withdrawn() {
             let reason = local.fault.clone().filter(|_| local.withdrawn);
@@ -271,12 +271,14 @@ impl Health {
     }
 
     fn send_heartbeats(&self, ctx: &mut Context) {
-        ctx.rt.out.extend(self.connected().flat_map(|(to, _)| self.heartbeat_to(*to)));
+        let now = ctx.rt.now;
+        ctx.rt.out.extend(self.connected().flat_map(|(to, _)| self.heartbeat_to(*to, now)));
     }
 
-    fn heartbeat_to(&self, to: NodeId) -> impl Iterator<Item = Action> {
-        let messages =
-            [Some(Message::Heartbeat(self.local.clone())), self.speed.report().map(Message::DiskSpeed)];
+    fn heartbeat_to(&self, to: NodeId, sent_at: Instant) -> impl Iterator<Item = Action> {
+        let echo = self.peers.get(&to).map(|peer| peer.heartbeat.sent_at).unwrap_or_default();
+        let heartbeat = Heartbeat { sent_at, echo, ..self.local.clone() };
+        let messages = [Some(Message::Heartbeat(heartbeat)), self.speed.report().map(Message::DiskSpeed)];
         messages.into_iter().flatten().map(move |message| Action::Send { to, message })
     }
 

@@ -52,7 +52,7 @@ impl Applier<'_> {
         let mut outcome = None;
         if group == CLUSTER {
             let applied = self.meta.cluster_machine_mut().apply(self.supported, index, Some(&command));
-            self.on_cluster_entry_applied(origin, applied);
+            self.on_cluster_entry_applied(origin, &command, applied);
         } else if self.meta.machines().contains_key(&group) {
             let machine = self.meta.machine_mut(group);
             let audience = machine.state().audience_of(&command);
@@ -82,7 +82,7 @@ impl Applier<'_> {
             if let Some(applied) =
                 self.meta.cluster_machine_mut().apply_observed(self.supported, index, Some(&command))
             {
-                self.on_cluster_entry_applied(origin, applied);
+                self.on_cluster_entry_applied(origin, &command, applied);
             }
         } else {
             let state = self.meta.machine_mut(group);
@@ -111,13 +111,21 @@ impl Applier<'_> {
         }
     }
 
-    fn on_cluster_entry_applied(&mut self, origin: Option<Origin>, applied: Applied<cluster::Reply>) {
+    fn on_cluster_entry_applied(
+        &mut self,
+        origin: Option<Origin>,
+        command: &Bytes,
+        applied: Applied<cluster::Reply>,
+    ) {
         use cluster::Reply as R;
         #[cfg(any(test, feature = "test-hooks"))]
         {
             self.raft.history.applied_count += 1;
         }
-        let Applied { reply, unsupported_version, .. } = applied;
+        let Applied { reply, unsupported_version, is_replay } = applied;
+        if !is_replay && cluster::Command::may_revoke(command) {
+            self.raft.last_applied_revocation = self.meta.cluster().applied();
+        }
         // The reply comes first, because a password change revokes the session that waits for it.
         if let Some(Pending::Cluster(tag)) = self.proposals.take_pending(CLUSTER, origin) {
             let result = match &reply {
@@ -195,8 +203,9 @@ impl Applier<'_> {
     /// Resets the local replica's state machine to a snapshot, or to the empty state for `None`.
     pub(super) fn load_state(&mut self, group: VnodeId, state: Option<Bytes>) -> Result<(), RestoreError> {
         if group == CLUSTER {
+            let result = self.meta.cluster_machine_mut().restore(self.supported, state);
             self.on_cluster_state_replaced();
-            return self.meta.cluster_machine_mut().restore(self.supported, state);
+            return result;
         }
         let state_machine = self.meta.machine_mut(group);
         let before = state_machine.state().clone();
@@ -233,6 +242,7 @@ impl Applier<'_> {
 
     /// A snapshot may contain any change, and no events were emitted for the entries that it covers.
     fn on_cluster_state_replaced(&mut self) {
+        self.raft.last_applied_revocation = self.meta.cluster().applied();
         self.meta.mark_cluster_changed();
         if self.meta.is_cluster_recovered() {
             self.rt.report_metadata(InternalEvent::AccessChanged);
@@ -328,8 +338,9 @@ impl Applier<'_> {
     fn restore_observed(&mut self, group: VnodeId, index: RaftIndex, state: Bytes) {
         self.meta.on_observed(group, index);
         let result = if group == CLUSTER {
+            let result = self.meta.cluster_machine_mut().restore_observed(self.supported, state);
             self.on_cluster_state_replaced();
-            self.meta.cluster_machine_mut().restore_observed(self.supported, state)
+            result
         } else {
             let state_machine = self.meta.machine_mut(group);
             let before = state_machine.state().clone();

@@ -67,6 +67,8 @@ pub(crate) struct RaftGroups {
     without_quorum: SortedSet<VnodeId>,
     /// Ticks left of the current fast election.
     extra_ticks: u8,
+    /// The last applied entry or snapshot of the cluster Raft group that may have taken a permission away.
+    pub(super) last_applied_revocation: RaftIndex,
     #[cfg(any(test, feature = "test-hooks"))]
     pub(crate) history: super::leader_history::History,
 }
@@ -88,6 +90,7 @@ impl RaftGroups {
             once_ready: SortedMap::new(),
             without_quorum: SortedSet::new(),
             extra_ticks: 0,
+            last_applied_revocation: RaftIndex::ZERO,
             #[cfg(any(test, feature = "test-hooks"))]
             history: Default::default(),
         }

@@ -195,6 +195,30 @@ impl Command {
         }
     }
 
+    /// Whether an encoded command can take a permission from an open session. A grant can, by reserving a group, and
+    /// so can a setting, or a command that this build does not know.
+    #[must_use]
+    pub fn may_revoke(entry: &Bytes) -> bool {
+        let kind = Envelope::decode(entry).ok().and_then(|envelope| Kind::from_number(envelope.kind));
+        kind.is_none_or(|kind| {
+            matches!(
+                kind,
+                Kind::DeleteUser
+                    | Kind::ChangePassword
+                    | Kind::SetVerifiers
+                    | Kind::SetPermissions
+                    | Kind::SetRole
+                    | Kind::SetRoleAt
+                    | Kind::Grant
+                    | Kind::Revoke
+                    | Kind::AddRules
+                    | Kind::RemoveRules
+                    | Kind::DeclareSettings
+                    | Kind::Configure
+            )
+        })
+    }
+
     /// Decodes the command in an envelope that passed the version gate.
     pub(super) fn decode(Envelope { version, kind, body }: Envelope) -> Result<Self, Refusal> {
         let kind = Kind::from_number(kind).filter(|_| version >= Version::FIRST);

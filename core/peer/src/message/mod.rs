@@ -149,6 +149,11 @@ pub struct Heartbeat {
     pub full: bool,
     /// The sender hears from no leader of the cluster Raft group, or has no replica of it.
     pub leaderless: bool,
+    pub revocations: Revocations,
+    /// The sender's monotonic clock.
+    pub sent_at: Instant,
+    /// `sent_at` of the last heartbeat from the receiver, which bounds the age of this one.
+    pub echo: Instant,
     /// Names the sender's unusable data directories and their faults.
     pub fault: Option<String>,
 }
@@ -159,6 +164,16 @@ impl Heartbeat {
     fn is_valid(&self) -> bool {
         self.fault.as_ref().is_none_or(|fault| fault.len() <= Self::FAULT_BYTES_MAX)
     }
+}
+
+/// The entries of the cluster Raft group that may take a permission away or change its members. Only a member that
+/// hears no leader reports them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Revocations {
+    /// The sender is a voter, and its log has none beyond this index, committed or not.
+    pub last_logged: Option<RaftIndex>,
+    /// The sender knows from a majority of the voters that none beyond this index has been acknowledged.
+    pub last_acknowledged: Option<RaftIndex>,
 }
 
 /// How fast the sender's disks are. Follows each [`Heartbeat`].

@@ -36,6 +36,13 @@ impl Log {
         self.base.index.0 + self.entries.len() as u64
     }
 
+    /// The index of the last entry beyond `after` that matches. Entries that are no longer retained count as matches.
+    pub(crate) fn last_match_after(&self, after: u64, is_match: impl Fn(&Entry) -> bool) -> Option<u64> {
+        let mut later = self.entries.iter().rev().take_while(|entry| entry.index > after);
+        let base = self.base.index.0;
+        later.find(|entry| is_match(entry)).map(|entry| entry.index).or((base > after).then_some(base))
+    }
+
     /// Appends entries, first truncating any that they overlap.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
@@ -202,6 +209,16 @@ mod tests {
             log.entries(low, high, Some(max), GetEntriesContext::empty(false)).unwrap().len()
         };
         assert_eq!((read(1, 11, 35), read(1, 11, 3), read(4, 6, 1000), read(4, 4, 5)), (3, 1, 2, 0));
+    }
+
+    #[test]
+    fn last_match_may_be_a_compacted_entry() {
+        let mut log = log(6);
+        let is_odd = |entry: &Entry| entry.index % 2 == 1;
+        assert_eq!([0, 4, 5].map(|after| log.last_match_after(after, is_odd)), [Some(5), Some(5), None]);
+        save_snapshot(&mut log, 6);
+        log.compact(u64::MAX, 0);
+        assert_eq!([5, 6].map(|after| log.last_match_after(after, is_odd)), [Some(6), None]);
     }
 
     #[test]

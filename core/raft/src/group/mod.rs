@@ -28,10 +28,12 @@ mod recover;
 mod snapshot_transfer;
 mod snapshots;
 
+use bytes::Bytes;
 use types::collections::SortedMap;
 use types::{NodeId, RaftIndex, Term, limits, quorum};
 
-use crate::engine::{Engine, StateRole, eraftpb};
+use crate::engine::{Engine, StateRole, entry_from_engine, eraftpb};
+use crate::entry::{command_of, is_membership_entry};
 use crate::event::{Action, Entry, EntryId, Event, HardState, ProposalId, Refusal, Role, SnapshotMark};
 use crate::members::{Member, MemberRole, Members, ReplicaId};
 use election::Election;
@@ -259,6 +261,17 @@ impl Group {
     #[must_use]
     pub fn applied(&self) -> RaftIndex {
         self.applied.index
+    }
+
+    /// An index beyond which no entry, committed or not, changes the members or is a command that matches. Commands
+    /// up to `after` need not count.
+    #[must_use]
+    pub fn last_change(&self, after: RaftIndex, is_match: impl Fn(&Bytes) -> bool) -> RaftIndex {
+        let index = self.engine.store().last_match_after(after.min(self.applied.index).0, |entry| {
+            let data = entry_from_engine(entry).data;
+            is_membership_entry(&data) || command_of(&data).is_some_and(|command| is_match(&command))
+        });
+        self.members_since.max(index.map_or(RaftIndex::ZERO, RaftIndex))
     }
 
     /// The last durable snapshot.

@@ -2,7 +2,7 @@
 
 use super::admin_order::{is_update, lag};
 use super::explain::explain_node;
-use super::regressions::SECOND;
+use super::regressions::{SECOND, drain};
 use super::skip::{consume, list};
 use super::*;
 use crate::api::kafka::{Exchange, fetch as reads};
@@ -97,6 +97,7 @@ fn sessions_resume_as_soon_as_their_node_has_caught_up() {
         renewed_at(node) == renewed_at(leader)
     });
     assert!(has_caught_up);
+    cluster.advance(SECOND / 2);
     assert!(!cluster.nodes[node].node.ctx.have_permissions_expired());
 }
 
@@ -194,6 +195,88 @@ fn halt_revives_no_expired_permissions() {
     cluster.reconnect(2);
     cluster.advance(5 * SECOND);
     assert!(!serves_sessions(&mut cluster, 2));
+}
+
+fn delete_user() -> wire::Request {
+    wire::Request::DeleteUser { username: name("ann") }
+}
+
+#[test]
+fn halt_stops_only_the_node_that_missed_a_revocation() {
+    // Of four nodes, one is not a member.
+    for (count, revokes) in [(3, true), (3, false), (4, true), (4, false)] {
+        let mut cluster = Cluster::with_nodes(count);
+        cluster.advance(SECOND);
+        let leader = cluster.leader(CLUSTER).unwrap();
+        let others = (0..count).filter(|node| *node != leader);
+        let stale =
+            others.min_by_key(|node| cluster.nodes[*node].node.ctx.raft.hosts_group(CLUSTER)).unwrap();
+        lag(&mut cluster, stale);
+        if revokes {
+            assert_eq!(cluster.call(leader, delete_user()), Reply::DONE);
+        }
+        // It also misses a renewal of the lease, which is harmless.
+        cluster.advance(6 * SECOND);
+        cluster.hold(|_, _, message| is_update(message));
+        cluster.advance(25 * SECOND);
+        assert_eq!(serves_sessions(&mut cluster, stale), !revokes, "{count} nodes");
+        assert_keeps_serving(&mut cluster, leader, 10);
+    }
+}
+
+#[test]
+fn revocation_that_a_lost_leader_may_have_committed_counts() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.advance(SECOND);
+    let leader = cluster.leader(CLUSTER).unwrap();
+    let witness = (leader + 1) % 3;
+    let stale = (leader + 2) % 3;
+    cluster.hold(move |_, to, message| to != witness && is_update(message));
+    cluster.nodes[leader].send(delete_user());
+    cluster.deliver_all();
+    cluster.hold(|_, _, message| is_update(message));
+    cluster.isolate(leader);
+    cluster.advance(31 * SECOND);
+    assert!(!serves_sessions(&mut cluster, witness));
+    assert!(!serves_sessions(&mut cluster, stale));
+}
+
+#[test]
+fn voter_that_missed_a_change_of_the_voters_does_not_count_the_old_ones() {
+    let (mut cluster, nodes) = with_five_voters(5);
+    // The group would wait for one of the three voters that remain.
+    let stale = nodes[3];
+    lag(&mut cluster, stale);
+    cluster.nodes[stale].node.ctx.rt.config.permissions_age_max = 600 * SECOND;
+    drain(&mut cluster, nodes[0], nodes[4]);
+    cluster.wait_until("the group shrinks", |cluster| cluster.voters(CLUSTER) < 5);
+    cluster.hold(|_, _, message| is_update(message));
+    cluster.advance(10 * SECOND);
+    let ctx = &mut cluster.nodes[stale].node.ctx;
+    ctx.rt.config.permissions_age_max = ctx.barriers.cluster_metadata_age(ctx.rt.now) + 2 * SECOND;
+    cluster.advance(5 * SECOND);
+    assert!(!serves_sessions(&mut cluster, stale));
+}
+
+#[test]
+fn heartbeats_of_unknown_age_postpone_nothing() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.advance(SECOND);
+    cluster.hold(|from, _, message| {
+        is_update(message) || from == 2 && matches!(message, peer::Message::Heartbeat(_))
+    });
+    cluster.advance(31 * SECOND);
+    assert_eq!([0, 1, 2].map(|node| serves_sessions(&mut cluster, node)), [true, true, false]);
+}
+
+#[test]
+fn renewal_confirms_nothing_however_new_a_slow_clock_makes_it_look() {
+    let mut cluster = Cluster::with_nodes(3);
+    let node = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    cluster.nodes[node].wall.0 -= 3_600_000;
+    cluster.hold(move |_, to, message| to == node && matches!(message, peer::Message::ReadIndexReply(_)));
+    cluster.advance(31 * SECOND);
+    assert!(!serves_sessions(&mut cluster, node));
 }
 
 #[test]
