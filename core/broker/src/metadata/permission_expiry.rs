@@ -1,7 +1,7 @@
 //! Decides how long open sessions may rely on the local users and grants.
 //!
 //! They expire `Config::permissions_age_max` after their last confirmation by a read barrier. A cluster Raft group
-//! without a leader passes no barrier, for example while all its volumes are full. Heartbeats then take its place:
+//! without a leader passes no barrier. Heartbeats then take its place:
 //!
 //! 1. Each voter reports the last entry of its log that may take a permission away, or that changes the members.
 //! 2. An acknowledged entry is in the log of a majority. So a member that has applied what a majority of its voters
