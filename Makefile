@@ -27,7 +27,7 @@ make mutants        Show that the simulator detects each bug in sim/mutants: ONL
 make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n
 make drill-config   Roll out a good setting and several bad ones under load: SEED=n
-make drill-upgrade  Upgrade, roll back and finalize under load: SEED=n
+make drill-upgrade  Upgrade, roll back and finalize under load: FROM=commit SEED=n
 make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n
 make drill-kafka    Run Kafka's verifiable clients on five nodes through faults: SEED=n DRILL_SECONDS=n
 make drill-restore  Back up to S3 under load, and restore to one node and five (needs minio): DRILL_SECONDS=n

@@ -19,6 +19,9 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
+        with:
+          # The upgrade drill builds the previous release.
+          fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       - name: Install MinIO, for the restore and tier drills, and mdBook
         run: |

@@ -18,7 +18,7 @@ fn nothing_acknowledged_is_lost_under_configuration_changes() {
 }
 
 #[test]
-#[ignore = "needs netns"]
+#[ignore = "needs netns, python"]
 fn nothing_acknowledged_is_lost_under_an_upgrade() {
     upgrade::run(DrillConfig::from_env());
 }

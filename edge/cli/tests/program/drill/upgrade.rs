@@ -1,9 +1,11 @@
-//! The upgrade drill: from this build to the canary, back and forward again. It then finalizes, raises the format,
-//! and expects a rollback to be refused.
+//! The upgrade drill: from the previous release to this build, back and forward again, with native and Kafka clients.
+//! It repeats that from this build to the canary, finalizes, raises the format, and expects a rollback to be refused.
 //!
-//! `make drill-upgrade` builds the other binary. The `canary` feature adds a machine version, a
+//! `make drill-upgrade` builds the other binaries. The `canary` feature adds a machine version, a
 //! command, a cluster flag and an on-disk format.
 
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -11,7 +13,8 @@ use serde_json::Value;
 use super::load::Load;
 use super::rig::{Rig, Volumes, assert_available_during};
 use super::{DrillConfig, Random, metadata};
-use crate::process::wait_for;
+use crate::kafka_clients::install::python;
+use crate::process::{Fixture, wait_for};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
 const CAP: &str = "MALACHI_RA_MACHINE_VERSION";
@@ -23,10 +26,37 @@ pub(crate) fn run(config: DrillConfig) {
     let new = std::env::var("DRILL_NEW_BINARY").expect("run `make drill-upgrade`");
     let mut order = [0, 1, 2];
     Random::new(config.seed).shuffle(&mut order);
-    let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| fixture.binary = Some(CURRENT.to_owned()));
+    let old = std::env::var("DRILL_OLD_BINARY").expect("run `make drill-upgrade`");
+    let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| {
+        fixture.binary = Some(old.clone());
+        let address = kafka_address(fixture);
+        fixture.env.push(("MALACHI_KAFKA_PORT".to_owned(), "9092".to_owned()));
+        fixture.env.push(("MALACHI_KAFKA_ADVERTISED_ADDRESS".to_owned(), address));
+    });
     let load = rig.load();
+    let mut kafka = KafkaClients::start(&rig);
+    upgrade_from_previous(&mut rig, &load, &mut kafka, order, &old);
+    kafka.check("finish");
+    drop(kafka);
     upgrade_to_canary(&mut rig, &load, order, &new);
     rig.finish(load, "Upgrade", config);
+}
+
+fn upgrade_from_previous(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, order: [usize; 3], old: &str) {
+    let original_formats = formats(rig);
+    let version = status(rig)["machine_version"].as_u64().unwrap();
+    kafka.check("progress");
+    for binary in [CURRENT, old, CURRENT] {
+        for index in order {
+            roll(rig, load, &[index], binary);
+            kafka.check("progress");
+        }
+        // The nodes are compared at one index of their logs, which each transaction moves.
+        kafka.check("pause");
+        assert_eq!(status(rig)["machine_version"], version);
+        assert_eq!(formats(rig), original_formats);
+        metadata::assert_equal(&rig.nodes);
+    }
 }
 
 fn upgrade_to_canary(rig: &mut Rig, load: &Load, order: [usize; 3], new: &str) {
@@ -133,4 +163,37 @@ fn assert_rollback_is_free(rig: &Rig, version: u64, original_formats: &[String])
     assert!(status["machine_version"] == version && status["rollback_free"] == true, "{status}");
     assert_eq!(formats(rig), original_formats);
     metadata::assert_equal(&rig.nodes);
+}
+
+fn kafka_address(fixture: &Fixture) -> String {
+    format!("[{}]:9092", fixture.host)
+}
+
+/// Runs `kafka_clients/upgrade.py` until it is dropped.
+struct KafkaClients(Child);
+
+impl KafkaClients {
+    fn start(rig: &Rig) -> Self {
+        for topic in ["input", "output"] {
+            rig.cli(0, &format!("topic create {topic} --partitions 1")).unwrap();
+        }
+        let bootstrap = rig.nodes.each_ref().map(|node| kafka_address(&node.fixture)).join(",");
+        let mut command = python();
+        command.args(["-B", "tests/program/kafka_clients/upgrade.py", &bootstrap]);
+        Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
+    }
+
+    #[track_caller]
+    fn check(&mut self, name: &str) {
+        writeln!(self.0.stdin.as_mut().unwrap(), "{name}").expect("the Kafka clients have not failed");
+        let mut reply = String::new();
+        BufReader::new(self.0.stdout.as_mut().unwrap()).read_line(&mut reply).unwrap();
+        assert_eq!(reply, "ok\n", "the Kafka clients' check {name:?} failed");
+    }
+}
+
+impl Drop for KafkaClients {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
 }
