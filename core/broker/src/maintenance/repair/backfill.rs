@@ -98,6 +98,11 @@ impl Backfill {
         self.to
     }
 
+    /// Sends nothing more. The backfill ends with the last reply in flight.
+    pub(super) fn cancel(&mut self) {
+        self.failure = Some(BackfillResult::TargetFailed);
+    }
+
     /// `None` if no replication throttle may apply.
     fn transfer(&self) -> Option<Transfer> {
         self.obeys_throttles.then_some(Transfer { range: self.segment.range, from: self.from, to: self.to })

@@ -9,6 +9,7 @@
 //! - A replica that is or may be complete leaves only when all remaining ones are verified and meet the
 //!   segment's [`Redundancy`].
 //! - An incomplete replica leaves only when a verified, complete one remains.
+//! - A job ends with the term that it began in. It could commit nothing, and would disturb the next leader's.
 //!
 //! If a batch is intact nowhere, `with_gaps` counts a replica that has all the others as complete.
 
@@ -151,6 +152,16 @@ impl RepairJob {
         self.conditions.get(&node) == Some(&condition)
     }
 
+    fn has_term_ended(&self, ctx: &Context) -> bool {
+        ctx.raft.topic_leadership(&ctx.meta, self.segment.range.topic) != self.leadership
+    }
+
+    /// Whether the term has ended, the replica set has changed, or the segment was deleted.
+    fn is_superseded(&self, ctx: &Context) -> bool {
+        self.has_term_ended(ctx)
+            || ctx.meta.segment(self.segment).map(|entry| &entry.replicas) != Some(&self.replicas)
+    }
+
     fn complete_count(&self) -> usize {
         self.conditions.values().filter(|condition| **condition == Condition::Complete).count()
     }
@@ -166,13 +177,14 @@ impl RepairJob {
         !self.targets.is_empty()
     }
 
-    /// Probes the replicas. Returns `None` unless the segment is sealed and should have some.
+    /// Probes the replicas. Returns `None` unless the segment is sealed, should have some, and is led here.
     pub(super) fn start(
         ctx: &mut Context,
         segment: SegmentId,
         planned_move: Option<Move>,
         under_replicated_since: Option<Instant>,
     ) -> Option<Self> {
+        let leadership = ctx.raft.topic_leadership(&ctx.meta, segment.range.topic)?;
         let entry = ctx.meta.segment(segment).filter(|entry| needs_replicas(ctx, segment, entry))?;
         let expected = SealedExtent { base: entry.start, end: entry.end()?, bytes: entry.sealed_bytes() };
         let replicas = entry.replicas.clone();
@@ -190,7 +202,7 @@ impl RepairJob {
             segment,
             started_at: ctx.rt.now,
             under_replicated_since,
-            leadership: ctx.raft.topic_leadership(&ctx.meta, segment.range.topic),
+            leadership: Some(leadership),
             expected,
             awaiting: replicas.iter().copied().chain(others).collect(),
             replicas,
@@ -233,6 +245,7 @@ impl RepairJob {
         {
             self.target_error = Some(reply.clone());
         }
+        let has_term_ended = self.has_term_ended(ctx);
         let reply = match step {
             RepairStep::Probe => return self.on_probed(ctx, limits, source.expect_node(), reply),
             RepairStep::Verify => return self.on_verified(ctx, limits, source.expect_node(), &reply),
@@ -253,6 +266,9 @@ impl RepairJob {
             }
             RepairStep::Backfill(step) => {
                 let backfill = self.backfill.as_mut().expect("a backfill outlives its requests");
+                if has_term_ended {
+                    backfill.cancel();
+                }
                 match backfill.on_reply(ctx, Some(&mut limits.reads), step, reply) {
                     None => return Progress::Waiting,
                     Some(BackfillResult::Complete(status)) => RepairReply::Status(status),
@@ -264,7 +280,7 @@ impl RepairJob {
         };
         self.backfill = None;
         // The nodes remove the replicas of a deleted segment. That is no failure, and must not be repaired.
-        if ctx.meta.segment(self.segment).is_none() {
+        if ctx.meta.segment(self.segment).is_none() || has_term_ended {
             return Progress::Unresolved;
         }
         if !self.replicas.is_empty() && ctx.meta.segment(self.segment).is_some_and(Segment::is_evicted) {
@@ -327,8 +343,7 @@ impl RepairJob {
 
     /// Repairs the next target, or chooses the new replica set if none is left.
     fn repair_next_replica(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
-        // The replica set changed concurrently, or the segment was deleted.
-        if ctx.meta.segment(self.segment).map(|entry| &entry.replicas) != Some(&self.replicas) {
+        if self.is_superseded(ctx) {
             return Progress::Unresolved;
         }
         let Some(target) = self.targets.pop_front() else { return self.choose_replica_set(ctx, limits) };
@@ -637,6 +652,10 @@ impl RepairJob {
         node: NodeId,
         reply: &ReplicaResponse,
     ) -> Progress {
+        if self.has_term_ended(ctx) {
+            self.awaiting.remove(&node);
+            return if self.awaiting.is_empty() { Progress::Unresolved } else { Progress::Waiting };
+        }
         let segment = self.segment;
         let length = self.expected.end.since(self.expected.base);
         match reply {

@@ -4,6 +4,7 @@ use peer::Message;
 use peer::message::replica::{self, ReplicaRequest};
 use types::SegmentId;
 
+use super::races::make_leader;
 use super::repair::node_index;
 use super::*;
 use crate::api::repair_log::{Failure, RepairLogEvent};
@@ -68,6 +69,43 @@ fn repair_of_a_deleted_segment_ends_without_a_failure_or_a_new_replica() {
     cluster.release();
     cluster.advance(Duration::from_secs(1));
     assert_eq!((setbacks(&cluster, leader), cluster.extent(slow, segment)), (Vec::new(), None));
+}
+
+/// Makes `successor` the leader, keeps it from copying, and waits until the job of `leader` has ended.
+fn depose(cluster: &mut Cluster, leader: usize, successor: usize) {
+    pause_reads(cluster, successor, Duration::from_secs(10));
+    make_leader(cluster, FIRST_VNODE, successor);
+    if !cluster.held.is_empty() {
+        cluster.release();
+    }
+    cluster.wait_until("the job ends", |cluster| {
+        cluster.nodes[leader].node.maintenance.repair().repairing() == 0
+    });
+}
+
+fn pause_reads(cluster: &mut Cluster, node: usize, pause: Duration) {
+    let node = &mut cluster.nodes[node];
+    node.node.maintenance.repair_mut().pause_reads(node.now, pause);
+}
+
+#[test]
+fn former_leader_begins_no_copy() {
+    let (mut cluster, segment, leader, slow) = with_held_repair();
+    depose(&mut cluster, leader, slow);
+    assert!(cluster.extent(slow, segment).is_none_or(|extent| extent.end == types::Offset(0)));
+    cluster.wait_until("the replica is repaired", |cluster| cluster.is_fully_replicated(slow, "t", 3));
+    assert!(setbacks(&cluster, leader).is_empty());
+}
+
+#[test]
+fn former_leader_abandons_its_copy_without_a_failure() {
+    let (mut cluster, segment, leader, slow) = with_held_repair();
+    pause_reads(&mut cluster, leader, Duration::from_secs(1));
+    cluster.release();
+    cluster.wait_until("the copy begins", |cluster| cluster.extent(slow, segment).is_some());
+    depose(&mut cluster, leader, slow);
+    assert_eq!(cluster.extent(slow, segment).unwrap().end, types::Offset(0));
+    assert!(setbacks(&cluster, leader).is_empty());
 }
 
 #[test]

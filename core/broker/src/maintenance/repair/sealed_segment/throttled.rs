@@ -33,8 +33,7 @@ impl RepairJob {
     pub(in crate::maintenance::repair) fn is_outdated(&self, ctx: &Context) -> bool {
         let range = self.segment.range;
         let is_lost = |node: &NodeId| self.is(*node, Condition::Complete) && !ctx.rt.liveness.is_up(*node);
-        ctx.meta.segment(self.segment).map(|entry| &entry.replicas) != Some(&self.replicas)
-            || ctx.raft.topic_leadership(&ctx.meta, range.topic) != self.leadership
+        self.is_superseded(ctx)
             || assignments::of(&ctx.meta, range).map(|assignment| &assignment.replicas)
                 != self.assigned.as_ref()
             || self.replicas.iter().any(is_lost)

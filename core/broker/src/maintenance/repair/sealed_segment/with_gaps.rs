@@ -99,7 +99,7 @@ impl RepairJob {
         source: Source,
         reply: ReplicaResponse,
     ) -> Progress {
-        if ctx.meta.segment(self.segment).map(|entry| &entry.replicas) != Some(&self.replicas) {
+        if self.is_superseded(ctx) {
             return Progress::Unresolved;
         }
         self.target_error = super::is_error(&reply).then(|| reply.clone());
