@@ -379,6 +379,8 @@ impl RepairJob {
         let (node, request) = match action {
             RepairAction::Fence { node, epoch } => (node, Request::Fence { segment, epoch }),
             RepairAction::Create { node, epoch } => {
+                // That the replica was missing explains no later failure.
+                self.target_error = None;
                 (node, create_replica_request(&ctx.meta, segment, epoch, true))
             }
             RepairAction::Remove { node } => (node, Request::Delete { segment }),

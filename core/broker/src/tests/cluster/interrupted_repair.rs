@@ -109,6 +109,19 @@ fn former_leader_abandons_its_copy_without_a_failure() {
 }
 
 #[test]
+fn failure_is_not_blamed_on_the_absence_that_began_the_repair() {
+    let (mut cluster, _, leader, _) = with_held_repair();
+    for error in [replica::Error::NoSuchSegment, replica::Error::OutOfSync { end: types::Offset(0) }] {
+        let Some((_, Action::SendRequest { to, rpc, .. })) = cluster.held.pop() else { unreachable!() };
+        let message = Message::ReplicaReply(replica::Reply::Failed(error));
+        cluster.in_flight.push_back((leader, to, PeerEvent::Response { rpc, message }));
+        cluster.deliver_all();
+    }
+    let events = setbacks(&cluster, leader);
+    assert!(matches!(events[..], [RepairLogEvent::RepairFailed { error: None, .. }]), "{events:?}");
+}
+
+#[test]
 fn error_from_the_target_is_a_failure_and_is_named() {
     let (mut cluster, segment, leader, slow) = with_held_repair();
     let Some((_, Action::SendRequest { to, rpc, .. })) = cluster.held.pop() else { unreachable!() };
