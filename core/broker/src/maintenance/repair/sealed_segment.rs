@@ -713,8 +713,10 @@ impl RepairJob {
         let strays = self.strays.iter().filter(|node| {
             suffices || self.gap_copy.as_ref().is_some_and(|copy| !copy.needed.contains(node))
         });
+        // A later leader may have put them back in the set. If not, it deletes them as strays.
+        let may_delete = !self.has_term_ended(ctx);
         for node in before.iter().chain(strays).filter(|node| !set.contains(node)) {
-            if !ask_if_witness(ctx, segment, *node) {
+            if may_delete && !ask_if_witness(ctx, segment, *node) {
                 ctx.request_replica(*node, RepairIo::Drop(segment), Request::Delete { segment });
             }
         }
