@@ -6,22 +6,32 @@
 //!
 //! - `Inspect` and `Fence` register the sender as an observer. Repair sends one of them before it decides
 //!   anything.
-//! - `Fence` and `Verify` unregister all other nodes, because the sender may now rely on the replica.
-//! - `Delete` succeeds only for a registered observer.
+//! - `Fence` and `Verify` make the observations of all other nodes stale, because the sender may now rely on
+//!   the replica.
+//! - `Delete` succeeds only for an observer that is current.
+//! - A stale observation stays so until its node fences, or has had a deletion refused. Listings inspect too,
+//!   and must not validate a deletion that their node decided on earlier.
 //!
-//! Losing this state, even by a restart, is safe: the deletion is refused and then retried after a new
-//! inspection.
+//! If this state is lost, as by a restart, the deletion is refused and then retried after a new inspection.
 
 use storage::store::Request;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::SortedMap;
 use types::{NodeId, SegmentId, limits};
 
-/// The nodes that have an up-to-date observation of each local replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Observation {
+    Current,
+    Stale,
+}
+
+type Observers = SortedMap<NodeId, Observation>;
+
+/// The nodes that have observed each local replica.
 #[derive(Debug, Default)]
 pub(super) struct DeletePrecondition {
-    recent: SortedMap<SegmentId, SortedSet<NodeId>>,
+    recent: SortedMap<SegmentId, Observers>,
     /// The older generation, dropped the next time `recent` fills up.
-    previous: SortedMap<SegmentId, SortedSet<NodeId>>,
+    previous: SortedMap<SegmentId, Observers>,
 }
 
 impl DeletePrecondition {
@@ -29,10 +39,21 @@ impl DeletePrecondition {
     /// refused.
     pub(super) fn check(&mut self, node: NodeId, request: &Request) -> bool {
         match request {
-            Request::Inspect { segment } => self.observers(*segment).extend([node]),
-            Request::Fence { segment, .. } => *self.observers(*segment) = SortedSet::from([node]),
-            Request::Verify { segment } => self.observers(*segment).retain(|other| *other == node),
-            Request::Delete { segment } => return self.observers(*segment).contains(&node),
+            Request::Inspect { segment } => {
+                self.observers(*segment).entry(node).or_insert(Observation::Current);
+            }
+            Request::Fence { segment, .. } => {
+                self.invalidate_others(*segment, node);
+                self.observers(*segment).insert(node, Observation::Current);
+            }
+            Request::Verify { segment } => self.invalidate_others(*segment, node),
+            Request::Delete { segment } => {
+                let observers = self.observers(*segment);
+                if observers.get(&node) != Some(&Observation::Current) {
+                    observers.remove(&node);
+                    return false;
+                }
+            }
             Request::Create { .. }
             | Request::Append { .. }
             | Request::Read { .. }
@@ -45,10 +66,65 @@ impl DeletePrecondition {
         true
     }
 
-    fn observers(&mut self, segment: SegmentId) -> &mut SortedSet<NodeId> {
+    fn invalidate_others(&mut self, segment: SegmentId, node: NodeId) {
+        for (_, observation) in self.observers(segment).iter_mut().filter(|(other, _)| **other != node) {
+            *observation = Observation::Stale;
+        }
+    }
+
+    fn observers(&mut self, segment: SegmentId) -> &mut Observers {
         if self.recent.len() >= limits::DELETE_PRECONDITIONS_MAX / 2 {
             self.previous = std::mem::take(&mut self.recent);
         }
         self.recent.entry(segment).or_insert_with(|| self.previous.remove(&segment).unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Epoch, RangeId, RangeSeq, SegmentSeq, TopicId};
+
+    use super::*;
+
+    const FORMER_LEADER: NodeId = NodeId(1);
+    const LEADER: NodeId = NodeId(2);
+
+    /// Returns an inspection, a fence, a verification and a deletion of one replica.
+    fn requests() -> [Request; 4] {
+        let range = RangeId { topic: TopicId(1), seq: RangeSeq(0) };
+        let segment = SegmentId { range, seq: SegmentSeq(0) };
+        [
+            Request::Inspect { segment },
+            Request::Fence { segment, epoch: Epoch(2) },
+            Request::Verify { segment },
+            Request::Delete { segment },
+        ]
+    }
+
+    #[test]
+    fn later_inspection_does_not_validate_a_stale_deletion() {
+        let [inspect, fence, verify, delete] = requests();
+        for reliance in [fence, verify] {
+            let mut precondition = DeletePrecondition::default();
+            precondition.check(FORMER_LEADER, &inspect);
+            precondition.check(LEADER, &reliance);
+            precondition.check(FORMER_LEADER, &inspect);
+            assert!(!precondition.check(FORMER_LEADER, &delete));
+            assert!(!precondition.check(FORMER_LEADER, &delete));
+
+            precondition.check(FORMER_LEADER, &inspect);
+            assert!(precondition.check(FORMER_LEADER, &delete));
+        }
+    }
+
+    #[test]
+    fn fence_renews_a_stale_observation() {
+        let [inspect, fence, verify, delete] = requests();
+        let mut precondition = DeletePrecondition::default();
+        precondition.check(LEADER, &inspect);
+        precondition.check(FORMER_LEADER, &verify);
+        precondition.check(LEADER, &fence);
+        precondition.check(LEADER, &verify);
+        assert!(precondition.check(LEADER, &delete));
     }
 }
