@@ -28,7 +28,8 @@ pub(super) struct Pipe {
     taken: Option<(Records, Instant)>,
     /// How long the reader needed for the chunk before that.
     pace: Duration,
-    has_unread: bool,
+    /// The chunk that was still in the pipe at the last look.
+    unread: Option<Records>,
     /// How many records count as processed, and the last of them.
     processed: (u64, Option<RecordId>),
     /// The first of them in each range, with its topic.
@@ -49,7 +50,7 @@ impl Pipe {
 
     /// Whether [`deliver`](Self::deliver) was cancelled before the reader had taken its records.
     pub(super) fn has_unread(&self) -> bool {
-        self.has_unread
+        self.unread.is_some()
     }
 
     /// Waits until the reader has taken `records`, whose printing began at `started`, and commits the chunk before.
@@ -59,15 +60,23 @@ impl Pipe {
         started: Instant,
         consumer: &StreamConsumer,
     ) -> io::Result<()> {
-        self.has_unread = true;
-        while rustix::io::ioctl_fionread(io::stdout())? > 0 {
+        self.unread = Some(records);
+        while !self.poll_taken(consumer)? {
             // Nothing signals that a pipe is empty, and the runtime's timers are too coarse for a fast reader.
             match (started.elapsed() / 8).min(CHUNK_TIME) {
                 pause if pause < Duration::from_millis(1) => std::thread::sleep(pause),
                 pause => tokio::time::sleep(pause).await,
             }
         }
-        self.has_unread = false;
+        Ok(())
+    }
+
+    /// Returns whether the reader has emptied the pipe. If that is new, commits the chunk before the last.
+    pub(super) fn poll_taken(&mut self, consumer: &StreamConsumer) -> io::Result<bool> {
+        if rustix::io::ioctl_fionread(io::stdout())? > 0 {
+            return Ok(false);
+        }
+        let Some(records) = self.unread.take() else { return Ok(true) };
         let is_full = records.len() >= self.chunk_records as usize;
         if let Some((before, taken_at)) = self.taken.replace((records, Instant::now())) {
             drop(consumer.commit_through(&before));
@@ -77,7 +86,7 @@ impl Pipe {
             let limit = self.chunk_records << u32::from(is_full);
             self.chunk_records = u32::try_from(fitting).unwrap_or(u32::MAX).clamp(1, limit);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Waits until the reader would have failed on its last chunk by now. Cancel safe.

@@ -198,6 +198,10 @@ impl<'a> Reading<'a> {
     pub(super) async fn consume(mut self, builder: StreamConsumerBuilder) -> anyhow::Result<ExitCode> {
         let mut consumer = builder.open().await?;
         let mut outcome = until_stopped(self.print_events(&mut consumer)).await;
+        if let (Some(pipe), Ok(Outcome::Stopped)) = (&mut self.pipe, &outcome) {
+            // The signal can fall between the reader's last read and the next poll.
+            outcome = pipe.poll_taken(&consumer).map(|_| Outcome::Stopped).map_err(Into::into);
+        }
         // After an error, the last records may not have been printed.
         if self.args.group.is_some() && !self.has_unprinted && self.is_all_processed(&outcome).await {
             match consumer.commit().await {
