@@ -424,10 +424,11 @@ fn follower_goes_on_with_the_new_leaders_while_a_broker_is_silent() {
         }
         wait_for("the copies", || regions.values("t").matches(value).count() == 3);
     };
-    let follower = regions.follow("");
+    let _follower = regions.follow("");
     produce_and_wait("before");
     brokers[2].as_ref().unwrap().signal("-STOP");
-    follower.wait_for_warning("retrying");
+    // The follower need not warn: if its next poll comes after the failover, it never calls that broker.
+    brokers[0].as_ref().unwrap().wait_for_output("status=\"down\"");
     produce_and_wait("after");
     assert_eq!(regions.describe("t")["mirror"].get("stopped"), Some(&Value::Null));
 }
