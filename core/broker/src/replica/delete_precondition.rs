@@ -13,6 +13,7 @@
 //!   and must not validate a deletion that their node decided on earlier.
 //!
 //! If this state is lost, as by a restart, the deletion is refused and then retried after a new inspection.
+//! A listing does validate it in that case, so repair also deletes nothing once its term has ended.
 
 use storage::store::Request;
 use types::collections::SortedMap;
