@@ -20,8 +20,10 @@ impl Version {
     /// The version of an empty state. It must never change, because existing logs are replayed from there.
     /// Lower numbers belong to formats that no build reads any longer.
     pub const FIRST: Self = Self(4);
+    /// Adds share groups: their rows, their commands and their settings.
+    pub const SHARE_GROUPS: Self = Self(5);
     /// The highest version this build supports.
-    pub const BUILD: Self = Self::FIRST;
+    pub const BUILD: Self = Self::SHARE_GROUPS;
 }
 
 /// A command as stored in the Raft log.

@@ -95,6 +95,8 @@ pub const ROUTES_MAX: usize = 1024;
 pub const GROUPS_PER_TOPIC_MAX: usize = 65_536;
 /// Encoded positions at which a topic admits no new group.
 pub const POSITION_BYTES_PER_TOPIC_MAX: usize = RAFT_COMMAND_BYTES_MAX / 2;
+/// Offsets that a topic's share groups have locked and not finished. Their users share this limit.
+pub const UNFINISHED_OFFSETS_PER_TOPIC_MAX: usize = 1 << 18;
 /// Ranges whose progress one node tracks, summed over its consumer groups. Further groups are `unknown`.
 pub const LAG_TRACKED_RANGES_MAX: usize = 1 << 18;
 /// Maximum number of consumer groups that one node reports by name in its lag metrics.

@@ -191,6 +191,9 @@ impl Command {
     pub fn version(&self) -> Version {
         match self {
             Self::Noop { version } => *version,
+            Self::Configure { changes, .. } if types::settings::changes_need_share_groups(changes) => {
+                Version::SHARE_GROUPS
+            }
             _ => Version::FIRST,
         }
     }

@@ -13,11 +13,14 @@ use types::settings::{self, Changes};
 use types::{GroupName, Incarnation, NodeId, limits};
 
 use super::{Cluster, PolicyName, Refusal, Reply};
+use crate::machine::Version;
 
 /// Limit on one encoded declaration.
 const BYTES_MAX: usize = 128 * 1024;
 /// Limit on the encoded names and settings of all groups.
 const GROUPS_BYTES_MAX: usize = 512 * 1024;
+/// Limit on the groups that have settings, from [`Version::SHARE_GROUPS`] on.
+const GROUPS_MAX: usize = 10_000;
 
 /// Whose settings a [`Command::Configure`](super::Command::Configure) changes. A topic's are in its vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -127,7 +130,12 @@ impl Cluster {
         if changes.values().all(Option::is_none) {
             return true;
         }
-        let mut own = self.settings.groups.get(group).cloned().unwrap_or_default();
+        let groups = &self.settings.groups;
+        if self.version >= Version::SHARE_GROUPS && groups.len() >= GROUPS_MAX && !groups.contains_key(group)
+        {
+            return false;
+        }
+        let mut own = groups.get(group).cloned().unwrap_or_default();
         own.merge(changes.clone());
         let others = self.settings.groups.iter().filter(|(name, _)| *name != group);
         let other_bytes: usize = others.map(|(name, values)| name.encoded_len() + values.encoded_len()).sum();
@@ -147,6 +155,7 @@ impl Cluster {
                 configure_entry(&mut self.settings.brokers, node, settings::Scope::Broker, changes)
             }
             Scope::Group(group) => {
+                let changes = self.without_unused_user(group, changes);
                 if !self.can_configure_group(group, &changes) {
                     return Err(Refusal::InvalidSettings);
                 }
@@ -157,6 +166,16 @@ impl Cluster {
                 Ok(Reply::SettingsChanged)
             }
         }
+    }
+
+    /// A group that is left without a dead-letter topic forgets who configured it.
+    fn without_unused_user(&self, group: &GroupName, mut changes: Changes) -> Changes {
+        let stored = || self.settings.groups.get(group)?.get(settings::DEAD_LETTER_TOPIC);
+        let topic = changes.get(settings::DEAD_LETTER_TOPIC).map_or_else(stored, Option::as_deref);
+        if topic.is_none_or(str::is_empty) {
+            changes.insert(settings::DEAD_LETTER_USER.to_owned(), None);
+        }
+        changes
     }
 
     #[must_use]

@@ -2,11 +2,12 @@
 
 use super::{
     COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS, Changes,
-    Layers, MIN_DOMAINS, REPLICAS, RETENTION_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, Scope,
+    Layers, MIN_DOMAINS, REPLICAS, RETENTION_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES,
+    SHARE_DELIVERY_LIMIT, SHARE_HEARTBEAT_MS, SHARE_LOCK_MS, SHARE_LOCKS, SHARE_SESSION_MS, Scope,
 };
 
 /// The first of each pair must not exceed the second.
-const ORDERED: [[&str; 2]; 11] = [
+const ORDERED: [[&str; 2]; 22] = [
     [RETENTION_BYTES, RETENTION_RANGE_BYTES],
     [RETENTION_BYTES, RETENTION_TOPIC_BYTES],
     [MIN_DOMAINS, REPLICAS],
@@ -18,6 +19,17 @@ const ORDERED: [[&str; 2]; 11] = [
     ["group.consumer.min.session.timeout.ms", CONSUMER_SESSION_MS],
     [CONSUMER_SESSION_MS, "group.consumer.max.session.timeout.ms"],
     [CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS],
+    ["group.share.min.heartbeat.interval.ms", SHARE_HEARTBEAT_MS],
+    [SHARE_HEARTBEAT_MS, "group.share.max.heartbeat.interval.ms"],
+    ["group.share.min.session.timeout.ms", SHARE_SESSION_MS],
+    [SHARE_SESSION_MS, "group.share.max.session.timeout.ms"],
+    [SHARE_HEARTBEAT_MS, SHARE_SESSION_MS],
+    ["group.share.min.record.lock.duration.ms", SHARE_LOCK_MS],
+    [SHARE_LOCK_MS, "group.share.max.record.lock.duration.ms"],
+    ["group.share.min.delivery.count.limit", SHARE_DELIVERY_LIMIT],
+    [SHARE_DELIVERY_LIMIT, "group.share.max.delivery.count.limit"],
+    ["group.share.min.partition.max.record.locks", SHARE_LOCKS],
+    [SHARE_LOCKS, "group.share.max.partition.max.record.locks"],
 ];
 
 impl Layers<'_> {
@@ -33,9 +45,11 @@ impl Layers<'_> {
             if is_exempt || number(upper).is_none() || !(is_set(lower) || is_set(upper)) {
                 continue;
             }
-            if [lower, upper] == [CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS]
-                && number(lower) >= number(upper)
-            {
+            let is_strict = matches!(
+                [lower, upper],
+                [CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS] | [SHARE_HEARTBEAT_MS, SHARE_SESSION_MS]
+            );
+            if is_strict && number(lower) >= number(upper) {
                 return Some(format!("{upper} must be greater than {lower}"));
             }
             if number(lower) > number(upper) {

@@ -28,8 +28,14 @@ impl Definition {
             }
             "delete.retention.ms" => "How long a tombstone stays after its key's older records are gone.",
             "delete.topic.enable" => "Whether topics can be deleted, by any protocol.",
+            "errors.deadletterqueue.copy.record.enable" => {
+                "Whether a dead letter has the key, value and headers of its record."
+            }
             "errors.deadletterqueue.group.enable" => {
-                "`true` is refused, because share groups are not offered."
+                "Whether share groups may write their dead letters to the topic."
+            }
+            "errors.deadletterqueue.topic.name" => {
+                "The topic for a share group's dead records. Without one, they are discarded."
             }
             "fetch.max.bytes" => {
                 "The largest response to a fetch, but for its first batch. 16 MiB always applies."
@@ -62,6 +68,33 @@ impl Definition {
             "group.max.session.timeout.ms" => "The highest session timeout of a classic group's member.",
             "group.max.size" => "Members of a classic group, at most 4,096.",
             "group.min.session.timeout.ms" => "The lowest session timeout of a classic group's member.",
+            "group.share.max.delivery.count.limit" => {
+                "The highest `share.delivery.count.limit` that can be set."
+            }
+            "group.share.max.heartbeat.interval.ms" => {
+                "The highest `share.heartbeat.interval.ms` that can be set."
+            }
+            "group.share.max.partition.max.record.locks" => {
+                "The highest `share.partition.max.record.locks` that can be set."
+            }
+            "group.share.max.record.lock.duration.ms" => {
+                "The highest `share.record.lock.duration.ms` that can be set."
+            }
+            "group.share.max.session.timeout.ms" => "The highest `share.session.timeout.ms` that can be set.",
+            "group.share.max.size" => "Members of a share group, at most 4,096.",
+            "group.share.min.delivery.count.limit" => {
+                "The lowest `share.delivery.count.limit` that can be set."
+            }
+            "group.share.min.heartbeat.interval.ms" => {
+                "The lowest `share.heartbeat.interval.ms` that can be set."
+            }
+            "group.share.min.partition.max.record.locks" => {
+                "The lowest `share.partition.max.record.locks` that can be set."
+            }
+            "group.share.min.record.lock.duration.ms" => {
+                "The lowest `share.record.lock.duration.ms` that can be set."
+            }
+            "group.share.min.session.timeout.ms" => "The lowest `share.session.timeout.ms` that can be set.",
             "kafka.transactional.id.retention.ms" => {
                 "Time after which an unused transactional id is deleted."
             }
@@ -73,6 +106,9 @@ impl Definition {
             }
             "local.retention.bytes" => "The size that a tiered partition keeps on the disks.",
             "local.retention.ms" => "Age at which uploaded segments leave the disks.",
+            "malachi.retry.backoff.ms" => {
+                "The wait before a share group's first redelivery. It doubles with each one, up to 15 min."
+            }
             "max.compaction.lag.ms" => "Age at which records are compacted, whatever the dirty ratio.",
             "max.connections.per.ip" => {
                 "Kafka and native connections from one address to one broker. Those that have logged in stay open."
@@ -117,6 +153,20 @@ impl Definition {
             "retention.ms" => "Time from a segment's seal to its deletion. Record timestamps play no part.",
             "segment.bytes" => "The largest size of a segment. `MALACHI_SEGMENT_MAX_BYTES` also applies.",
             "segment.ms" => "Age at which a segment is sealed, but no sooner than after a second.",
+            "share.auto.offset.reset" => {
+                "Where a share group begins in a new topic: `latest`, `earliest`, or `by_duration:PT1H`."
+            }
+            "share.delivery.count.limit" => "The deliveries after which a record is dead, from 2 to 1,000.",
+            "share.heartbeat.interval.ms" => "The interval of heartbeats in a share group.",
+            "share.isolation.level" => {
+                "With `read_committed`, a share group receives no records of open or aborted transactions."
+            }
+            "share.partition.max.record.locks" => {
+                "A partition's records that may be delivered and not finished, from 100 to 10,000."
+            }
+            "share.record.lock.duration.ms" => "How long a member holds a record, from 1 s to 1 h.",
+            "share.renew.acknowledge.enable" => "Whether a member may renew its locks.",
+            "share.session.timeout.ms" => "Time after which a silent member of a share group is removed.",
             "transaction.max.timeout.ms" => "The longest timeout that a transactional producer may ask for.",
             "unclean.leader.election.enable" => "Has no effect: no election is unclean.",
             _ if !self.has_effect => "Has no effect: it tunes Kafka's internals.",

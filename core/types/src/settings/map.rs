@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{
-    BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, DELETE_ON_DISABLE, MAX_SKEW, MIN_DOMAINS, PREFER,
+    BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, DEAD_LETTER_USER, DELETE_ON_DISABLE, MAX_SKEW, MIN_DOMAINS, PREFER,
     READ_RETENTION_MS, REMOTE_STORAGE, REPLICAS, REQUIRE, STRICT_DOMAINS, Scope, UNREAD_RETENTION_MS, check,
     is_true, items,
 };
@@ -85,10 +85,17 @@ impl Settings {
             self.number(READ_RETENTION_MS).is_some() && self.number(UNREAD_RETENTION_MS).is_none();
         let lacks_replicas =
             self.number(REPLICAS).is_some_and(|count| self.number(MIN_DOMAINS) > Some(count));
+        let is_recorded = |name: &str| scope == Scope::Group && name == DEAD_LETTER_USER;
         self.is_bounded()
-            && self.iter().all(|(name, value)| check(scope, name, Some(value)).is_ok())
+            && self.iter().all(|(name, value)| is_recorded(name) || check(scope, name, Some(value)).is_ok())
             && !lacks_age_limit
             && !lacks_replicas
+    }
+
+    /// Whether only a cluster that offers share groups can have these.
+    #[must_use]
+    pub fn need_share_groups(&self) -> bool {
+        self.iter().any(|(name, value)| super::needs_share_groups(name, value))
     }
 
     /// Whether any placement constraint is set, including the replication factor.

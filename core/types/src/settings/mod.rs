@@ -8,11 +8,13 @@ mod conflicts;
 mod descriptions;
 mod map;
 mod resolve;
+mod share;
 mod table;
 
 pub use compression::TopicCompression;
 pub use map::{Changes, Settings};
 pub use resolve::{Binding, Defaults, Layers, Source, Sourced, TopicConfig};
+pub use share::*;
 pub use table::*;
 
 use crate::selector::{self, SELECTOR_BYTES_MAX, Selector};
@@ -47,7 +49,7 @@ pub enum Scope {
     Policy,
     Topic,
     Broker,
-    /// A Kafka consumer group.
+    /// A Kafka consumer group or share group.
     Group,
 }
 
@@ -88,6 +90,10 @@ pub enum Kind {
     Selector,
     /// A list of `name=value`.
     Pairs,
+    /// An [`OffsetReset`].
+    OffsetReset,
+    /// The name of a topic that is not one of Kafka's internal ones, or empty.
+    Topic,
 }
 
 impl Kind {
@@ -97,7 +103,7 @@ impl Kind {
         match self {
             Self::Boolean => Some("false"),
             Self::Long(..0) | Self::Limit(..) => Some(OFF),
-            Self::Attribute | Self::Selector | Self::Pairs => Some(""),
+            Self::Attribute | Self::Selector | Self::Pairs | Self::Topic => Some(""),
             _ => None,
         }
     }
@@ -133,6 +139,7 @@ impl Kind {
             Self::Choice(choices) | Self::List(choices) => {
                 format!("String must be one of: {}", choices.join(", "))
             }
+            Self::Topic => share::dead_letter_topic_problem(text).unwrap_or_default().to_owned(),
             _ => format!("expected {self}"),
         }
     }
@@ -157,6 +164,8 @@ impl Kind {
             Self::Pairs => items(text).all(|item| {
                 item.split_once('=').is_some_and(|(name, value)| !name.is_empty() && !value.is_empty())
             }),
+            Self::OffsetReset => OffsetReset::parse(text).is_some(),
+            Self::Topic => share::dead_letter_topic_problem(text).is_none(),
         }
     }
 }
@@ -178,6 +187,8 @@ impl std::fmt::Display for Kind {
             Self::Attribute => f.write_str("the name of a node attribute, such as rack"),
             Self::Selector => f.write_str("a selector, such as disk=ssd,!spot"),
             Self::Pairs => f.write_str("a list of name=value"),
+            Self::OffsetReset => f.write_str("latest, earliest, or an age such as by_duration:PT1H"),
+            Self::Topic => f.write_str("the name of a topic"),
         }
     }
 }
@@ -241,7 +252,6 @@ pub fn check(scope: Scope, name: &str, value: Option<&str>) -> Result<(), Error>
         GROUP_PROTOCOLS if !items(value).any(|protocol| protocol == "classic") => {
             "the classic protocol cannot be turned off".to_owned()
         }
-        "errors.deadletterqueue.group.enable" if is_true(value) => "share groups are not offered".to_owned(),
         // A vnode's state machine must know which topics are compacted, and cannot see the cluster's values.
         CLEANUP_POLICY if scope != Scope::Topic && value != definition.default => {
             "the default is always delete; set it on each topic, with --topic".to_owned()
@@ -281,7 +291,7 @@ mod tests {
             (SEGMENT_BYTES, "1048576", "1048575"),
             (MESSAGE_BYTES, "0", "2147483648"),
             ("compression.gzip.level", "-1", "0"),
-            ("errors.deadletterqueue.group.enable", "false", "true"),
+            (ACCEPTS_DEAD_LETTERS, "true", "yes"),
             ("preallocate", "TRUE", "1"),
             ("min.cleanable.dirty.ratio", "1e-2", "NaN"),
             ("leader.replication.throttled.replicas", "0:1,1:2", "0:1,*"),

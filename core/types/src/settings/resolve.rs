@@ -12,11 +12,11 @@
 use std::str::FromStr;
 
 use super::{
-    AUTO_SPLIT, CLEANUP_POLICY, COMPACTION_LAG_MS_MAX, Kind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS,
-    MAX_SKEW, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, MIN_DOMAINS, MIN_INSYNC_REPLICAS, OFF, PREFER,
-    READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE, REPLICAS, REQUIRE, RETENTION_BYTES, RETENTION_MS,
-    RETENTION_NODE_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, SEGMENT_BYTES, SEGMENT_MS, SPREAD_BY,
-    STRICT_DOMAINS, Settings, TIMESTAMP_AFTER_MS, TIMESTAMP_BEFORE_MS, TIMESTAMP_TYPE,
+    ACCEPTS_DEAD_LETTERS, AUTO_SPLIT, CLEANUP_POLICY, COMPACTION_LAG_MS_MAX, Kind, LOCAL_RETENTION_BYTES,
+    LOCAL_RETENTION_MS, MAX_SKEW, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, MIN_DOMAINS, MIN_INSYNC_REPLICAS,
+    OFF, PREFER, READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE, REPLICAS, REQUIRE, RETENTION_BYTES,
+    RETENTION_MS, RETENTION_NODE_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, SEGMENT_BYTES,
+    SEGMENT_MS, SPREAD_BY, STRICT_DOMAINS, Settings, TIMESTAMP_AFTER_MS, TIMESTAMP_BEFORE_MS, TIMESTAMP_TYPE,
     UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition, is_retention_limit, is_true,
 };
 use crate::selector::Selector;
@@ -110,6 +110,8 @@ pub struct TopicConfig {
     pub segment_bytes: Option<u64>,
     pub segment_ms: Option<u64>,
     pub compaction_lag_ms_max: Option<u64>,
+    /// Whether share groups may write their dead letters to the topic.
+    pub accepts_dead_letters: bool,
     /// Whether the topic or its policy [has constraints](Settings::has_constraints).
     pub has_constraints: bool,
 }
@@ -146,6 +148,7 @@ impl<'a> Layers<'a> {
             segment_ms: self.parse(SEGMENT_MS).live().flatten(),
             compaction_lag_ms_max: self.parse(COMPACTION_LAG_MS_MAX).unless_default().flatten(),
             replicas: self.parse(REPLICAS).map(|count: Option<usize>| count.unwrap_or(1).max(1)),
+            accepts_dead_letters: is_true(self.get(ACCEPTS_DEAD_LETTERS).value),
             has_constraints: self.own.has_constraints()
                 || matches!(self.policy, Binding::Defined(policy) if policy.has_constraints()),
         }

@@ -3,7 +3,11 @@
 //! Names are stored in the metadata, so they never change. The cluster's state machine checks its values against
 //! this table, so after a release, a new setting of policies or of the cluster needs a new machine version.
 
-use super::{Kind, OFF, REPLICAS_MAX, Scope};
+use super::{
+    ACCEPTS_DEAD_LETTERS, DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, Kind, OFF, REPLICAS_MAX, RETRY_BACKOFF_MS,
+    SHARE_DELIVERY_LIMIT, SHARE_GROUP_SIZE, SHARE_HEARTBEAT_MS, SHARE_ISOLATION, SHARE_LOCK_MS, SHARE_LOCKS,
+    SHARE_OFFSET_RESET, SHARE_RENEWAL, SHARE_SESSION_MS, Scope,
+};
 use crate::limits::{KAFKA_GROUP_MEMBERS_MAX, RAFT_MEMBERS_MAX};
 
 /// Age in milliseconds at which sealed segments are deleted.
@@ -119,6 +123,9 @@ const LIMIT: Kind = Kind::Limit(0, u64::MAX);
 const NATURAL: Kind = Kind::Int(0, i32::MAX);
 const POSITIVE: Kind = Kind::Int(1, i32::MAX);
 const GROUP_SIZE: Kind = Kind::Int(1, KAFKA_GROUP_MEMBERS_MAX as i32);
+const DELIVERIES: Kind = Kind::Int(2, 1000);
+const LOCKS: Kind = Kind::Int(100, 10_000);
+const LOCK_MS: Kind = Kind::Int(1000, 3_600_000);
 
 /// Every setting, sorted by name.
 pub static ALL: &[Definition] = &[
@@ -157,7 +164,9 @@ pub static ALL: &[Definition] = &[
     broker(TOPIC_DELETION, Kind::Boolean, "true"),
     native("erasure.files.ms", Kind::Millis(1000, YEAR_MS), "3600000").for_cluster("ERASURE_FILES_MS"),
     native("erasure.rewrite.ms", Kind::Millis(1000, YEAR_MS), WEEK).for_cluster("ERASURE_REWRITE_MS"),
-    kafka("errors.deadletterqueue.group.enable", Kind::Boolean, "false"),
+    group(DEAD_LETTER_COPY, Kind::Boolean, "false"),
+    kafka(ACCEPTS_DEAD_LETTERS, Kind::Boolean, "false"),
+    group(DEAD_LETTER_TOPIC, Kind::Topic, ""),
     broker(FETCH_BYTES, Kind::Int(1024, i32::MAX), "16777216").for_brokers(),
     kafka("file.delete.delay.ms", Kind::Long(0), "60000")
         .broker_name("log.segment.delete.delay.ms")
@@ -195,6 +204,17 @@ pub static ALL: &[Definition] = &[
         .for_cluster("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS"),
     native("group.session.timeout.ms", Kind::Millis(2000, 3_600_000), "30000")
         .for_cluster("GROUP_SESSION_TIMEOUT_MS"),
+    broker("group.share.max.delivery.count.limit", DELIVERIES, "1000"),
+    broker("group.share.max.heartbeat.interval.ms", POSITIVE, "15000"),
+    broker("group.share.max.partition.max.record.locks", LOCKS, "10000"),
+    broker("group.share.max.record.lock.duration.ms", LOCK_MS, "3600000"),
+    broker("group.share.max.session.timeout.ms", POSITIVE, "60000"),
+    broker(SHARE_GROUP_SIZE, GROUP_SIZE, "4096"),
+    broker("group.share.min.delivery.count.limit", DELIVERIES, "2"),
+    broker("group.share.min.heartbeat.interval.ms", POSITIVE, "5000"),
+    broker("group.share.min.partition.max.record.locks", LOCKS, "100"),
+    broker("group.share.min.record.lock.duration.ms", LOCK_MS, "1000"),
+    broker("group.share.min.session.timeout.ms", POSITIVE, "45000"),
     kafka("index.interval.bytes", Kind::Int(0, i32::MAX), "4096")
         .broker_name("log.index.interval.bytes")
         .for_brokers()
@@ -224,6 +244,7 @@ pub static ALL: &[Definition] = &[
     internal("log.cleaner.threads", POSITIVE, "1"),
     native(LOG_LEVEL, Kind::Choice(&["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"]), "INFO")
         .for_brokers(),
+    group(RETRY_BACKOFF_MS, Kind::Int(0, 900_000), "0"),
     kafka(COMPACTION_LAG_MS_MAX, Kind::Long(1), NEVER).broker_name("log.cleaner.max.compaction.lag.ms"),
     broker(CONNECTIONS_PER_ADDRESS, POSITIVE, "1000").for_brokers(),
     kafka("max.decompressed.message.bytes", Kind::Int(1, 2_147_483_639), "2147483639")
@@ -323,6 +344,16 @@ pub static ALL: &[Definition] = &[
         .for_brokers()
         .without_effect(),
     kafka(SEGMENT_MS, Kind::Long(1), WEEK).broker_name("log.roll.ms").for_brokers(),
+    group("share.assignment.interval.ms", Kind::Int(0, 15_000), "1000").without_effect(),
+    group("share.assignor.offload.enable", Kind::Boolean, "true").without_effect(),
+    group(SHARE_OFFSET_RESET, Kind::OffsetReset, "latest"),
+    group(SHARE_DELIVERY_LIMIT, DELIVERIES, "5").broker_name("group.share.delivery.count.limit"),
+    group(SHARE_HEARTBEAT_MS, POSITIVE, "5000").broker_name("group.share.heartbeat.interval.ms"),
+    group(SHARE_ISOLATION, Kind::Choice(&["read_committed", "read_uncommitted"]), "read_uncommitted"),
+    group(SHARE_LOCKS, LOCKS, "2000").broker_name("group.share.partition.max.record.locks"),
+    group(SHARE_LOCK_MS, LOCK_MS, "30000").broker_name("group.share.record.lock.duration.ms"),
+    group(SHARE_RENEWAL, Kind::Boolean, "true"),
+    group(SHARE_SESSION_MS, POSITIVE, "45000").broker_name("group.share.session.timeout.ms"),
     native("stop.at.data.loss", Kind::Boolean, "false").for_cluster("STOP_AT_DATA_LOSS").higher_is_safer(),
     native("tier.backup.interval.ms", Kind::Millis(1, YEAR_MS), "300000")
         .for_cluster("TIER_BACKUP_INTERVAL_MS"),

@@ -67,3 +67,44 @@ fn change_waits_for_every_registered_node_until_it_is_removed() {
 fn declarations_need_version_3() {
     assert_refused(&mut three_nodes(Version(2)), &declare(1, 2, "a", 0), Refusal::UnknownCommand);
 }
+
+fn configure_group(changes: &[(&str, Option<&str>)]) -> Command {
+    let changes = changes.iter().map(|(name, value)| ((*name).to_owned(), value.map(str::to_owned)));
+    let scope = Scope::Group(types::GroupName::new(b"g").unwrap());
+    Command::Configure { scope, changes: changes.collect() }
+}
+
+#[test]
+fn settings_of_share_groups_need_their_version() {
+    use types::settings::{SHARE_LOCKS, SHARE_OFFSET_RESET};
+    let set = configure_group(&[(SHARE_OFFSET_RESET, Some("earliest"))]);
+    let changes = [(SHARE_LOCKS.to_owned(), Some("500".to_owned()))].into();
+    let set_default = Command::Configure { scope: Scope::Cluster, changes };
+    let mut cluster = Cluster::default();
+    for command in [&set, &set_default] {
+        assert_refused(&mut cluster, command, Refusal::UnknownCommand);
+    }
+    // AlterConfigs removes every setting that it does not name.
+    assert_eq!(run(&mut cluster, &configure_group(&[(SHARE_OFFSET_RESET, None)])), Reply::SettingsChanged);
+    run(&mut cluster, &Command::Upgrade { to: Version::SHARE_GROUPS });
+    for command in [&set, &set_default] {
+        assert_eq!(run(&mut cluster, command), Reply::SettingsChanged);
+    }
+}
+
+#[test]
+fn user_of_dead_letters_goes_with_their_topic() {
+    use types::settings::{DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, DEAD_LETTER_USER};
+    let mut cluster = Cluster::new(Version::SHARE_GROUPS);
+    for (changes, expected) in [
+        (&[(DEAD_LETTER_COPY, Some("true")), (DEAD_LETTER_USER, Some("ann"))][..], None),
+        (&[(DEAD_LETTER_TOPIC, Some("dead")), (DEAD_LETTER_USER, Some("bob"))], Some("bob")),
+        (&[(DEAD_LETTER_COPY, None)], Some("bob")),
+        (&[(DEAD_LETTER_TOPIC, None)], None),
+    ] {
+        assert_eq!(run(&mut cluster, &configure_group(changes)), Reply::SettingsChanged);
+        let stored = cluster.group_settings().values().next();
+        assert_eq!(stored.and_then(|own| own.get(DEAD_LETTER_USER)), expected, "{changes:?}");
+    }
+    assert!(cluster.group_settings().is_empty());
+}
