@@ -3,11 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use metadata::machine::Version;
 use metadata::vnode::{Export, Remote, Segment, Span, UploadName};
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Offset, SegmentId};
 
-use crate::object::{FRAME_OVERHEAD_BYTES, corrupt};
+use crate::object::{self, FRAME_OVERHEAD_BYTES, corrupt};
 use crate::upload::{self, Piece, Sizes, Writer};
 use crate::{Result, Store};
 
@@ -176,12 +177,14 @@ pub async fn append(writer: &mut Writer<'_, impl Store>, topics: Vec<Topic>) -> 
     let store = writer.store;
     let upload = writer.name;
     let sizes = writer.sizes;
+    let has_share_groups = topics.iter().any(|topic| topic.export.version() >= Version::SHARE_GROUPS);
+    let version = if has_share_groups { object::SHARE_GROUPS_VERSION } else { object::VERSION };
     let encode =
         move || (topics.to_bytes(), topics.iter().map(Topic::totals).fold(Totals::default(), Totals::plus));
     let (bytes, totals) = store.compute(encode).await;
     let mut spans = Vec::new();
     for chunk in bytes.chunks(sizes.part_bytes.saturating_sub(FRAME_OVERHEAD_BYTES).max(1)) {
-        spans.push(writer.blob(bytes.slice_ref(chunk)).await?);
+        spans.push(writer.blob_of_version(version, bytes.slice_ref(chunk)).await?);
     }
     Ok(Exports { upload, spans, totals })
 }

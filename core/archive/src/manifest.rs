@@ -293,7 +293,7 @@ impl Manifest {
 
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        object::frame(&path(self.round), 0, &self.to_bytes())
+        object::frame(object::VERSION, &path(self.round), 0, &self.to_bytes())
     }
 
     /// Decodes the object of `round`.

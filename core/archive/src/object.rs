@@ -7,6 +7,8 @@ use bytes::{BufMut as _, Bytes};
 use crate::{ErrorKind, LIST_PAGE_MAX, Reply, Request, Result, Store, StoreError};
 
 pub(crate) const VERSION: u8 = 2;
+/// Only for exports that have share groups. Release 0.4 then says that they are newer, and not that they are damaged.
+pub(crate) const SHARE_GROUPS_VERSION: u8 = 3;
 /// A frame is the version, the body and a CRC-32.
 pub(crate) const FRAME_OVERHEAD_BYTES: usize = 5;
 
@@ -90,9 +92,9 @@ pub(crate) fn crc_of(slices: impl IntoIterator<Item = impl AsRef<[u8]>>) -> u32 
     hasher.finalize()
 }
 
-pub(crate) fn frame(path: &str, position: u32, body: &[u8]) -> Bytes {
+pub(crate) fn frame(version: u8, path: &str, position: u32, body: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(body.len() + FRAME_OVERHEAD_BYTES);
-    out.push(VERSION);
+    out.push(version);
     out.extend_from_slice(body);
     out.put_u32(checksum(path, position, &out));
     out.into()
@@ -107,7 +109,7 @@ pub(crate) fn split_frame<'a>(path: &str, position: u32, frame: &'a [u8]) -> Opt
 
 pub(crate) fn unframe(path: &str, position: u32, frame: &Bytes) -> Result<Bytes> {
     match split_frame(path, position, frame) {
-        Some((VERSION, body)) => Ok(frame.slice_ref(body)),
+        Some((VERSION | SHARE_GROUPS_VERSION, body)) => Ok(frame.slice_ref(body)),
         Some((..VERSION, _)) => Err(corrupt(path, "is from an older release")),
         Some(_) => Err(corrupt(path, "is from a newer release")),
         None => Err(corrupt(path, "is corrupt")),

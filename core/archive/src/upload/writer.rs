@@ -163,18 +163,22 @@ impl<'a, S: Store> Writer<'a, S> {
 
     /// Appends checksummed bytes, within one part. Abandons a piece that has not ended.
     pub async fn blob(&mut self, body: Bytes) -> Result<Span> {
+        self.blob_of_version(object::VERSION, body).await
+    }
+
+    pub(crate) async fn blob_of_version(&mut self, version: u8, body: Bytes) -> Result<Span> {
         self.open = None;
         let len = body.len() + FRAME_OVERHEAD_BYTES;
         if self.lacks_room(len) {
             self.send().await?;
         }
-        self.append_frame(body).await
+        self.append_frame(version, body).await
     }
 
-    async fn append_frame(&mut self, body: Bytes) -> Result<Span> {
+    async fn append_frame(&mut self, version: u8, body: Bytes) -> Result<Span> {
         let span = self.reserve(body.len() + FRAME_OVERHEAD_BYTES)?;
         let path = path(self.name, span.part);
-        self.part.push(self.store.compute(move || object::frame(&path, span.position, &body)).await);
+        self.part.push(self.store.compute(move || object::frame(version, &path, span.position, &body)).await);
         Ok(span)
     }
 
@@ -184,7 +188,7 @@ impl<'a, S: Store> Writer<'a, S> {
         if self.lacks_room(trailer.len() + FRAME_OVERHEAD_BYTES + u32::BYTES_MIN) {
             self.send().await?;
         }
-        let position = self.append_frame(trailer).await?.position.to_bytes();
+        let position = self.append_frame(object::VERSION, trailer).await?.position.to_bytes();
         self.reserve(position.len())?;
         self.part.push(position);
         self.send().await?;

@@ -126,6 +126,10 @@ pub enum Command {
     SkipRecord(super::SkipRecord) = 120,
     /// Deletes the positions of an idle consumer group.
     ExpireGroup(ExpireGroup) = 12,
+    /// Records what has become of offsets that a share group had locked: all of them, or none. Idempotent.
+    StoreOutcomes(super::StoreOutcomes) = 240,
+    /// Creates the row of a share group, or resets some of its partitions.
+    SetShareStarts(super::SetShareStarts) = 241,
     /// Raises the epoch of a coordinator topic, which it creates if necessary.
     OpenCoordinator(super::OpenCoordinator) = 110,
     /// Creates, changes or deletes a Kafka group in a coordinator topic.
@@ -204,6 +208,7 @@ impl Command {
             Self::InsertTopic { export, .. }
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),
+            Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
             _ => Version::FIRST,
         }
     }

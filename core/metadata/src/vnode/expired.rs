@@ -7,12 +7,13 @@
 //!   cursor has such positions, for the ranges that its fetch did not reach.
 //! - Deleted records have no keys to look at. A position that covers part of a range counts for its share of the
 //!   range's key span.
+//! - Records that a share group had finished above its start are no loss.
 
 use types::codec::Codec;
 use types::lineage::Walk;
 use types::{GroupName, KeySpan, Offset, RangeId, TopicId, WallTime};
 
-use super::{Commit, Refusal, SpanPosition, Vnode};
+use super::{Chain, Commit, Refusal, Run, RunState, SpanPosition, Vnode};
 
 /// How long a loss is reported after the group has moved past it, in milliseconds.
 const REPORTED_MS: u64 = 3_600_000;
@@ -50,7 +51,7 @@ impl Vnode {
     #[must_use]
     pub fn lost_records(&self, topic: TopicId, group: &GroupName, now: WallTime) -> u64 {
         let Some(row) = self.tables.positions.get(topic, group) else { return 0 };
-        let ahead = self.expired_ahead(topic, row.positions.iter().copied());
+        let ahead = self.all_expired_unread(topic, group);
         let lost = ahead.saturating_sub(row.expired.excused).saturating_add(row.expired.recently_passed(now));
         lost.saturating_add(UNIT / 2) / UNIT
     }
@@ -71,26 +72,70 @@ impl Vnode {
             .filter_map(|partition| Some(self.chain(topic, *partition)?.span()))
             .chain(commit.positions.iter().map(|position| position.span))
             .collect();
-        // Only the commit's own spans are looked at, because a wide topic has many members that commit often.
-        let ahead = |vnode: &Self| {
-            let stored = vnode.positions(topic, &group);
-            vnode.expired_ahead(topic, spans.iter().flat_map(|span| within(stored, *span)))
-        };
-        let before = ahead(self);
-        store(self, commit)?;
-        let after = ahead(self);
+        self.count_expired_in(topic, &group, &spans, at, |vnode| store(vnode, commit))
+    }
+
+    /// Like [`count_expired`](Self::count_expired), for a change of these spans. Only they are looked at, because a
+    /// wide topic has many members that commit often.
+    pub(super) fn count_expired_in(
+        &mut self,
+        topic: TopicId,
+        group: &GroupName,
+        spans: &[KeySpan],
+        at: WallTime,
+        store: impl FnOnce(&mut Self) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let before = self.expired_unread(topic, group, spans);
+        store(self)?;
+        let after = self.expired_unread(topic, group, spans);
         if before != after {
-            self.tables.positions.update(topic, &group, |row| row.expired.on_commit(before, after, at));
+            self.tables.positions.update(topic, group, |row| row.expired.on_commit(before, after, at));
         }
         Ok(())
     }
 
     /// Clears the count of a group that was reset.
     pub(super) fn forget_expired(&mut self, topic: TopicId, group: &GroupName) {
-        let excused = self.expired_ahead(topic, self.positions(topic, group).iter().copied());
+        let excused = self.all_expired_unread(topic, group);
         self.tables
             .positions
             .update(topic, group, |row| row.expired = Expired { excused, ..Expired::default() });
+    }
+
+    fn all_expired_unread(&self, topic: TopicId, group: &GroupName) -> u64 {
+        self.stored(topic).map_or(0, |row| self.expired_unread(topic, group, &[row.keyspace.full_span()]))
+    }
+
+    /// The deleted offsets in `spans` that the group has neither passed nor finished, in [`UNIT`]s.
+    fn expired_unread(&self, topic: TopicId, group: &GroupName, spans: &[KeySpan]) -> u64 {
+        let stored = self.positions(topic, group);
+        let mut unread = self.expired_ahead(topic, spans.iter().flat_map(|span| within(stored, *span)));
+        if unread > 0
+            && let Some(share) = self.tables.share_runs(topic, group)
+            && let Some(row) = self.stored(topic)
+        {
+            for partition in spans.iter().flat_map(|span| row.partitions_in(*span)) {
+                let Some(progress) = share.covering(partition.span) else { continue };
+                let Some(chain) = self.chain(topic, partition.number) else { continue };
+                unread = unread.saturating_sub(self.expired_finished(chain, &progress.runs));
+            }
+        }
+        unread
+    }
+
+    /// The deleted offsets in a partition's finished runs, in [`UNIT`]s.
+    fn expired_finished(&self, chain: Chain<'_>, runs: &[Run]) -> u64 {
+        let topic = chain.leaf().topic;
+        let from = |offset| self.expired_ahead(topic, std::iter::once(chain.position_at(offset)));
+        let mut total = 0_u64;
+        for run in runs.iter().filter(|run| run.state == RunState::Finished) {
+            let from_start = from(run.start);
+            if from_start == 0 {
+                break;
+            }
+            total = total.saturating_add(from_start.saturating_sub(from(run.end)));
+        }
+        total
     }
 
     /// The deleted offsets that readers at `positions` have yet to pass, in [`UNIT`]s.

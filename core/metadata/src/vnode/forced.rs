@@ -61,6 +61,7 @@ impl Vnode {
                 }
             }
         }
+        self.version = self.version.max(self.tables.version());
     }
 
     /// Catches up with the ring, as the vnode `id`. `partner` is the other vnode of a pending change that

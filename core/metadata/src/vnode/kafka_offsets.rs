@@ -259,7 +259,7 @@ impl GroupPositions {
 }
 
 impl Vnode {
-    /// A group's offset in a partition, whichever protocol committed it. `None` if there is none.
+    /// A group's offset in a partition, whichever protocol committed it. `None` if there is none, as for a share group.
     #[must_use]
     pub fn committed_offset(
         &self,
@@ -267,7 +267,8 @@ impl Vnode {
         group: &GroupName,
         partition: u32,
     ) -> Option<CommittedOffset> {
-        self.tables.positions.get(topic, group)?.offset(self.chain(topic, partition)?)
+        let row = self.tables.positions.get(topic, group).filter(|row| row.share.is_none())?;
+        row.offset(self.chain(topic, partition)?)
     }
 
     /// A group's offsets in the partitions whose last commit or reset was native.
@@ -318,6 +319,7 @@ impl Vnode {
         let skips: Vec<_> = self.skips_since(topic, &group, commit.reset_epoch).map(|(_, to)| to).collect();
         let tables = self.writable_tables(topic)?;
         let row = tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
+        tables.check_not_share(topic, &group)?;
         let deleted_at = row.offset_deletions.last(&group);
         let has_split = row.has_split_beyond(changes.partitions_seen);
         let mut is_partial = false;

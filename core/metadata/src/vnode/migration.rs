@@ -75,7 +75,8 @@ impl Export {
     #[must_use]
     pub fn into_vnode(self) -> Vnode {
         let ring_view = RingView { ring_version: 0, ownership: Ownership::Nothing };
-        Vnode { tables: self.tables, ring_view, ..Vnode::default() }
+        let version = self.version();
+        Vnode { tables: self.tables, ring_view, ..Vnode::new(version) }
     }
 
     /// The migration that the topic was fenced for. For an unfenced topic, the migration that brought it to

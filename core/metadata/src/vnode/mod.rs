@@ -72,6 +72,9 @@ mod scope;
 mod segment;
 mod segment_table;
 mod settings;
+mod share;
+mod share_runs;
+mod share_section;
 mod shared_uploads;
 mod skip;
 mod snapshot;
@@ -132,6 +135,8 @@ pub use segment::{
 };
 pub use segment_table::RemovedSegments;
 pub use settings::{AcceptedLosses, ExpiryBasis};
+pub use share::{PartitionOutcomes, SetShareStarts, SharePartition, StoreOutcomes};
+pub use share_runs::{DeadCause, Run, RunState};
 pub use shared_uploads::{Remainder, Sharing};
 pub use skip::SkipRecord;
 pub use snapshot::Error as SnapshotError;
@@ -397,7 +402,9 @@ impl Vnode {
                 let commit = |commit: Commit| self.commit_or_hold(commit);
                 Ok(Reply::PositionsCommitted(commits.into_iter().map(commit).collect()))
             }
-            Command::ExpireGroup(expire) => self.writable_tables(expire.topic)?.expire_group(expire),
+            Command::ExpireGroup(expire) => self.writable_tables(expire.topic)?.expire_group(&expire),
+            Command::StoreOutcomes(outcomes) => self.store_outcomes(&outcomes),
+            Command::SetShareStarts(set) => self.set_share_starts(&set),
             Command::OpenCoordinator(open) => self.open_coordinator(open),
             Command::StoreGroup(store) => self.store_group(store),
             Command::BeginMigration(migration) => self.begin_migration(migration),

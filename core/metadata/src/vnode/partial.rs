@@ -111,7 +111,8 @@ impl Vnode {
     #[must_use]
     pub fn audience_of(&self, entry: &Bytes) -> Option<Audience> {
         // Commits are most of the log, so they are not decoded twice.
-        if Envelope::decode(entry).ok()?.kind == Kind::CommitPositions.number() {
+        let kind = Envelope::decode(entry).ok()?.kind;
+        if kind == Kind::CommitPositions.number() || kind == Kind::StoreOutcomes.number() {
             return None;
         }
         let scope = match Command::read(entry)? {

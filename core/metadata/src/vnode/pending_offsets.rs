@@ -71,6 +71,10 @@ impl PendingOffsets {
         !self.of(topic, None).is_empty()
     }
 
+    pub(super) fn has_group(&self, topic: TopicId, group: &GroupName) -> bool {
+        !self.of(topic, Some(group)).is_empty()
+    }
+
     /// The rows of one group, or of all.
     fn of(&self, topic: TopicId, group: Option<&GroupName>) -> Vec<(Key, Arc<Row>)> {
         let name = group.cloned().unwrap_or_else(|| GroupName::new(b"").expect("it is short enough"));
@@ -174,6 +178,7 @@ impl Vnode {
         let group = GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?;
         self.writable_tables(topic)?.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
         if let OffsetsStep::Hold(user) = step {
+            self.tables.check_not_share(topic, &group)?;
             if self.tables.topics.get(topic).is_some_and(super::Topic::can_split) {
                 return Err(Refusal::NotPinned);
             }

@@ -17,12 +17,14 @@ use bytes::{Bytes, BytesMut};
 use imbl::{OrdMap, OrdSet};
 use types::codec::{Codec, Reader, Writer};
 use types::collections::SortedMap;
-use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
+use types::{GroupName, KeySpan, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
-use super::expired::Expired;
+use super::expired::{Expired, within};
 use super::kafka_offsets::{KafkaOffsets, OffsetChanges};
 use super::kind::fixed_span;
 use super::overlay::overlay;
+use super::share_runs::ShareRuns;
+use super::share_section::ShareIndex;
 use super::table::Table;
 use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition, Topic};
@@ -74,11 +76,19 @@ pub(super) struct GroupPositions {
     /// Earlier reads may be those of a deleted group of this name. It is stored in [`Positions::FLOOR_SECTION`].
     #[codec(absent = ResetEpoch::ZERO)]
     pub(super) floor: ResetEpoch,
+    /// Set in the row of a share group. It is stored in [`Positions::SHARE_SECTION`].
+    #[codec(absent = None)]
+    pub(super) share: Option<Box<ShareRuns>>,
 }
 
 impl GroupPositions {
-    /// A copy in which no position is beyond the end that `end_of` returns for its range.
-    pub(super) fn rewound(&self, topic: TopicId, end_of: impl Fn(RangeId) -> Option<Offset>) -> Self {
+    /// A copy in which no position or run is beyond the end that `end_of` returns for its range in `tables`.
+    pub(super) fn rewound(
+        &self,
+        tables: &Tables,
+        topic: TopicId,
+        end_of: impl Fn(RangeId) -> Option<Offset>,
+    ) -> Self {
         let rewind = |at: &SpanPosition| {
             let next = end_of(RangeId { topic, seq: at.range }).filter(|end| *end < at.next)?;
             Some(SpanPosition { next, ..*at })
@@ -86,7 +96,15 @@ impl GroupPositions {
         let mut row = self.clone();
         let moved = self.positions.iter().filter_map(rewind).collect::<Vec<_>>();
         row.merge(&moved, self.committed_at).expect("the group has committed the same spans before");
+        if let Some(share) = &mut row.share {
+            share.cut(|span| tables.surviving_end(topic, span, &end_of));
+        }
         row
+    }
+
+    /// Whether every key of `span` has a position.
+    pub(super) fn has_position_for(&self, span: KeySpan) -> bool {
+        within(&self.positions, span).map(|at| at.span.size()).sum::<u64>() == span.size()
     }
 
     pub(super) fn is_transactional(&self) -> bool {
@@ -97,6 +115,13 @@ impl GroupPositions {
     pub(super) fn narrow(&mut self, topic: &Topic) {
         let is_old = self.positions.iter().any(|at| topic.predates_growth(at));
         if is_old && let Some(&slowest) = self.positions.iter().min_by_key(|at| at.next) {
+            if let Some(share) = &mut self.share {
+                // After a forced recovery, the keys may have made different progress.
+                if self.positions.len() > 1 {
+                    share.remove(slowest.span);
+                }
+                share.narrow(slowest.span, fixed_span(0));
+            }
             self.positions = vec![SpanPosition { span: fixed_span(0), ..slowest }];
             if let Some(kafka) = &mut self.kafka {
                 kafka.narrow();
@@ -110,6 +135,11 @@ impl GroupPositions {
         }
         self.committed_at = self.committed_at.max(at);
         self.kafka.iter_mut().for_each(|kafka| kafka.on_native_commit(positions));
+        if let Some(share) = &mut self.share {
+            for position in positions {
+                share.remove(position.span);
+            }
+        }
         Ok(())
     }
 
@@ -119,11 +149,13 @@ impl GroupPositions {
         let kafka = self.kafka.as_deref().map_or(0, KafkaOffsets::encoded_bytes);
         let key = TopicId::BYTES_MIN + group.encoded_len();
         let floor = if self.floor > ResetEpoch::ZERO { key + self.floor.encoded_len() } else { 0 };
-        key + Self::BYTES_MIN + positions + kafka + floor
+        let share = self.share.as_ref().map_or(0, |share| key + share.encoded_bytes());
+        key + Self::BYTES_MIN + positions + kafka + floor + share
     }
 
     fn offset_bytes(&self) -> usize {
         self.kafka.as_deref().map_or(0, KafkaOffsets::bytes)
+            + self.share.as_deref().map_or(0, ShareRuns::bytes)
     }
 }
 
@@ -133,7 +165,7 @@ pub struct PositionUsage {
     pub groups: usize,
     /// Span positions, summed over the groups.
     pub positions: usize,
-    /// Estimated memory of Kafka's offsets, their metadata and long group names.
+    /// Estimated memory of Kafka's offsets, their metadata, the runs of share groups and long group names.
     pub offset_bytes: usize,
 }
 
@@ -168,11 +200,16 @@ pub(super) struct Positions {
     usage: PositionUsage,
     /// The encoded size of each topic's rows. No entry is zero.
     bytes: OrdMap<TopicId, usize>,
+    shares: ShareIndex,
 }
 
 impl Positions {
     pub(super) fn usage(&self) -> PositionUsage {
         self.usage
+    }
+
+    pub(super) fn shares(&self) -> &ShareIndex {
+        &self.shares
     }
 
     pub(super) fn group_count(&self, topic: TopicId) -> usize {
@@ -248,10 +285,12 @@ impl Positions {
     ) -> Option<T> {
         let row = Arc::make_mut(self.by_topic.get_mut(&topic)?.get_mut(group)?);
         self.usage.subtract(group, row);
+        self.shares.subtract(topic, group, row);
         let before = row.row_bytes(group);
         let result = change(row);
         let after = row.row_bytes(group);
         self.usage.add(group, row);
+        self.shares.add(topic, group, row);
         self.on_row_resized(topic, before, after);
         Some(result)
     }
@@ -267,9 +306,13 @@ impl Positions {
         self.on_row_resized(topic, before, committed.row_bytes(&group));
         self.usage.add(&group, &committed);
         self.by_name.insert((group.clone(), topic));
-        if let Some(replaced) = self.by_topic.entry(topic).or_default().insert(group.clone(), committed) {
-            self.usage.subtract(&group, &replaced);
+        let groups = self.by_topic.entry(topic).or_default();
+        if let Some(replaced) = groups.get(&group) {
+            self.usage.subtract(&group, replaced);
+            self.shares.subtract(topic, &group, replaced);
         }
+        self.shares.add(topic, &group, &committed);
+        groups.insert(group, committed);
     }
 
     pub(super) fn remove(&mut self, topic: TopicId, group: &GroupName) {
@@ -279,6 +322,7 @@ impl Positions {
         if let Some(groups) = self.by_topic.get_mut(&topic) {
             if let Some(removed) = groups.remove(group) {
                 self.usage.subtract(group, &removed);
+                self.shares.subtract(topic, group, &removed);
             }
             if groups.is_empty() {
                 self.by_topic.remove(&topic);
@@ -338,6 +382,7 @@ impl Table for Positions {
         self.bytes.remove(&topic);
         for (group, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
             self.usage.subtract(&group, &removed);
+            self.shares.subtract(topic, &group, &removed);
             self.by_name.remove(&(group, topic));
         }
     }
@@ -368,6 +413,7 @@ impl Tables {
             return Err(Refusal::NoSuchTopic);
         }
         let group = GroupName::new(&group).map_err(|_| Refusal::InvalidGroup)?;
+        self.check_not_share(topic, &group)?;
         if !self.are_valid_positions(topic, &positions) {
             return Err(Refusal::InvalidPosition);
         }
@@ -386,12 +432,13 @@ impl Tables {
         Ok(())
     }
 
-    pub(super) fn expire_group(&mut self, expire: ExpireGroup) -> Result<Reply, Refusal> {
+    pub(super) fn expire_group(&mut self, expire: &ExpireGroup) -> Result<Reply, Refusal> {
         if self.topics.get(expire.topic).is_none() {
             return Err(Refusal::NoSuchTopic);
         }
         let group = GroupName::new(&expire.group).map_err(|_| Refusal::InvalidGroup)?;
         let committed = self.positions.get(expire.topic, &group).ok_or(Refusal::NoSuchGroup)?;
+        self.check_not_share(expire.topic, &group)?;
         if committed.committed_at >= expire.idle_since {
             return Err(Refusal::GroupNotIdle);
         }

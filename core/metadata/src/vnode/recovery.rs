@@ -170,7 +170,7 @@ impl Tables {
     /// Moves positions beyond a range's surviving end back to it. They could otherwise skip new records.
     fn rewind_positions(&mut self, replicas: &Replicas) {
         for (topic, group, committed) in self.positions.clone().iter() {
-            let row = committed.rewound(topic, |id| {
+            let row = committed.rewound(self, topic, |id| {
                 let range = self.ranges.get(id).filter(|range| range.is_leaf())?;
                 let active = self.segments.active(id).and_then(|(segment, _)| replicas.get(&segment));
                 Some(active.map_or(range.sealed_end, |local| local.end))

@@ -179,6 +179,9 @@ pub enum Refusal {
     /// The consumer group has committed other positions than a skip expects.
     #[error("position_moved")]
     PositionMoved = 120,
+    /// The command is for share groups and the name is an ordinary group's, or the reverse.
+    #[error("wrong_group_kind")]
+    WrongGroupKind = 240,
     /// A newer coordinator has stored offsets of the group, or a later request has deleted some.
     #[error("stale_commit")]
     StaleCommit = 90,

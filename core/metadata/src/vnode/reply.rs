@@ -61,6 +61,9 @@ pub enum Reply {
     GroupExpired,
     GroupReset,
     RecordSkipped,
+    OutcomesStored,
+    /// The share group has a row.
+    ShareStartsSet,
     CoordinatorOpened {
         topic: types::TopicId,
         epoch: u64,

@@ -111,7 +111,21 @@ impl Tables {
         ResetEpoch(table.map_or(0, |table| table.epoch.0.saturating_sub(remembered)))
     }
 
-    fn record_reset(&mut self, topic: TopicId, group: GroupName, is_deletion: bool) -> Result<(), Refusal> {
+    fn delete_group(&mut self, topic: TopicId, group: &GroupName) -> Result<(), Refusal> {
+        if self.share_runs(topic, group).is_some() {
+            self.positions.remove(topic, group);
+            return Ok(());
+        }
+        let group = group.as_bytes().to_vec().into();
+        self.expire_group(&ExpireGroup { topic, group, idle_since: WallTime(u64::MAX) }).map(drop)
+    }
+
+    pub(super) fn record_reset(
+        &mut self,
+        topic: TopicId,
+        group: GroupName,
+        is_deletion: bool,
+    ) -> Result<(), Refusal> {
         let resets = &mut self.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets;
         for (forgotten, deleted_at) in resets.record(group, is_deletion) {
             self.positions.update(topic, &forgotten, |row| row.floor = deleted_at);
@@ -204,7 +218,7 @@ impl Vnode {
         let tables = self.writable_tables(topic)?;
         let group = GroupName::new(&to.group).map_err(|_| Refusal::InvalidGroup)?;
         if !is_partial && is_deletion {
-            tables.expire_group(ExpireGroup { topic, group: to.group, idle_since: WallTime(u64::MAX) })?;
+            tables.delete_group(topic, &group)?;
         } else if !is_partial {
             tables.commit(to)?;
         }

@@ -215,8 +215,9 @@ impl Export {
         if row.can_be_fixed() {
             row.restored_ends = tables.ranges.iter().map(|(id, it)| (id.seq, it.sealed_end)).collect();
         }
-        for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
-            let mut row = committed.rewound(topic, |range| Some(tables.ranges.get(range)?.sealed_end));
+        for (original, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
+            let end_of = |range: RangeId| Some(tables.ranges.get(RangeId { topic, ..range })?.sealed_end);
+            let mut row = committed.rewound(&self.tables, original, end_of);
             row.kafka.iter_mut().for_each(|kafka| kafka.on_restored());
             tables.positions.set(topic, group.clone(), row);
         }

@@ -73,6 +73,7 @@ impl Command {
                 Scope::Client(range.topic)
             }
             Self::ResetGroup(to) => Scope::Client(to.topic),
+            Self::SetShareStarts(set) => Scope::Client(set.topic),
             Self::SkipRecord(skip) => Scope::Client(skip.topic),
             Self::StoreGroup(store) => Scope::Client(store.topic),
 
@@ -100,6 +101,7 @@ impl Command {
 
             Self::CommitPositions { .. } => Scope::Positions(None),
             Self::ExpireGroup(expire) => Scope::Positions(Some(expire.topic)),
+            Self::StoreOutcomes(outcomes) => Scope::Positions(Some(outcomes.topic)),
 
             Self::BeginMigration(migration)
             | Self::EndMigration(migration)

@@ -75,6 +75,9 @@ impl Vnode {
         state.staged_producers = read_or_empty(&sections, STAGED_PRODUCERS)?;
         state.used_names = read_or_empty(&sections, USED_NAMES)?;
         state.tables = Tables::decode(&sections)?;
+        if state.tables.version() > version {
+            return Err(Error::Inconsistent("a row is newer than the machine version"));
+        }
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));
         }

@@ -32,18 +32,20 @@ macro_rules! tables {
 
         impl Tables {
             pub(super) fn has_section(number: u16) -> bool {
-                [$(<$table>::SECTION,)* Positions::FLOOR_SECTION].contains(&number)
+                [$(<$table>::SECTION,)* Positions::FLOOR_SECTION, Positions::SHARE_SECTION].contains(&number)
             }
 
             pub(super) fn encode(&self, out: &mut BytesMut) {
                 $(put_table(out, &self.$name);)*
                 self.positions.put_floor_section(out);
+                self.positions.put_share_section(out);
             }
 
             pub(super) fn decode(sections: &Sections) -> Result<Self, Error> {
                 let mut tables = Self::default();
                 $(read_table::<$table>(sections, &mut tables)?;)*
                 tables.positions.read_floor_section(sections)?;
+                tables.read_share_section(sections)?;
                 Ok(tables)
             }
 
@@ -58,6 +60,9 @@ macro_rules! tables {
                 $(if !self.$name.is_empty() {
                     version = version.max(<$table>::SINCE);
                 })*
+                if !self.positions.shares().is_empty() {
+                    version = version.max(Version::SHARE_GROUPS);
+                }
                 version
             }
 

@@ -268,9 +268,34 @@ fn other_commands_match_golden_file() {
     assert_golden("vnode/golden/commands-other.hex", other_commands().iter().map(Command::encode));
 }
 
+fn share_commands() -> Vec<Command> {
+    use super::share::{available, dead, finished, outcomes, starts};
+    let exhausted = RunState::Dead { deliveries: 5, cause: DeadCause::DeliveryLimit };
+    let runs =
+        vec![available(3, 4, 1), finished(5, 7), dead(7, 8, 2), Run { start: 8, end: 9, state: exhausted }];
+    let partitions = vec![PartitionOutcomes { partition: 0, span: KeySpan::new(0, 16).unwrap(), runs }];
+    vec![
+        Command::SetShareStarts(SetShareStarts { is_reset: true, ..starts(&[(0, 2)]) }),
+        Command::StoreOutcomes(StoreOutcomes { reset_epoch: types::ResetEpoch(1), ..outcomes(partitions) }),
+    ]
+}
+
+#[test]
+fn share_commands_and_their_section_match_golden_file() {
+    let mut vnode = range_removal::topic_at(Version::SHARE_GROUPS, 4);
+    for command in share_commands() {
+        range_removal::apply(&mut vnode, command);
+    }
+    let mut section = bytes::BytesMut::new();
+    vnode.tables.positions.put_share_section(&mut section);
+    let commands = share_commands();
+    assert_golden("vnode/golden/share.hex", commands.iter().map(Command::encode).chain([section.freeze()]));
+}
+
 #[test]
 fn every_kind_of_command_has_golden_bytes() {
-    let pinned = [commands(), kafka_commands(), compaction_commands(), other_commands()].concat();
+    let pinned =
+        [commands(), kafka_commands(), compaction_commands(), other_commands(), share_commands()].concat();
     for kind in crate::vnode::command::Kind::ALL {
         assert!(pinned.iter().any(|command| command.kind() == kind), "add {kind:?} to `other_commands`");
     }

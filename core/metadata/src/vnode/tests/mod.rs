@@ -18,6 +18,8 @@ mod range_removal;
 mod ranges;
 mod remote;
 mod resets;
+mod share;
+mod share_model;
 mod snapshots;
 mod steps;
 mod trash;

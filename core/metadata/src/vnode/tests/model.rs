@@ -193,6 +193,8 @@ impl Model {
             | Command::EvictSegments { .. }
             | Command::OpenCoordinator(_)
             | Command::StoreGroup(_)
+            | Command::StoreOutcomes(_)
+            | Command::SetShareStarts(_)
             | Command::PoliciesChanged => return Err(Refusal::UnknownCommand),
             Command::Upgrade { .. } => Reply::Upgraded(Version::FIRST),
         };
