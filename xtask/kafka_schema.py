@@ -29,6 +29,7 @@ SOURCE_APIS = {
     "DescribeConfigs": (1, 2),
     "SaslAuthenticate": (0, 1),
     "ConsumerGroupDescribe": (0, 0),
+    "DescribeShareGroupOffsets": (0, 0),
 }
 
 

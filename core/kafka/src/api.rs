@@ -158,4 +158,11 @@ apis! {
     ConsumerGroupDescribe 0..=1 ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
     ListConfigResources 0..=1 ListConfigResourcesRequest ListConfigResourcesResponse;
     DescribeTopicPartitions 0..=0 DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
+    ShareGroupHeartbeat 1..=1 ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse;
+    ShareGroupDescribe 1..=1 ShareGroupDescribeRequest ShareGroupDescribeResponse;
+    ShareFetch 1..=2 ShareFetchRequest ShareFetchResponse;
+    ShareAcknowledge 1..=2 ShareAcknowledgeRequest ShareAcknowledgeResponse;
+    DescribeShareGroupOffsets 0..=1 DescribeShareGroupOffsetsRequest DescribeShareGroupOffsetsResponse;
+    AlterShareGroupOffsets 0..=0 AlterShareGroupOffsetsRequest AlterShareGroupOffsetsResponse;
+    DeleteShareGroupOffsets 0..=0 DeleteShareGroupOffsetsRequest DeleteShareGroupOffsetsResponse;
 }

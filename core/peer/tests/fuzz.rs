@@ -328,12 +328,21 @@ fn message() -> impl Strategy<Value = Message> {
             }),
             Kind::Positions => Message::Positions(key(a, &short)),
             Kind::PositionsReply => {
-                Message::PositionsReply((variant > 0).then(|| peer::message::group::Committed {
+                let committed = group::Committed {
                     topic_groups: a,
                     charged_bytes: b,
                     leader: hint,
                     ..Default::default()
-                }))
+                };
+                let counts = group::RangeOutcomes { finished: a, unfinished: b, is_estimate: variant > 9 };
+                let outcomes = [(types::RangeSeq(a >> 2), counts)].into();
+                Message::PositionsReply(match variant % 3 {
+                    0 => group::PositionsReply::Unavailable,
+                    1 => group::PositionsReply::Ordinary(committed),
+                    _ => {
+                        group::PositionsReply::Share(Box::new(group::SharePositions { committed, outcomes }))
+                    }
+                })
             }
             Kind::Follow => Message::Follow(Box::new(Follow {
                 vnode: VnodeId(a),

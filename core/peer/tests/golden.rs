@@ -424,11 +424,23 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (refused(group::Refusal::Unavailable), "0204".to_owned()),
         (refused(group::Refusal::Migrating), "0205".to_owned()),
         (refused(group::Refusal::GroupActive), "0206".to_owned()),
+        (refused(group::Refusal::ShareGroup), "0207".to_owned()),
         (Message::CommitReply(CommitReply::Unknown), "03".to_owned()),
         (Message::Positions(key()), key_hex.clone()),
-        (Message::PositionsReply(None), "00".to_owned()),
+        (Message::PositionsReply(group::PositionsReply::Unavailable), "00".to_owned()),
         (
-            Message::PositionsReply(Some(group::Committed {
+            Message::PositionsReply(group::PositionsReply::Share(Box::new(group::SharePositions {
+                committed: group::Committed::default(),
+                outcomes: [(
+                    RangeSeq(1),
+                    group::RangeOutcomes { finished: 2, unfinished: 3, is_estimate: true },
+                )]
+                .into(),
+            }))),
+            format!("02{}00000001{:016x}{:016x}{:016x}01", "00".repeat(30), 1, 2, 3),
+        ),
+        (
+            Message::PositionsReply(group::PositionsReply::Ordinary(group::Committed {
                 reset_epoch: types::ResetEpoch::ZERO,
                 positions: vec![types::cursor::SpanPosition {
                     range: RangeSeq(1),

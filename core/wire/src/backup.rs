@@ -73,6 +73,9 @@ pub enum Request {
     Producers { topic: Bytes, topic_id: TopicId, after: Option<Bytes> } = 34,
     /// Stores such a page for `Publish`, counting from 0. The reply is empty.
     StageProducers { topic: Bytes, topic_id: TopicId, index: u32, page: Bytes } = 35,
+    /// Like `configure` for a group, whose dead letters then have the permissions of `dead_letter_user` instead of the
+    /// caller's. The reply is empty.
+    ConfigureGroup { group: Bytes, settings: SettingChanges, dead_letter_user: Bytes } = 36,
 }
 
 /// Limits one [`Request::ReadObject`].

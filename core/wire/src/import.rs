@@ -61,6 +61,15 @@ pub enum Step {
     AddRules { rules: Vec<Rule>, guard: Option<Box<Guard>> } = 8,
     /// Like `remove_rules`, while the topic is being imported.
     RemoveRules { rules: Vec<Rule>, guard: Option<Box<Guard>> } = 9,
+    /// Gives a share group these start offsets, and drops what it has finished above them. Fails with `group_active`
+    /// if it has members on the topic.
+    SetShareStarts {
+        group: Bytes,
+        #[codec(len = ..=limits::ACTIVE_RANGES_PER_TOPIC_MAX)]
+        starts: Vec<Offset>,
+    } = 10,
+    /// Like `configure` for a group, while the topic is being imported.
+    ConfigureGroup { group: Bytes, settings: SettingChanges } = 11,
 }
 
 /// Makes a step fail with `not_importing` if the import of a selected topic is finished.

@@ -451,6 +451,8 @@ operations! {
     131 "skip_record" SkipRecord { topic: Str, group: Str, id: Str } -> Skipped;
     /// Returns a consumer group's measured state and rates.
     135 "group_progress" GroupProgress { topic: Str, group: Str } -> GroupProgress;
+    /// Returns a share group's locks, redeliveries and dead records on a topic.
+    136 "describe_share_group" DescribeShareGroup { topic: Str, group: Str } -> ShareGroup;
     /// Lists consumer groups with their last measured states: all, or those with this topic or name.
     213 "list_group_states" ListGroupStates {
         topic: Str,
@@ -554,7 +556,7 @@ mod tests {
             actual,
             expected
                 .chain(110..=122)
-                .chain([125, 126, 130, 131, 135, 140, 141, 150])
+                .chain([125, 126, 130, 131, 135, 136, 140, 141, 150])
                 .chain(151..=153)
                 .chain([156, 170, 171])
                 .chain(180..=185)

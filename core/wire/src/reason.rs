@@ -462,6 +462,9 @@ reasons! {
     /// The user does not exist.
     UserNotFound = "user_not_found", Retry::Never, Effect::None, closes: false =>
         "See `malachi user list`.",
+    /// The name belongs to a share group, whose records only Kafka's share consumers acknowledge.
+    WrongGroupKind = "wrong_group_kind", Retry::Never, Effect::None, closes: false =>
+        "Choose another group name. To move a share group, use `kafka-share-groups.sh --reset-offsets`.",
 }
 
 /// The possible side effects of a failed request.

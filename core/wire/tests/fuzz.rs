@@ -226,6 +226,7 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
             Request::ListGroupStates { topic: a, group: b, from: c.zip(d).map(Box::new) }
         }
         ApiKey::GroupProgress => Request::GroupProgress { topic: a, group: b },
+        ApiKey::DescribeShareGroup => Request::DescribeShareGroup { topic: a, group: b },
         ApiKey::GroupLag => Request::GroupLag { topic: a, group: b, from_range: x, max: n },
         ApiKey::UnlockUser => Request::UnlockUser { username: a, address: b },
         ApiKey::ListUsersPage => Request::ListUsersPage { after: a, max: n },

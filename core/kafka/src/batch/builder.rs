@@ -52,16 +52,13 @@ impl Builder {
 
         let time_delta = record.timestamp.wrapping_sub(header.base_timestamp);
         let offset_delta = offset - self.base_offset;
-        let header_count = record.header_count as i64;
-        let numbers = varint_len(time_delta) + varint_len(offset_delta) + varint_len(header_count);
-        let len = 1 + numbers + bytes_len(record.key) + bytes_len(record.value) + record.headers.len();
-        put_varint(out, len as i64);
+        put_varint(out, record.body_len(time_delta, offset_delta) as i64);
         out.push(0);
         put_varint(out, time_delta);
         put_varint(out, offset_delta);
         put_bytes(out, record.key);
         put_bytes(out, record.value);
-        put_varint(out, header_count);
+        put_varint(out, record.header_count as i64);
         out.put_slice(record.headers);
     }
 
@@ -115,6 +112,34 @@ impl Builder {
         let attributes = codec as i16 | if is_transactional { TRANSACTIONAL } else { 0 };
         self.header = Header { attributes, producer, ..self.header };
         self.finish(None)
+    }
+}
+
+impl<'a> Record<'a> {
+    /// The record with further headers after its own. Replaces the contents of `buffer` with all of them.
+    #[must_use]
+    pub fn with_headers(self, added: &[(&str, &[u8])], buffer: &'a mut Vec<u8>) -> Self {
+        buffer.clear();
+        buffer.put_slice(self.headers);
+        for (name, value) in added {
+            put_bytes(buffer, Some(name.as_bytes()));
+            put_bytes(buffer, Some(value));
+        }
+        Self { header_count: self.header_count + added.len(), headers: buffer, ..self }
+    }
+
+    /// What [`Builder::push`] adds to a batch whose records all have this one's timestamp.
+    #[must_use]
+    pub fn wire_len(&self, offset_delta: i64) -> usize {
+        let len = self.body_len(0, offset_delta);
+        varint_len(len as i64) + len
+    }
+
+    #[inline]
+    fn body_len(&self, time_delta: i64, offset_delta: i64) -> usize {
+        let numbers =
+            varint_len(time_delta) + varint_len(offset_delta) + varint_len(self.header_count as i64);
+        1 + numbers + bytes_len(self.key) + bytes_len(self.value) + self.headers.len()
     }
 }
 

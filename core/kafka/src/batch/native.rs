@@ -47,8 +47,10 @@ pub fn native_timestamp(native: &[u8]) -> Result<i64, Error> {
 }
 
 impl<'a> Record<'a> {
+    /// The size of the record in the native encoding.
     #[inline(always)]
-    pub(super) fn native_len(&self) -> usize {
+    #[must_use]
+    pub fn native_len(&self) -> usize {
         let mut len = limits::RECORD_BYTES_MIN + self.key.map_or(0, |key| 4 + key.len());
         len += self.value.map_or(HEADER_BYTES_MIN + TOMBSTONE_HEADER.len(), <[u8]>::len);
         for (name, value) in self.headers() {
@@ -69,8 +71,8 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Replaces the contents of `headers` with the converted headers.
-    pub(super) fn from_native(native: &'a [u8], headers: &'a mut Vec<u8>) -> Option<Self> {
+    /// Converts exactly one native record. Replaces the contents of `headers` with the converted headers.
+    pub fn from_native(native: &'a [u8], headers: &'a mut Vec<u8>) -> Option<Self> {
         let reader = &mut Reader(native);
         let mut record = before_headers(reader)?;
         headers.clear();

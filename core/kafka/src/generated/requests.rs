@@ -508,4 +508,84 @@ pub(crate) const REQUESTS: [&[Field]; crate::APIS.len()] = [
             (0..=0, Fixed(4)), // PartitionIndex
         ]))),
     ],
+    &[ // ShareGroupHeartbeat
+        (1..=1, Text), // GroupId
+        (1..=1, Text), // MemberId
+        (1..=1, Fixed(4)), // MemberEpoch
+        (1..=1, Text), // RackId
+        (1..=1, Array(&Text)), // SubscribedTopicNames
+    ],
+    &[ // ShareGroupDescribe
+        (1..=1, Array(&Text)), // GroupIds
+        (1..=1, Fixed(1)), // IncludeAuthorizedOperations
+    ],
+    &[ // ShareFetch
+        (1..=2, Text), // GroupId
+        (1..=2, Text), // MemberId
+        (1..=2, Fixed(4)), // ShareSessionEpoch
+        (1..=2, Fixed(4)), // MaxWaitMs
+        (1..=2, Fixed(4)), // MinBytes
+        (1..=2, Fixed(4)), // MaxBytes
+        (1..=2, Fixed(4)), // MaxRecords
+        (1..=2, Fixed(4)), // BatchSize
+        (2..=2, Fixed(1)), // ShareAcquireMode
+        (2..=2, Fixed(1)), // IsRenewAck
+        (1..=2, Array(&Struct(&[ // Topics
+            (1..=2, Fixed(16)), // TopicId
+            (1..=2, Array(&Struct(&[ // Partitions
+                (1..=2, Fixed(4)), // PartitionIndex
+                (1..=2, Array(&Struct(&[ // AcknowledgementBatches
+                    (1..=2, Fixed(8)), // FirstOffset
+                    (1..=2, Fixed(8)), // LastOffset
+                    (1..=2, Array(&Fixed(1))), // AcknowledgeTypes
+                ]))),
+            ]))),
+        ]))),
+        (1..=2, Array(&Struct(&[ // ForgottenTopicsData
+            (1..=2, Fixed(16)), // TopicId
+            (1..=2, Array(&Fixed(4))), // Partitions
+        ]))),
+    ],
+    &[ // ShareAcknowledge
+        (1..=2, Text), // GroupId
+        (1..=2, Text), // MemberId
+        (1..=2, Fixed(4)), // ShareSessionEpoch
+        (2..=2, Fixed(1)), // IsRenewAck
+        (1..=2, Array(&Struct(&[ // Topics
+            (1..=2, Fixed(16)), // TopicId
+            (1..=2, Array(&Struct(&[ // Partitions
+                (1..=2, Fixed(4)), // PartitionIndex
+                (1..=2, Array(&Struct(&[ // AcknowledgementBatches
+                    (1..=2, Fixed(8)), // FirstOffset
+                    (1..=2, Fixed(8)), // LastOffset
+                    (1..=2, Array(&Fixed(1))), // AcknowledgeTypes
+                ]))),
+            ]))),
+        ]))),
+    ],
+    &[ // DescribeShareGroupOffsets
+        (0..=1, Array(&Struct(&[ // Groups
+            (0..=1, Text), // GroupId
+            (0..=1, Array(&Struct(&[ // Topics
+                (0..=1, Text), // TopicName
+                (0..=1, Array(&Fixed(4))), // Partitions
+            ]))),
+        ]))),
+    ],
+    &[ // AlterShareGroupOffsets
+        (0..=0, Text), // GroupId
+        (0..=0, Array(&Struct(&[ // Topics
+            (0..=0, Text), // TopicName
+            (0..=0, Array(&Struct(&[ // Partitions
+                (0..=0, Fixed(4)), // PartitionIndex
+                (0..=0, Fixed(8)), // StartOffset
+            ]))),
+        ]))),
+    ],
+    &[ // DeleteShareGroupOffsets
+        (0..=0, Text), // GroupId
+        (0..=0, Array(&Struct(&[ // Topics
+            (0..=0, Text), // TopicName
+        ]))),
+    ],
 ];

@@ -139,6 +139,13 @@ impl Response {
                     }
                 }
             }
+            Self::ShareFetch(it) => {
+                for it in &mut it.responses {
+                    for it in &mut it.partitions {
+                        it.records.get_or_insert_default();
+                    }
+                }
+            }
             _ => {}
         }
     }
@@ -197,6 +204,13 @@ impl Response {
             Self::ConsumerGroupDescribe(it) => it.throttle_time_ms = ms,
             Self::ListConfigResources(it) => it.throttle_time_ms = ms,
             Self::DescribeTopicPartitions(it) => it.throttle_time_ms = ms,
+            Self::ShareGroupHeartbeat(it) => it.throttle_time_ms = ms,
+            Self::ShareGroupDescribe(it) => it.throttle_time_ms = ms,
+            Self::ShareFetch(it) => it.throttle_time_ms = ms,
+            Self::ShareAcknowledge(it) => it.throttle_time_ms = ms,
+            Self::DescribeShareGroupOffsets(it) => it.throttle_time_ms = ms,
+            Self::AlterShareGroupOffsets(it) => it.throttle_time_ms = ms,
+            Self::DeleteShareGroupOffsets(it) => it.throttle_time_ms = ms,
             _ => {}
         }
     }

@@ -203,4 +203,45 @@ crate::tests::samples! {
         leader_id leader_epoch replica_nodes isr_nodes eligible_leader_replicas last_known_elr
         offline_replicas;
     describe_topic_partitions_response::Cursor: topic_name partition_index;
+    share_group_heartbeat_response::ShareGroupHeartbeatResponse: throttle_time_ms error_code error_message
+        member_id member_epoch heartbeat_interval_ms assignment;
+    share_group_heartbeat_response::Assignment: topic_partitions;
+    share_group_heartbeat_response::TopicPartitions: topic_id partitions;
+    share_group_describe_response::ShareGroupDescribeResponse: throttle_time_ms groups;
+    share_group_describe_response::DescribedGroup: error_code error_message group_id group_state group_epoch
+        assignment_epoch assignor_name members authorized_operations;
+    share_group_describe_response::Member: member_id rack_id member_epoch client_id client_host
+        subscribed_topic_names assignment;
+    share_group_describe_response::Assignment: topic_partitions;
+    share_group_describe_response::TopicPartitions: topic_id topic_name partitions;
+    share_fetch_response::ShareFetchResponse: throttle_time_ms error_code error_message
+        acquisition_lock_timeout_ms responses node_endpoints;
+    share_fetch_response::ShareFetchableTopicResponse: topic_id partitions;
+    share_fetch_response::PartitionData: partition_index error_code error_message acknowledge_error_code
+        acknowledge_error_message current_leader records acquired_records;
+    share_fetch_response::LeaderIdAndEpoch: leader_id leader_epoch;
+    share_fetch_response::AcquiredRecords: first_offset last_offset delivery_count;
+    share_fetch_response::NodeEndpoint: node_id host port rack;
+    share_acknowledge_response::ShareAcknowledgeResponse: throttle_time_ms error_code error_message
+        acquisition_lock_timeout_ms responses node_endpoints;
+    share_acknowledge_response::ShareAcknowledgeTopicResponse: topic_id partitions;
+    share_acknowledge_response::PartitionData: partition_index error_code error_message current_leader;
+    share_acknowledge_response::LeaderIdAndEpoch: leader_id leader_epoch;
+    share_acknowledge_response::NodeEndpoint: node_id host port rack;
+    describe_share_group_offsets_response::DescribeShareGroupOffsetsResponse: throttle_time_ms groups;
+    describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup: group_id topics error_code
+        error_message;
+    describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseTopic: topic_name topic_id
+        partitions;
+    describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition: partition_index
+        start_offset leader_epoch lag error_code error_message;
+    alter_share_group_offsets_response::AlterShareGroupOffsetsResponse: throttle_time_ms error_code
+        error_message responses;
+    alter_share_group_offsets_response::AlterShareGroupOffsetsResponseTopic: topic_name topic_id partitions;
+    alter_share_group_offsets_response::AlterShareGroupOffsetsResponsePartition: partition_index error_code
+        error_message;
+    delete_share_group_offsets_response::DeleteShareGroupOffsetsResponse: throttle_time_ms error_code
+        error_message responses;
+    delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic: topic_name topic_id error_code
+        error_message;
 }

@@ -206,4 +206,23 @@ pub(crate) const SOURCE_RESPONSES: &[(i16, RangeInclusive<i16>, &[Field])] = &[
             (0..=0, Fixed(4)), // AuthorizedOperations
         ]))),
     ]),
+    (90, 0..=0, &[ // DescribeShareGroupOffsets
+        (0..=0, Fixed(4)), // ThrottleTimeMs
+        (0..=0, Array(&Struct(&[ // Groups
+            (0..=0, Text), // GroupId
+            (0..=0, Array(&Struct(&[ // Topics
+                (0..=0, Text), // TopicName
+                (0..=0, Fixed(16)), // TopicId
+                (0..=0, Array(&Struct(&[ // Partitions
+                    (0..=0, Fixed(4)), // PartitionIndex
+                    (0..=0, Fixed(8)), // StartOffset
+                    (0..=0, Fixed(4)), // LeaderEpoch
+                    (0..=0, Fixed(2)), // ErrorCode
+                    (0..=0, Text), // ErrorMessage
+                ]))),
+            ]))),
+            (0..=0, Fixed(2)), // ErrorCode
+            (0..=0, Text), // ErrorMessage
+        ]))),
+    ]),
 ];

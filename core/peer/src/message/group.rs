@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::cursor::SpanPosition;
 use types::{
     Generation, GroupName, Instant, MemberName, NodeId, RaftIndex, RangeSeq, ResetEpoch, TopicId, WallTime,
@@ -214,6 +215,8 @@ pub enum Refusal {
     Migrating = 5,
     /// An [`OffsetCommit`] that is from no member has found native members.
     GroupActive = 6,
+    /// The name is a share group's, which only a cluster at machine version 5 has.
+    ShareGroup = 7,
 }
 
 /// The reply to a request for a consumer group's members.
@@ -249,6 +252,17 @@ pub struct Member {
     pub idle_ms: u64,
 }
 
+/// The reply to a request for a consumer group's positions.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum PositionsReply {
+    /// The receiver does not store them, or could not confirm that they are current.
+    Unavailable = 0,
+    Ordinary(Committed) = 1,
+    /// Only a cluster at machine version 5 has share groups.
+    Share(Box<SharePositions>) = 2,
+}
+
 /// A consumer group's committed positions, read after a read barrier.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Committed {
@@ -265,6 +279,25 @@ pub struct Committed {
     pub leader: Option<NodeId>,
     /// The topic's epoch at these positions.
     pub reset_epoch: ResetEpoch,
+}
+
+/// A share group's start offsets, and what lies above them in the same state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct SharePositions {
+    pub committed: Committed,
+    pub outcomes: ShareOutcomes,
+}
+
+/// Has only the ranges with stored outcomes.
+pub type ShareOutcomes = SortedMap<RangeSeq, RangeOutcomes>;
+
+/// Counts a range's retained offsets between a share group's start and its last stored outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub struct RangeOutcomes {
+    pub finished: u64,
+    pub unfinished: u64,
+    /// Several partitions read the range, and each counts for its part of the keys.
+    pub is_estimate: bool,
 }
 
 fn are_disjoint(positions: &[SpanPosition]) -> bool {

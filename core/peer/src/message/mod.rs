@@ -95,8 +95,7 @@ pub enum Message {
     EvictReply(group::EvictReply) = 0x3012,
     /// Asks a member of the topic's vnode for a consumer group's committed positions.
     Positions(group::GroupKey) = 0x200d,
-    /// `None` if the receiver does not store them, or could not confirm that they are current.
-    PositionsReply(Option<group::Committed>) = 0x300d,
+    PositionsReply(group::PositionsReply) = 0x300d,
     /// Asks the leader of a topic's vnode to store a Kafka group's offsets.
     OffsetCommit(Box<group::OffsetCommit>) = 0x2090,
     OffsetCommitReply(group::CommitReply) = 0x3090,

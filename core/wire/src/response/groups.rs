@@ -84,7 +84,7 @@ pub struct MemberInfo {
 pub struct KafkaGroup {
     /// Kafka's name for the state, such as `Stable`.
     pub state: String,
-    /// `classic` or `consumer`.
+    /// `classic`, `consumer` or `share`.
     pub protocol: String,
     /// Empty if none has been chosen.
     pub assignor: String,
@@ -109,6 +109,35 @@ pub struct KafkaMember {
     pub ranges: BTreeSet<u64>,
     /// Milliseconds since the member's last heartbeat.
     pub idle_ms: u64,
+}
+
+/// What a share group is doing with its unfinished records on one topic. The counts are of offsets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct ShareGroup {
+    /// Held by members.
+    pub locked: u64,
+    /// Released or timed out before, and neither finished nor dead. Some may be locked or backing off.
+    pub redeliveries: u64,
+    pub backing_off: u64,
+    /// Waiting for their dead letters.
+    pub dead: u64,
+    /// The partitions in which `share.partition.max.record.locks` leaves nothing to deliver.
+    pub full_partitions: u32,
+    /// Whether the topic's limit on unfinished offsets keeps the group from new ones.
+    pub is_topic_full: bool,
+    pub oldest_lock: Option<RecordLock>,
+    /// Why dead records cannot reach their dead-letter topic.
+    pub dead_letter_failure: Option<String>,
+}
+
+/// A record that a member of a share group holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct RecordLock {
+    pub member: String,
+    pub partition: u32,
+    pub offset: u64,
+    /// Milliseconds since its delivery, whatever renewals there were.
+    pub held_ms: u64,
 }
 
 /// A consumer group's lag on a topic.

@@ -33,7 +33,7 @@ pub use cluster::{
 };
 pub use groups::{
     GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupRows, GroupState, KafkaGroup, KafkaMember,
-    LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
+    LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, Preview, RangeLag, RecordLock, ShareGroup,
 };
 pub use hello::Hello;
 pub use inspect::{Explanation, RemoteInfo, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
@@ -126,6 +126,8 @@ pub enum Payload {
     Group(GroupInfo),
     /// `None` if Kafka clients do not use the group.
     KafkaGroup(Option<Box<KafkaGroup>>),
+    /// `None` unless the topic has a share group of this name.
+    ShareGroup(Option<Box<ShareGroup>>),
     /// A consumer group's lag per range.
     GroupLag(GroupLag),
     GroupProgress(Box<GroupProgress>),

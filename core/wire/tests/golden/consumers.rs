@@ -1,10 +1,12 @@
-//! The vectors of record ids (RI), skips (SK) and a group's progress (GP).
+//! The vectors of record ids (RI), skips (SK), a group's progress (GP) and share groups (SG).
 
 use types::keyspace::KeyHash;
 use types::{Compression, KeySpan, Keyspace, Offset, RangeSeq, RecordId, TopicId};
+use wire::import::{Step, Target};
+use wire::request::SettingChanges;
 use wire::response::{
     Batch, BatchPage, GroupInfo, GroupProgress, GroupState, MemberClient, NextRecord, NextRecords, Preview,
-    Run, StoredAt,
+    RecordLock, Run, ShareGroup, StoredAt,
 };
 use wire::{ApiKey, Payload, Request, Response};
 
@@ -68,4 +70,24 @@ fn progress() {
     let group =
         GroupInfo { generation: 1, members: Vec::new(), lag: 2, lag_exact: true, clients: vec![client] };
     check_payload("GP3", ApiKey::DescribeGroup, Payload::Group(group));
+}
+
+#[test]
+fn share_groups() {
+    check_request("SG1", 1, Request::DescribeShareGroup { topic: s("t"), group: s("g") });
+    let group = ShareGroup {
+        locked: 1,
+        redeliveries: 2,
+        backing_off: 3,
+        dead: 4,
+        full_partitions: 5,
+        is_topic_full: true,
+        oldest_lock: Some(RecordLock { member: "m".into(), partition: 6, offset: 7, held_ms: 8 }),
+        dead_letter_failure: Some("f".into()),
+    };
+    check_payload("SG2", ApiKey::DescribeShareGroup, Payload::ShareGroup(Some(Box::new(group))));
+    let import = |step| Request::Import { target: Target { topic: "t".into(), source: "s".into() }, step };
+    check_request("SG3", 1, import(Step::SetShareStarts { group: "g".into(), starts: vec![Offset(9)] }));
+    let settings = SettingChanges(vec![("n".into(), s("v"))]);
+    check_request("SG4", 1, import(Step::ConfigureGroup { group: "g".into(), settings }));
 }
