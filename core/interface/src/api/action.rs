@@ -379,6 +379,11 @@ pub enum LogEvent {
         group: types::GroupName,
         change: Box<super::kafka::groups::Change>,
     },
+    ShareGroup {
+        topic: String,
+        group: types::GroupName,
+        event: super::share_log::ShareEvent,
+    },
     KafkaTransaction {
         id: types::GroupName,
         change: super::kafka::transactions::Change,

@@ -17,6 +17,7 @@ pub mod reply;
 pub mod request;
 pub mod session;
 pub mod settings;
+pub mod share_log;
 pub mod stats;
 pub mod task;
 pub mod tier;

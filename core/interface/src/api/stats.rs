@@ -46,6 +46,7 @@ pub struct Gauges {
     /// The partitions that Kafka fetches have read since startup, once per fetch.
     pub fetched_partitions: u64,
     pub kafka_groups: super::kafka::groups::Stats,
+    pub share_groups: super::kafka::share_stats::ShareStats,
     pub kafka_transactions: super::kafka::transactions::Stats,
     /// Number of idempotent producers and of their requests in the deduplication tables.
     pub producers: (usize, usize),

@@ -11,10 +11,11 @@ pub enum Table {
     TransactionalIds,
     OpenTransactions,
     AbortedTransactions,
+    RecordLocks,
 }
 
 impl Table {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Topics,
         Self::Ranges,
         Self::Positions,
@@ -23,6 +24,7 @@ impl Table {
         Self::TransactionalIds,
         Self::OpenTransactions,
         Self::AbortedTransactions,
+        Self::RecordLocks,
     ];
 
     /// The name in logs and metrics.
@@ -37,6 +39,7 @@ impl Table {
             Self::TransactionalIds => "transactional_ids",
             Self::OpenTransactions => "open_transactions",
             Self::AbortedTransactions => "aborted_transactions",
+            Self::RecordLocks => "record_locks",
         }
     }
 }

@@ -149,6 +149,9 @@ pub struct PartitionFetch {
     pub topic: TopicId,
     pub partition: u32,
     pub offset: u64,
+    /// Exclusive. The batch that reaches it is the last. A fetch does not wait once all its partitions have reached
+    /// theirs, which `u64::MAX` prevents.
+    pub until: u64,
     pub bytes_max: usize,
     /// The partition's keys at this connection's previous fetch of it.
     pub span: Option<KeySpan>,

@@ -10,7 +10,7 @@ use types::{Codec, GroupName, Instant, MemberName, TopicId, TopicName};
 use super::admin::Broker;
 use super::consumer_groups::{Details, Heartbeat, Membership, Unmatched};
 use super::offsets::{Offsets, Selection};
-use super::{Access, Listener, Needs};
+use super::{Access, Listener, Needs, share_groups};
 use crate::api::session::{Operation, Resource};
 
 /// The members of native groups, and the partitions of their ranges.
@@ -72,6 +72,9 @@ impl Request {
             Self::Group(GroupRequest { group, op: GroupOp::BeginDelete | GroupOp::Delete }) => {
                 Needs::on(Operation::Delete, Resource::Group(group))
             }
+            Self::Group(GroupRequest { group, op: GroupOp::Share(op) }) => {
+                Needs::on(op.operation(), Resource::Group(group))
+            }
             Self::Group(GroupRequest { group, .. }) => Needs::on(Operation::Read, Resource::Group(group)),
         }
     }
@@ -102,6 +105,7 @@ pub enum GroupOp {
     ConsumerHeartbeat(Heartbeat),
     /// Answered with [`GroupReply::Consumers`].
     DescribeConsumers,
+    Share(share_groups::Op),
     Commit {
         by: Committer,
         topic: TopicName,
@@ -147,6 +151,8 @@ pub enum GroupReply {
     Listed(Vec<Listed>),
     Member(Membership),
     Unmatched(Unmatched),
+    ShareMember(share_groups::Membership),
+    ShareGroup(share_groups::Details),
     Consumers {
         details: Details,
     },
@@ -165,6 +171,8 @@ pub enum GroupError {
     Denied,
     InvalidGroup,
     NotFound,
+    /// A request of share groups names an ordinary group, or the reverse.
+    WrongKind,
     NonEmpty,
     InvalidSessionTimeout,
     InconsistentProtocol,
@@ -325,6 +333,8 @@ pub struct Description {
     /// For consumers, the assignor.
     pub protocol: Arc<str>,
     pub members: Vec<DescribedMember>,
+    /// A classic group can have any protocol type, so that does not tell.
+    pub is_share: bool,
     /// The topics that a commit may still reach. Not for the client, which may have no access to them.
     pub used_topics: SortedSet<TopicName>,
     /// Whether `used_topics` has had no room for some.

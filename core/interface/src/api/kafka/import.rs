@@ -56,6 +56,8 @@ impl Request {
             Op::Step(
                 Step::Create { .. }
                     | Step::SetOffsets { .. }
+                    | Step::SetShareStarts { .. }
+                    | Step::ConfigureGroup { .. }
                     | Step::Finish
                     | Step::Grow { .. }
                     | Step::Report { .. }

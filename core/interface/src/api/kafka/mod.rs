@@ -12,6 +12,11 @@ pub mod import;
 pub mod offsets;
 pub mod produce;
 pub mod scram;
+pub mod share;
+pub mod share_config;
+pub mod share_groups;
+pub mod share_offsets;
+pub mod share_stats;
 pub mod transactions;
 
 use std::sync::Arc;
@@ -77,8 +82,10 @@ families!(
     Fetch(fetch),
     Groups(groups),
     Offsets(offsets),
+    ShareOffsets(share_offsets),
     Admin(admin),
     Scram(scram),
+    Share(share),
     Import(import),
     Transactions(transactions)
 );

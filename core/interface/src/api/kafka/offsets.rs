@@ -58,4 +58,6 @@ pub struct Fetched {
     pub unstable: Selection,
     /// The topics that were left out because the session may not see them.
     pub hidden: SortedSet<TopicName>,
+    /// Whether the group is a share group. Its offsets are then no commits, and no consumer may start from them.
+    pub is_share: bool,
 }

@@ -139,9 +139,9 @@ fn of_wire(request: &R) -> Needs<'_> {
             on_topic(Describe, topic).reported(KnownTopic)
         }
         R::DescribeKafkaGroup { topic, group } => to_see_group(topic, group),
-        R::GroupProgress { topic, group } | R::GroupLag { topic, group, .. } => {
-            to_see_group(topic, group).reported(KnownTopic)
-        }
+        R::GroupProgress { topic, group }
+        | R::GroupLag { topic, group, .. }
+        | R::DescribeShareGroup { topic, group } => to_see_group(topic, group).reported(KnownTopic),
         R::DescribeGroup { topic, group } => to_see_group(topic, group)
             .leader()
             .fresh(Metadata::UnknownGroup(bytes(group)))
@@ -279,7 +279,9 @@ fn of_backup(step: &backup::Request) -> Needs<'_> {
             of_segment(*segment).vnode(Vnode::AllLoaded)
         }
         Step::PauseCompaction { range } => Needs { topic: Topic::Id(range.topic), ..any },
-        Step::PasswordHashes | Step::ReadObject { .. } => any.fresh(Metadata::Cluster),
+        Step::PasswordHashes | Step::ReadObject { .. } | Step::ConfigureGroup { .. } => {
+            any.fresh(Metadata::Cluster)
+        }
         Step::ReachableTopics { .. }
         | Step::PreviewExpiry { .. }
         | Step::FindKafkaReader { .. }

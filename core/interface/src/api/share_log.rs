@@ -1,0 +1,18 @@
+//! Log events of share groups. None has a record's contents.
+
+pub use metadata::vnode::DeadCause;
+use types::TopicName;
+
+/// What has happened to one share group on one topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShareEvent {
+    /// `count` dead records were finished, because the group has no dead-letter topic. `partition` and `offset` are
+    /// those of the first one.
+    Discarded { partition: u32, offset: u64, count: u64, cause: DeadCause },
+    /// Retention has removed `count` records from `offset` on, while they waited for their dead letters.
+    DeadRecordsExpired { partition: u32, offset: u64, count: u64 },
+    /// Dead records keep waiting. Each kind of reason is logged once until the group recovers.
+    DeadLettersFailing { target: Option<TopicName>, reason: String },
+    /// No dead record is held up any longer.
+    DeadLettersRecovered,
+}
