@@ -30,9 +30,7 @@ impl KafkaGroups {
         // A full table must not prevent a deletion. A group without a row then waits only in memory.
         let has_room = self.has_room_for_new_group(ctx, &name.coordinator_topic(), "");
         let group = self.group_to_delete(name);
-        if !group.is_empty() {
-            return Err(GroupError::NonEmpty);
-        }
+        group.check_deletable()?;
         if !group.is_deleting && (group.exists() || has_room) {
             group.mark_changed(ctx.rt.wall);
         }

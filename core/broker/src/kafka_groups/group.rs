@@ -10,10 +10,10 @@ use types::collections::SortedSet;
 use types::{GroupName, TopicName, WallTime};
 
 use super::leadership::Coordinated;
-use super::machine::Machine;
+use super::machine::{Machine, SHARE_KIND};
 use super::splits::Splits;
 use crate::api::event::RequestId;
-use crate::api::kafka::groups::{Description, GroupReply};
+use crate::api::kafka::groups::{Description, GroupError, GroupReply};
 use crate::context::Context;
 use crate::runtime::Runtime;
 use crate::runtime::tags::kafka_groups::KafkaGroupsProposal;
@@ -109,6 +109,10 @@ pub(crate) fn splits_of(row: &StoredGroup) -> Splits {
     Header::from_bytes(row.header.clone()).map(|header| header.splits).unwrap_or_default()
 }
 
+pub(crate) fn is_share_group(row: &StoredGroup) -> bool {
+    Header::from_bytes(row.header.clone()).is_ok_and(|header| header.kind & !DELETING == SHARE_KIND)
+}
+
 impl Group {
     pub(super) fn new(name: &GroupName, payer: Arc<str>) -> Self {
         Self {
@@ -154,6 +158,15 @@ impl Group {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.machine.roster().len() == 0
+    }
+
+    /// Fails if the group has members, or is a share group whose offsets are being changed.
+    pub(super) fn check_deletable(&self) -> Result<(), GroupError> {
+        match &self.machine {
+            _ if !self.is_empty() => Err(GroupError::NonEmpty),
+            Machine::Share(group) if group.is_held() => Err(GroupError::Unavailable),
+            _ => Ok(()),
+        }
     }
 
     /// When the last member left, or the group was created without one.

@@ -8,6 +8,7 @@ use types::{Instant, Rng, TopicId, TopicName};
 use super::classic::Classic;
 use super::consumer::Consumer;
 use super::roster::Roster;
+use super::share::Share;
 use super::splits::Assigned;
 use super::watches::Watches;
 use crate::api::event::RequestId;
@@ -15,12 +16,17 @@ use crate::api::kafka::Config;
 use crate::api::kafka::groups::{
     Cause, Change, Committer, Description, GroupError, GroupReply, GroupState, Identity, SyncGroup,
 };
+use crate::api::kafka::share_groups::SHARE;
 
-/// `migration` turns one into the other.
+/// The stored number of share groups. No row has it before the upgrade that brings them is finalized.
+pub(super) const SHARE_KIND: u8 = 2;
+
+/// `migration` turns the first two into each other.
 #[derive(Debug)]
 pub(super) enum Machine {
     Classic(Classic),
     Consumer(Consumer),
+    Share(Share),
 }
 
 /// The inputs and outputs of one call to a machine.
@@ -114,6 +120,7 @@ impl Machine {
         match kind {
             0 => Classic::from_row(row, now).map(Self::Classic),
             1 => Consumer::from_row(row).map(Self::Consumer),
+            SHARE_KIND => Share::from_row(row).map(Self::Share),
             _ => None,
         }
     }
@@ -123,6 +130,7 @@ impl Machine {
         match self {
             Self::Classic(group) => (0, group.to_row()),
             Self::Consumer(group) => (1, group.to_row()),
+            Self::Share(group) => (SHARE_KIND, group.to_row()),
         }
     }
 
@@ -131,6 +139,7 @@ impl Machine {
         match self {
             Self::Classic(_) => "classic",
             Self::Consumer(_) => "consumer",
+            Self::Share(_) => SHARE,
         }
     }
 
@@ -143,6 +152,7 @@ impl Machine {
         match self {
             Self::Classic(group) => group.sync(step, request, sync),
             Self::Consumer(group) => group.classic_sync(step, request, sync),
+            Self::Share(_) => Err(GroupError::UnknownMember),
         }
     }
 
@@ -156,6 +166,7 @@ impl Machine {
         match self {
             Self::Classic(group) => group.heartbeat(step, who, generation),
             Self::Consumer(group) => group.classic_heartbeat(step, who, generation),
+            Self::Share(_) => Err(GroupError::UnknownMember),
         }
     }
 
@@ -169,6 +180,7 @@ impl Machine {
         match self {
             Self::Classic(group) => group.leave(step, request, members),
             Self::Consumer(group) => group.leave(step, request, &members),
+            Self::Share(_) => step.reply(request, GroupReply::Failed(GroupError::UnknownMember)),
         }
     }
 
@@ -176,6 +188,7 @@ impl Machine {
         match self {
             Self::Classic(group) => &group.roster,
             Self::Consumer(group) => &group.roster,
+            Self::Share(group) => &group.roster,
         }
     }
 
@@ -183,6 +196,7 @@ impl Machine {
         match self {
             Self::Classic(group) => &mut group.roster,
             Self::Consumer(group) => &mut group.roster,
+            Self::Share(group) => &mut group.roster,
         }
     }
 
@@ -195,6 +209,7 @@ impl Machine {
         match self {
             Self::Classic(group) => group.state(),
             Self::Consumer(group) => group.state(),
+            Self::Share(group) => group.state(),
         }
     }
 
@@ -202,6 +217,7 @@ impl Machine {
         match self {
             Self::Classic(group) => group.protocol_type(),
             Self::Consumer(_) => kafka::consumer::PROTOCOL_TYPE.into(),
+            Self::Share(_) => SHARE.into(),
         }
     }
 
@@ -209,6 +225,7 @@ impl Machine {
         match self {
             Self::Classic(group) => group.describe(),
             Self::Consumer(group) => group.describe(),
+            Self::Share(group) => group.describe(),
         }
     }
 
@@ -216,12 +233,13 @@ impl Machine {
     pub(super) fn parked(&self) -> Vec<RequestId> {
         match self {
             Self::Classic(group) => group.parked(),
-            Self::Consumer(_) => Vec::new(),
+            Self::Consumer(_) | Self::Share(_) => Vec::new(),
         }
     }
 
     pub(super) fn check_commit(&mut self, step: &mut Step<'_>, by: &Committer) -> Result<(), GroupError> {
         match self {
+            Self::Share(_) => Err(GroupError::WrongKind),
             // Before KIP-447 a producer named no member, and only its transactional id fenced it.
             _ if by.transaction.is_some()
                 && by.generation < 0
@@ -239,6 +257,7 @@ impl Machine {
         match self {
             Self::Classic(_) => Ok(()),
             Self::Consumer(group) => group.check_fetch(member, member_epoch),
+            Self::Share(_) => Err(GroupError::WrongKind),
         }
     }
 
@@ -246,6 +265,7 @@ impl Machine {
         match self {
             Self::Classic(group) => group.on_timer(step),
             Self::Consumer(group) => group.on_timer(step),
+            Self::Share(group) => group.on_timer(step),
         }
     }
 
@@ -254,6 +274,8 @@ impl Machine {
         match self {
             Self::Classic(group) => group.on_topics_changed(step),
             Self::Consumer(group) => group.on_topics_changed(step),
+            // Each member catches up at its next heartbeat.
+            Self::Share(_) => {}
         }
     }
 
@@ -262,6 +284,8 @@ impl Machine {
         match self {
             Self::Classic(group) => group.evict_readers(step, name, cause),
             Self::Consumer(group) => group.evict_readers(step, name, id, cause),
+            // Its members have no positions, and fetch by topic id.
+            Self::Share(_) => {}
         }
     }
 
@@ -269,7 +293,7 @@ impl Machine {
     pub(super) fn on_announced(&mut self, step: &mut Step<'_>) {
         match self {
             Self::Classic(group) => group.on_announced(step),
-            Self::Consumer(_) => {}
+            Self::Consumer(_) | Self::Share(_) => {}
         }
     }
 }

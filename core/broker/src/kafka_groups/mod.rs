@@ -24,6 +24,7 @@ mod migration;
 mod offsets;
 mod requests;
 mod roster;
+mod share;
 mod splits;
 mod watches;
 
@@ -45,7 +46,7 @@ use crate::runtime::tags::kafka_groups::{KafkaGroupsCall, KafkaGroupsProposal, K
 use crate::runtime::{CallResult, InternalEvent, ProposalError, VnodeResult};
 pub(crate) use access::group_name;
 use group::Group;
-pub(crate) use group::splits_of;
+pub(crate) use group::{is_share_group, splits_of};
 use leadership::{Coordinated, TopicOwner};
 use machine::{Effects, Machine, Step};
 pub(crate) use offsets::COMMIT_METADATA_BYTES_MAX;

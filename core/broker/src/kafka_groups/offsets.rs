@@ -408,6 +408,7 @@ impl KafkaGroups {
             }
             CommitReply::Refused(Refusal::NoSuchTopic) => GroupError::UnknownPartition,
             CommitReply::Refused(Refusal::TooManyGroups) => GroupError::Unavailable,
+            CommitReply::Refused(Refusal::ShareGroup) => GroupError::WrongKind,
             CommitReply::Refused(Refusal::GroupActive) if is_commit => GroupError::UnknownMember,
             CommitReply::Refused(Refusal::GroupActive) => GroupError::Subscribed,
             // This includes a stale order or reset epoch. The client finds the coordinator again, and retries.
@@ -444,7 +445,7 @@ impl KafkaGroups {
         for name in names {
             let empty_since = self.group(&name).filter(|it| !it.is_deleting).and_then(Group::empty_since);
             if empty_since.is_some_and(|since| has_expired(ctx, since)) {
-                // It fails, and the group stays, if a member is joining.
+                // It fails, and the group stays, if a member is joining or its offsets are being changed.
                 _ = self.delete(ctx, &name, None);
             }
         }

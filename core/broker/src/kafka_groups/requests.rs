@@ -97,6 +97,9 @@ impl KafkaGroups {
         if matches!(request.op, GroupOp::ConsumerHeartbeat(_) | GroupOp::DescribeConsumers) {
             check_consumer_protocol(&ctx.meta)?;
         }
+        if matches!(request.op, GroupOp::Share(_)) && !ctx.meta.has_share_groups() {
+            return Err(GroupError::UnsupportedVersion);
+        }
         let name = &access::group_name(&request.group)?;
         let topic = self.open(ctx, &name.coordinator_topic()).ok_or(GroupError::NotCoordinator)?;
         if topic.epoch.is_none() {
@@ -104,12 +107,14 @@ impl KafkaGroups {
             return Ok(());
         }
         let enters =
-            matches!(request.op, GroupOp::Join(_) | GroupOp::ConsumerHeartbeat(_) | GroupOp::Commit { .. });
+            matches!(request.op, GroupOp::Join(_) | GroupOp::ConsumerHeartbeat(_) | GroupOp::Commit { .. })
+                || matches!(&request.op, GroupOp::Share(op) if op.enters());
         let mut is_permitted = match request.op {
             GroupOp::BeginDelete | GroupOp::Delete | GroupOp::DeleteOffsets { .. } => {
                 access::may_delete(ctx, session, name)
             }
             GroupOp::Describe if auth::monitors_group(ctx, session, name.as_bytes()) => true,
+            GroupOp::Share(ref op) => self.may_use_share(ctx, session, name, op),
             _ => self.may_take_part(ctx, session, name),
         };
         let is_claim = is_permitted && enters;
@@ -159,6 +164,8 @@ impl KafkaGroups {
             GroupOp::BeginDelete => self.begin_deletion(ctx, id, name),
             GroupOp::Delete => self.delete(ctx, name, Some((id, GroupReply::Done))),
             GroupOp::ConsumerHeartbeat(beat) => self.consumer_heartbeat(ctx, id, session, name, beat),
+            GroupOp::Share(_) if !is_permitted => Err(GroupError::Denied),
+            GroupOp::Share(op) => self.on_share_request(ctx, id, session, name, op),
             GroupOp::DescribeConsumers => {
                 self.describe_consumers(ctx, session, name).map(|reply| ctx.reply(id, reply))
             }
@@ -314,8 +321,8 @@ impl KafkaGroups {
     ) -> Result<(), GroupError> {
         self.epoch(name).ok_or(GroupError::NotCoordinator)?;
         match self.groups.get_mut(name) {
-            Some(group) if !group.is_empty() => return Err(GroupError::NonEmpty),
             Some(group) => {
+                group.check_deletable()?;
                 group.mark_deleted();
                 reply.into_iter().for_each(|(id, reply)| group.hold(id, reply));
                 self.advance(ctx, name);

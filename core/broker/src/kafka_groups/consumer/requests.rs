@@ -39,7 +39,9 @@ impl KafkaGroups {
         // The first update has looked up new topics, so a member can get partitions in its first reply.
         self.update(ctx, name, |machine, step| match machine {
             Machine::Consumer(group) => group.reconcile(step, id, &beat),
-            Machine::Classic(_) => unreachable!("the group has a member of the consumer protocol"),
+            Machine::Classic(_) | Machine::Share(_) => {
+                unreachable!("the group has a member of the consumer protocol")
+            }
         })
     }
 

@@ -33,6 +33,7 @@ impl Machine {
     ) -> Result<(), GroupError> {
         match self {
             Self::Classic(group) => group.join(step, request, user, join),
+            Self::Share(_) => Err(GroupError::WrongKind),
             Self::Consumer(group) if group.roster.len() > 0 => {
                 check_join(step, &join)?;
                 group.classic_join(step, request, user, join)
@@ -56,6 +57,7 @@ impl Machine {
     ) -> Result<bool, GroupError> {
         let classic = match self {
             Self::Consumer(group) => return group.admit(step, request, user, beat),
+            Self::Share(_) => return Err(GroupError::WrongKind),
             // Kafka answers that it has no such group, which stops clients. This makes them join again.
             Self::Classic(_) if beat.epoch != JOINING => return Err(GroupError::UnknownMember),
             Self::Classic(group) => group,
