@@ -20,7 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["skips"],
     &["native", "kafka"],
     &["health", "needs"],
-    &["groups", "maintenance", "control"],
+    &["groups", "maintenance", "control", "share_groups"],
     &["kafka_groups"],
     &["transactions"],
     &["tier"],

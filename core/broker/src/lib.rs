@@ -17,6 +17,7 @@
 //! | [`control`] | Cluster bootstrap, Raft group membership, the ring and upgrades. |
 //! | `maintenance` | Failover, repair, retention, scrubbing and automatic split/merge. |
 //! | `groups` | Consumer groups: membership, assignment, push streams, commits and lag. |
+//! | `share_groups` | Kafka's share groups: record locks, share sessions and dead letters. |
 //! | `health` | Detects sick nodes and volumes. |
 //! | `needs` | Checks what a request declares: its permissions, its topic and that topic's vnode. |
 //! | `native` | The native protocol: names, cursors and replies of produce and fetch. |
@@ -56,6 +57,7 @@ pub mod probe;
 mod read;
 mod replica;
 mod runtime;
+mod share_groups;
 mod skips;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]

@@ -41,6 +41,7 @@ use crate::read::Reader;
 use crate::runtime::tags::read::ReadTag;
 use crate::runtime::tags::{Barrier, Call, ClusterProposal, Io, JobTag, Object, Proposal, Rpc, Timer};
 use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
+use crate::share_groups::{self, ShareGroups};
 use crate::tier::Tier;
 use crate::transactions::Transactions;
 use crate::write::Writer;
@@ -73,6 +74,7 @@ pub struct Node {
     pub(crate) maintenance: Maintenance,
     pub(crate) control: Control,
     recovery: Recovery,
+    pub(crate) share_groups: ShareGroups,
     pub(crate) kafka_groups: KafkaGroups,
     transactions: Transactions,
     pub(crate) tier: Tier,
@@ -103,7 +105,10 @@ macro_rules! deps {
         }
     };
     ($node:ident, $module:ident) => {
-        &mut $module::Deps { ctx: &mut $node.ctx, writer: &mut $node.writer, reader: &mut $node.reader }
+        &mut deps!($node, $module by value)
+    };
+    ($node:ident, $module:ident by value) => {
+        $module::Deps { ctx: &mut $node.ctx, writer: &mut $node.writer, reader: &mut $node.reader }
     };
 }
 
@@ -127,6 +132,7 @@ impl Node {
             maintenance: Maintenance::default(),
             control: Control::new(&config),
             recovery: Recovery::default(),
+            share_groups: ShareGroups::default(),
             kafka_groups: KafkaGroups::default(),
             transactions: Transactions::default(),
             tier: Tier::default(),
@@ -171,6 +177,8 @@ impl Node {
         loop {
             if let Some(completion) = self.ctx.next_completion().or_else(|| self.try_start_serving()) {
                 self.on_completion(completion);
+            } else if self.share_groups.jobs.is_runnable() {
+                self.share_groups.run_jobs(deps!(self, share_groups by value));
             } else if self.admin.jobs.is_runnable() {
                 self.admin.run_jobs(deps!(self, admin by value));
             } else if !self.tier.run(
@@ -192,6 +200,8 @@ impl Node {
     fn resume_job(&mut self, tag: JobTag, result: Box<dyn Any>) {
         if tag >= Admin::FIRST_TAG {
             self.admin.jobs.complete(tag, result);
+        } else if tag >= ShareGroups::FIRST_TAG {
+            self.share_groups.jobs.complete(tag, result);
         } else {
             self.tier.jobs.complete(tag, result);
         }
@@ -307,7 +317,19 @@ impl Node {
         }
     }
 
+    /// Unlike [`admit`](Self::admit), this does not drain the queue, which would nest once for each request.
+    fn admit_from_job(&mut self, request: Inbound) {
+        if let Some(request) = self.intake.admit(&mut self.ctx, request) {
+            self.dispatch(request);
+        }
+    }
+
     fn on_request(&mut self, request: Inbound) {
+        self.dispatch(request);
+        self.drain();
+    }
+
+    fn dispatch(&mut self, request: Inbound) {
         match request {
             Inbound::Client(id, session, request) => {
                 match intake::check(&self.ctx, &session, &request.needs()) {
@@ -317,7 +339,6 @@ impl Node {
             }
             Inbound::Peer(node, call, message) => self.on_peer_request(node, call, message),
         }
-        self.drain();
     }
 
     /// The intake has just checked the request's needs.
@@ -355,9 +376,15 @@ impl Node {
             KafkaRequest::Scram(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
             KafkaRequest::Produce(it) => self.kafka.produces.on_request(deps!(self, kafka), id, session, it),
             KafkaRequest::Offsets(it) => self.admin.on_offsets_request(deps!(self, admin), id, session, it),
+            KafkaRequest::ShareOffsets(it) => {
+                self.admin.on_share_offsets_request(deps!(self, admin), id, session, it)
+            }
             KafkaRequest::Groups(it) => self.kafka_groups.on_request(&mut self.ctx, id, session, it),
             KafkaRequest::Transactions(it) => {
                 self.transactions.on_request(&mut self.ctx, &mut self.kafka.produces.kinds, (id, session), it)
+            }
+            KafkaRequest::Share(it) => {
+                self.share_groups.on_request(deps!(self, share_groups), id, session, it)
             }
             KafkaRequest::Admin(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
             KafkaRequest::Fetch(it) => self.kafka.fetches.on_request(deps!(self, kafka), id, session, it),
@@ -424,6 +451,9 @@ impl Node {
             Message::Job { kind, .. } if kind >= FIRST_ADMIN_KIND => {
                 self.admin.on_job_request(ctx, node, call, message)
             }
+            Message::Job { kind, .. } if share_groups::calls::KINDS.contains(&kind) => {
+                self.share_groups.on_job_request(ctx, node, call, message)
+            }
             Message::Job { .. } => self.tier.on_request(ctx, node, call, message),
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             _ => ctx.dispatcher().on_request(node, call, message),
@@ -463,6 +493,7 @@ impl Node {
                 self.health.on_timer(ctx).into_iter().for_each(|(node, it)| self.on_peer_event(node, it))
             }
             Timer::KafkaGroups(tag) => self.kafka_groups.on_timer(ctx, tag),
+            Timer::Share(tag) => self.share_groups.on_timer(deps!(self, share_groups), tag),
             Timer::Transactions(tag) => self.transactions.on_timer(ctx, &mut self.writer, tag),
             Timer::Groups(tag) => self.groups.on_timer(deps!(self, groups), tag),
             // Nothing may be sealed or deleted because of metadata that no longer advances.
@@ -542,6 +573,9 @@ impl Node {
             },
             Completion::LocalRequest(call, it) => self.on_peer_request(self.ctx.rt.config.node, call, *it),
             Completion::LocalResponse(rpc, it) => self.on_rpc(self.ctx.rt.config.node, rpc, Some(*it)),
+            Completion::JobRequest(id, session, request) => {
+                self.admit_from_job(Inbound::Client(id, *session, *request))
+            }
             Completion::Call(call) => match *call {
                 (Call::Metadata(tag), result) => ctx.dispatcher().on_call(tag, result),
                 (Call::KafkaGroups(tag), result) => self.kafka_groups.on_call(ctx, tag, result),
@@ -557,6 +591,7 @@ impl Node {
                 ReadTag::Native(tag) => self.consumers.on_read(deps!(self, consume), tag, outcome),
                 ReadTag::Kafka(id, tag) => self.kafka.fetches.on_read(deps!(self, kafka), id, tag, outcome),
                 ReadTag::Ledger(range) => self.kafka.ledgers.scans.on_read(deps!(self, kafka), range),
+                ReadTag::Share(line) => self.share_groups.on_woken(deps!(self, share_groups), line),
                 ReadTag::Groups(tag) => self.groups.on_read(deps!(self, groups), tag, outcome),
             },
             Completion::Job(tag, result) => self.resume_job(tag, result),
@@ -607,6 +642,7 @@ impl Node {
         self.groups.on_event(deps!(self, groups), event);
         self.maintenance.on_event(deps!(self, maintenance), event);
         self.control.on_event(&mut self.ctx, event);
+        self.share_groups.on_event(deps!(self, share_groups), event);
         self.kafka_groups.on_event(&mut self.ctx, event);
         self.transactions.on_event(&mut self.ctx, event);
         self.tier.on_event(&mut self.ctx, event);

@@ -9,6 +9,7 @@ use metadata::machine::Version;
 use metadata::vnode::{AssignmentChange, Audience, Command, Reply, TrashStep, Vnode};
 use peer::Message;
 use peer::message::follow::Changes;
+use peer::message::group::GroupKey;
 use peer::message::{ObserveReply, ProposeReply};
 use raft::{Entry, ProposalId};
 use types::codec::Codec;
@@ -471,6 +472,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
             InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }
         }
         Command::SkipRecord(skip) => InternalEvent::RecordSkipped { topic: skip.topic, group: skip.group },
+        Command::StoreOutcomes(outcomes) if outcomes.has_dead_records() => {
+            InternalEvent::RecordsDied(GroupKey { topic: outcomes.topic, group: outcomes.group })
+        }
         Command::ExpireGroup(expire) => {
             InternalEvent::GroupDeleted { topic: expire.topic, group: GroupName::new(&expire.group).ok()? }
         }

@@ -39,6 +39,9 @@ pub enum MetadataError {
     NativeOffsets,
     #[error("the consumer group has commits of its own")]
     GroupHasCommits,
+    /// A share group has the name of an ordinary group, or the reverse.
+    #[error("the name belongs to another kind of group")]
+    WrongGroupKind,
     #[error("the vnode has not reached the machine version of the command")]
     UpgradePending,
     /// Refused for a reason that our own checks should have caught.
@@ -72,6 +75,7 @@ impl From<Refusal> for MetadataError {
             Refusal::Sealed => Self::Sealed,
             Refusal::NativeOffsets => Self::NativeOffsets,
             Refusal::GroupHasCommits => Self::GroupHasCommits,
+            Refusal::WrongGroupKind => Self::WrongGroupKind,
             Refusal::GroupReset => Self::GroupReset,
             Refusal::TooManyGroups => Self::TooManyGroups,
             Refusal::NotOwner | Refusal::Migrating => Self::Migrating,

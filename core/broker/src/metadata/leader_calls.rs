@@ -11,7 +11,9 @@
 use std::time::Duration;
 
 use peer::Message;
-use peer::message::group::{CommitReply, EvictReply, KafkaGroupReply, MemberStatus, MembersReply};
+use peer::message::group::{
+    CommitReply, EvictReply, KafkaGroupReply, MemberStatus, MembersReply, PositionsReply,
+};
 use peer::message::transaction::Answer;
 use peer::message::{JobReply, ProposeReply, ReadIndexReply};
 use types::collections::{SortedMap, SortedSet};
@@ -333,7 +335,7 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
         | Message::EvictReply(EvictReply::NotCoordinator { hint })
         | Message::JobReply(JobReply::NotServed { hint }) => Err(hint),
-        Message::PositionsReply(None) => Err(None),
+        Message::PositionsReply(PositionsReply::Unavailable) => Err(None),
         Message::MemberHeartbeatReply(ref statuses) => {
             let mut leader = None;
             for status in statuses {

@@ -3,22 +3,36 @@
 //! Any other node has just the answers that `groups` has fetched for its own consumers. For every other
 //! consumer group the positions are unknown, which must not be mistaken for "never committed".
 
-use peer::message::group::{Committed, GroupKey};
+use metadata::vnode::{Live, Run, RunState};
+use peer::message::group::{Committed, GroupKey, ShareOutcomes};
 use types::collections::SortedMap;
 use types::cursor::SpanPosition;
-use types::{Instant, ResetEpoch, WallTime};
+use types::{GroupName, Instant, ResetEpoch, WallTime};
 
 use super::catalog::Catalog;
 
 #[derive(Debug, Default)]
 pub(crate) struct Positions {
     pub(crate) fetched: SortedMap<GroupKey, Answer>,
+    /// For the share groups whose locks this node holds. `share_groups` updates it every second while they fetch.
+    pub(crate) in_flight: SortedMap<GroupKey, InFlight>,
+}
+
+/// The records of a share group that are locked or backing off. They count as lag, but no member could fetch them.
+#[derive(Debug, Default)]
+pub(crate) struct InFlight {
+    /// Their number in each partition, by the start of its key span.
+    pub(crate) offsets: SortedMap<u64, u64>,
+    /// When the newest of the locks began.
+    pub(crate) delivered_at: Option<Instant>,
 }
 
 /// A member's answer. It includes every commit that was acknowledged before query `ticket` started.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) committed: Committed,
+    /// Set for a share group.
+    pub(crate) outcomes: Option<ShareOutcomes>,
     pub(crate) ticket: u64,
     pub(crate) received_at: Instant,
 }
@@ -30,6 +44,23 @@ impl Positions {
         match meta.holds_positions(key.topic) {
             true => Some(topic.positions(&key.group)),
             false => Some(&self.fetched.get(key)?.committed.positions),
+        }
+    }
+
+    /// False also if this node does not know the group's positions.
+    pub(crate) fn is_share_group(&self, meta: &Catalog, key: &GroupKey) -> bool {
+        match meta.holds_positions(key.topic) {
+            true => meta.state_for(key.topic).is_share_group(key.topic, &key.group),
+            false => self.fetched.get(key).is_some_and(|answer| answer.outcomes.is_some()),
+        }
+    }
+
+    /// What lies above a share group's [`committed`](Self::committed) positions. `None` for any other group.
+    pub(crate) fn share_outcomes(&self, meta: &Catalog, key: &GroupKey) -> Option<ShareOutcomes> {
+        let topic = meta.resolve(key.topic).ok()?;
+        match meta.holds_positions(key.topic) {
+            true => topic.is_share_group(&key.group).then(|| count_outcomes(topic, &key.group)),
+            false => self.fetched.get(key)?.outcomes.clone(),
         }
     }
 
@@ -60,4 +91,35 @@ impl Positions {
         let bytes = own.saturating_add(meta.position_bytes());
         Some((vnode.group_load(key.topic) as u64, bytes as u64))
     }
+}
+
+/// Divides the runs of each partition among the ranges of its chain.
+fn count_outcomes(topic: Live<'_>, group: &GroupName) -> ShareOutcomes {
+    let mut outcomes = ShareOutcomes::new();
+    for partition in 0..topic.partition_count() as u32 {
+        let Some(stored) = topic.share_partition(group, partition) else { continue };
+        let Some(last) = stored.runs.last() else { continue };
+        let Some(chain) = topic.chain(partition) else { continue };
+        for link in chain.links() {
+            let Some(range) = topic.range(link.range.seq) else { continue };
+            let retained = link.partition_offset(topic.start_of_keys(link.range.seq, chain.span()));
+            let start = stored.start.max(retained);
+            let end = link.end.map_or(last.end, |end| end.min(last.end));
+            if start >= end {
+                continue;
+            }
+            let finished = count_finished(stored.runs, start, end);
+            let parts = range.span.size() / chain.span().size();
+            let counts = outcomes.entry(link.range.seq).or_default();
+            counts.finished += finished / parts;
+            counts.unfinished += (end - start - finished).div_ceil(parts);
+            counts.is_estimate |= link.is_shared;
+        }
+    }
+    outcomes
+}
+
+fn count_finished(runs: &[Run], start: u64, end: u64) -> u64 {
+    let finished = runs.iter().filter(|run| run.state == RunState::Finished);
+    finished.map(|run| run.end.min(end).saturating_sub(run.start.max(start))).sum()
 }

@@ -138,6 +138,12 @@ impl Node {
         admin::other_brokers(&self.ctx)
     }
 
+    /// Whether the upgrade that brings share groups is finalized, as far as this node knows.
+    #[must_use]
+    pub fn has_share_groups(&self) -> bool {
+        self.ctx.meta.has_share_groups()
+    }
+
     /// All ranges of a topic, in order, or `None` if there is no such topic. The caller checks access.
     ///
     /// # Errors

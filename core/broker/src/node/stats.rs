@@ -29,6 +29,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         fetch_sessions: node.kafka.fetches.session_stats(),
         fetched_partitions: node.kafka.fetches.fetched_partitions(),
         kafka_groups: node.kafka_groups.stats(),
+        share_groups: node.share_groups.stats(),
         kafka_transactions: node.transactions.stats(),
         table_refusals: rt.table_refusals(),
         orphan_replicas: node.maintenance.orphans().count(),

@@ -38,6 +38,8 @@ pub trait TestHooks {
     /// The lease's fence token, if this node believes that it holds the lease.
     fn held_fence(&self, now: Instant) -> Option<FenceToken>;
     fn is_connected(&self, node: NodeId) -> bool;
+    /// Whether this node takes `node` to be down, and so ends its record locks.
+    fn counts_as_dead(&self, node: NodeId) -> bool;
     /// What the running store knows of a local replica.
     fn replica_status(&self, segment: SegmentId) -> Option<storage::store::Status>;
     /// When the store will flush appends that are waiting for the flush interval.
@@ -107,6 +109,10 @@ impl TestHooks for Node {
 
     fn is_connected(&self, node: NodeId) -> bool {
         self.ctx.raft.is_connected(node)
+    }
+
+    fn counts_as_dead(&self, node: NodeId) -> bool {
+        self.ctx.rt.liveness.is_dead(node)
     }
 
     fn replica_status(&self, segment: SegmentId) -> Option<storage::store::Status> {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use metadata::machine::Version;
 use metadata::{cluster, vnode};
 use peer::Message;
+use peer::message::group::GroupKey;
 use replication::source::Source;
 use storage::store;
 use types::{GroupName, NodeId, RangeId, SegmentId, TopicId, VnodeId};
@@ -14,6 +15,7 @@ use super::tags;
 use crate::api::action::{SealCause, StopReason};
 use crate::api::append::{Appended, Failure};
 use crate::api::event::{CallId, ConnectionId, RequestId, RpcId};
+use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::api::trace::Requester;
 
@@ -87,6 +89,8 @@ pub(crate) enum InternalEvent {
         topic: TopicId,
         group: GroupName,
     },
+    /// Records of this share group have begun to wait for their dead letters.
+    RecordsDied(GroupKey),
     /// A vnode took over or gave up a part of the ring.
     OwnershipChanged,
     /// A snapshot replaced a vnode's state. The entries that it covers had no events.
@@ -165,6 +169,8 @@ pub(crate) enum Completion {
     /// An RPC from this node to itself, and its response.
     LocalRequest(CallId, Box<Message>),
     LocalResponse(RpcId, Box<Message>),
+    /// A client request that a job makes of this node.
+    JobRequest(RequestId, Box<Session>, Box<Request>),
     Call(Box<(tags::Call, CallResult)>),
     Proposal(tags::Proposal, VnodeResult),
     ClusterProposal(tags::ClusterProposal, ClusterResult),

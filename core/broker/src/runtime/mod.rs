@@ -25,9 +25,11 @@ use types::{Instant, NodeId, Rng, TopicId, WallTime};
 
 use crate::api::action::{Action, Actions, LogEvent, StopReason};
 use crate::api::config::Config;
-use crate::api::event::{CallId, RequestId, RpcId};
+use crate::api::event::{CallId, ConnectionId, RequestId, RpcId};
 use crate::api::maintenance_config;
 use crate::api::reply::Reply;
+use crate::api::request::Request;
+use crate::api::session::Session;
 use crate::api::task::{Output, Priority, Task};
 use crate::api::trace::TraceEvent;
 use crate::budget::Table;
@@ -38,6 +40,9 @@ pub(crate) use event::{
     ProposalFailure, ReplicaResponse, VnodeResult,
 };
 pub(crate) use timers::Timers;
+
+/// The connections from this one on belong to jobs. A driver never counts that far.
+const FIRST_JOB_CONNECTION: ConnectionId = ConnectionId(1 << 63);
 
 /// The node's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +77,7 @@ pub(crate) struct Runtime {
     /// The requests to a location that are in flight.
     objects: SortedMap<u64, (tags::Object, crate::api::tier::Operation)>,
     last_object: u64,
+    next_job_connection: ConnectionId,
     refusals: [full_tables::Refusals; Table::ALL.len()],
     /// Actions for the driver.
     pub(crate) out: Actions,
@@ -103,6 +109,7 @@ impl Runtime {
             rpcs: rpc::RpcTable::default(),
             objects: SortedMap::new(),
             last_object: 0,
+            next_job_connection: FIRST_JOB_CONNECTION,
             refusals: Default::default(),
             out: Vec::new(),
             trace_events: None,
@@ -248,9 +255,22 @@ impl Runtime {
         }
     }
 
+    /// Makes a client request of this node, on a new connection. `tag` comes back with the [`Reply`].
+    pub(crate) fn request(&mut self, tag: tags::JobTag, session: Session, request: Request) {
+        let id = RequestId { connection: self.next_job_connection, number: tag.0 };
+        self.next_job_connection.0 += 1;
+        self.continue_with(Completion::JobRequest(id, Box::new(session), Box::new(request)));
+    }
+
     /// Answers a client's request.
     pub(crate) fn reply(&mut self, id: RequestId, reply: impl Into<Reply>) {
-        self.out.push(Action::Reply { id, reply: reply.into() });
+        let reply: Reply = reply.into();
+        if (FIRST_JOB_CONNECTION..self.next_job_connection).contains(&id.connection) {
+            self.emit(InternalEvent::ClientDisconnected(id.connection));
+            self.complete_job(tags::JobTag(id.number), reply);
+        } else {
+            self.out.push(Action::Reply { id, reply });
+        }
     }
 
     pub(crate) fn log(&mut self, event: LogEvent) {

@@ -8,7 +8,15 @@ use crate::api::kafka::fetch::{self as api, Error, PartitionFetch, Target};
 /// A first fetch of partition 0 of `t`.
 pub(super) fn at(broker: &TestBroker, offset: u64) -> PartitionFetch {
     let topic = broker.root_range().topic;
-    PartitionFetch { topic, partition: 0, offset, bytes_max: 1 << 20, span: None, continues: false }
+    PartitionFetch {
+        topic,
+        partition: 0,
+        offset,
+        until: u64::MAX,
+        bytes_max: 1 << 20,
+        span: None,
+        continues: false,
+    }
 }
 
 pub(super) fn kafka_fetch(partitions: &[PartitionFetch], wait_ms: u64) -> api::Request {

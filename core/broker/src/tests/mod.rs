@@ -40,6 +40,7 @@ mod salvage;
 mod scrub;
 mod segment_lifecycle;
 mod settings;
+mod share_state;
 mod sign_on;
 mod split_merge_model;
 mod streams;

@@ -26,6 +26,8 @@ use crate::skips::SkipTracker;
 
 /// Clients ask for 50 MB, but a larger reply is no faster. This also bounds what one reply filters.
 const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Sizes the first read of a partition that wants only some offsets.
+const OFFSET_BYTES_GUESS: u64 = 1280;
 
 #[derive(Debug)]
 pub(super) struct Partition {
@@ -182,6 +184,15 @@ impl Partition {
         self.state == State::Idle && self.next < self.bounds.end && !self.is_blocked
     }
 
+    /// Whether it wants only some offsets, and waiting would bring no more of them.
+    pub(super) fn has_ended(&self) -> bool {
+        self.asked.until < u64::MAX && matches!(self.state, State::Full | State::Failed(_))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.next >= self.asked.until
+    }
+
     pub(super) fn discard(&mut self) {
         self.is_discarded |= self.caller.allowance.bytes > 0;
     }
@@ -226,6 +237,9 @@ impl Partition {
             self.caller.start_pass();
         }
         self.state = loop {
+            if self.is_complete() {
+                break State::Full;
+            }
             let place = is_confirmed.map_err(State::Failed).and_then(|it| self.locate(deps, it));
             // The offset may now be in a child range, and a read that has learned of records needs a slot.
             let is_current = |read: &Read| {
@@ -318,8 +332,15 @@ impl Partition {
         }
         totals.first.get_or_insert(self.caller.tag);
         let room = totals.bytes_max.saturating_sub(totals.bytes + totals.reserved);
-        self.caller.window_bytes = window(self.room().min(room));
+        self.caller.window_bytes = window(self.room().min(room).min(self.wanted_bytes()));
         ControlFlow::Continue(self.caller.window_bytes)
+    }
+
+    /// Estimates the size of the remaining offsets from that of the earlier ones.
+    fn wanted_bytes(&self) -> usize {
+        let taken = self.caller.allowance.bytes as u64;
+        let per_offset = taken.checked_div(self.next - self.asked.offset).unwrap_or(OFFSET_BYTES_GUESS);
+        usize::try_from((self.asked.until - self.next).saturating_mul(per_offset + 1)).unwrap_or(usize::MAX)
     }
 
     fn room(&self) -> usize {
@@ -397,7 +418,7 @@ impl Partition {
         let end = batches.offsets.end;
         let mut unpaid = batches.shared_bytes();
         let mut bytes = 0;
-        while !self.is_discarded {
+        while !self.is_discarded && !self.is_complete() {
             let is_first = totals.is_empty()
                 || (totals.first == Some(self.caller.tag) && self.caller.allowance.bytes == 0);
             let room = self.room().min(totals.bytes_max.saturating_sub(totals.bytes));
@@ -423,7 +444,7 @@ impl Partition {
                 self.frames.push(projection, batch);
             }
         }
-        let has_left_some = !batches.offsets.is_empty();
+        let has_left_some = !batches.offsets.is_empty() && !self.is_complete();
         deps.reader.finish(deps.ctx, deps.writer, &mut self.caller, batches, None);
         // After a restart, only a read shows how far a sole replica reaches.
         self.bounds.end = self.bounds.end.max(link.partition_offset(end));

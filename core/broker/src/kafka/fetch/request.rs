@@ -229,6 +229,9 @@ impl ActiveFetch {
     /// Reads what can be read. After `Ready`, the owner calls [`Self::reply`].
     pub(super) fn advance(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> Poll<()> {
         self.visit_due(deps, skips);
+        if !self.partitions.is_empty() && self.partitions.iter().all(Partition::has_ended) {
+            return Poll::Ready(());
+        }
         if self.phase == Phase::Due && self.totals.is_empty() {
             self.phase = Phase::Confirming;
             deps.ctx.rt.after(CONFIRM_WAIT, FetchTimer(self.id));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::{Cluster, Command, Declaration, PolicyName};
+use metadata::machine::Version;
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
 use types::quota::Quotas;
@@ -17,6 +18,7 @@ use super::Catalog;
 use crate::api::action::{Action, LogEvent};
 use crate::api::config::{Config, Placement};
 use crate::api::kafka;
+use crate::api::kafka::share_config::ShareConfig;
 use crate::api::settings::{
     BROKER_CONFIG, OverriddenSetting, ReportedSetting, apply, declaration, node_defaults, variable_text,
 };
@@ -217,6 +219,17 @@ impl Catalog {
     pub(crate) fn group_layers(&self, group: &GroupName) -> Layers<'_> {
         let own = self.cluster().group_settings().get(group);
         self.defaults().layers(Binding::None, own.unwrap_or(&self.settings().none))
+    }
+
+    /// The settings in effect for a share group, which need not exist.
+    pub(crate) fn share_config(&self, group: &GroupName) -> ShareConfig {
+        ShareConfig::of(self.group_layers(group))
+    }
+
+    /// Whether the cluster is finalized at a version that has share groups. A vnode follows a moment later, and
+    /// refuses their commands as `UnknownCommand` until then, so that refusal calls for a retry.
+    pub(crate) fn has_share_groups(&self) -> bool {
+        self.cluster().version() >= Version::SHARE_GROUPS
     }
 
     /// The settings in effect for a topic. One that is unknown has the cluster's.

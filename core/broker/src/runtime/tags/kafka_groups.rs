@@ -36,7 +36,7 @@ pub(crate) enum KafkaGroupsCall {
 #[derive(Debug, Default)]
 pub(crate) struct GroupTopics {
     pub(crate) kafka: Vec<TopicName>,
-    /// Those to which no Kafka client has committed.
+    /// Those on which it is no share group, and no Kafka client has committed.
     pub(crate) native: Vec<TopicName>,
     pub(crate) is_complete: bool,
 }

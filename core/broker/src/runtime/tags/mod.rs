@@ -9,6 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod metadata;
 pub(crate) mod read;
 pub(crate) mod replica;
+pub(crate) mod share_groups;
 pub(crate) mod transactions;
 pub(crate) mod write;
 
@@ -42,6 +43,7 @@ by_owner! {
         Health,
         Groups(groups::GroupsTimer),
         KafkaGroups(kafka_groups::KafkaGroupsTimer),
+        Share(share_groups::ShareTimer),
         Transactions(transactions::TransactionsTimer),
         Maintenance(maintenance::MaintenanceTimer),
         Control,

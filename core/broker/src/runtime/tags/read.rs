@@ -13,6 +13,8 @@ pub(crate) enum ReadTag {
     Kafka(RequestId, KafkaRead),
     /// The scan for a range's ledger.
     Ledger(RangeId),
+    /// The wait of the share fetches in the line with this number.
+    Share(u64),
 }
 
 /// Each has the index of a partition or topic in its request.

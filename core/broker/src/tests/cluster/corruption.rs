@@ -114,7 +114,10 @@ fn peers_replace_all_raft_replicas_of_the_founder() {
     cluster.advance(Duration::from_secs(3));
     let founder = &mut cluster.nodes[0];
     let snapshots = Vec::from_iter(founder.raft.read_all().into_keys().filter(|it| it.ends_with(".snap")));
-    assert_eq!(snapshots.len(), 2);
+    // A replaced snapshot stays until a later flush, so a group may have two files.
+    let groups =
+        types::collections::SortedSet::from_iter(snapshots.iter().filter_map(|it| it.split('-').next()));
+    assert_eq!(groups.len(), 2);
     snapshots.iter().for_each(|file| founder.raft.content_mut(file).truncate(8));
     founder.config.accepts_peers = true;
     cluster.restart_without_recovery(0);

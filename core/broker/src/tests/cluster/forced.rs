@@ -221,6 +221,8 @@ fn kafka_batch_restores_a_mark_that_no_survivor_remembers() {
 fn batches_tell_a_lost_split_of_a_marked_topic_from_a_lost_growth() {
     let mut disaster = Disaster::new(6, 1);
     assert_eq!(kafka_produce::offset(disaster.call(kafka_produce::numbered(0, &["1"]))), Ok(1));
+    // The survivor stores that the mark is committed only with the next entry.
+    disaster.create("later");
     disaster.lose(&[disaster.members[2]]);
     disaster.cluster.advance(Duration::from_secs(10));
     assert_eq!(disaster.call(wire::Request::MakeElastic { topic: name("t") }.into()), Reply::DONE);

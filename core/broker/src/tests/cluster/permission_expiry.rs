@@ -111,6 +111,7 @@ fn kafka_fetch_of_a_resolved_topic_stops() {
         topic,
         partition: 0,
         offset: 0,
+        until: u64::MAX,
         bytes_max: 1000,
         span: None,
         continues: false,

@@ -1,0 +1,303 @@
+//! One share group on one topic, as the leader of its vnode sees it: which offsets a fetch gets, over all partitions.
+
+use std::sync::Arc;
+
+use metadata::vnode::{Chain, Live, PartitionOutcomes, Run, RunState, SharePartition};
+use types::collections::{SharedSort, SortedMap};
+use types::{GroupName, Instant, KeySpan, ResetEpoch};
+
+use super::calls::{
+    Acquire, Acquired, Action, GRANTS_MAX, Grant, Holder, Item, OldestLock, PartitionStatus, QueueStatus,
+    Settlement, Stretch,
+};
+use super::locks::{Held, Locks, NotHeld, Step, Ticket};
+use crate::kafka::fetch::start_of;
+use crate::metadata::positions::InFlight;
+use crate::probe::probe;
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    /// The topic's when the queue was opened. A later reset of the group ends all locks.
+    pub(super) reset_epoch: ResetEpoch,
+    partitions: SortedMap<u32, Partition>,
+    /// Counts fetches, so that each begins at another partition.
+    turn: usize,
+}
+
+#[derive(Debug)]
+struct Partition {
+    /// A split ends the locks, because their holders were given the keys of both halves.
+    span: KeySpan,
+    locks: Locks,
+}
+
+/// The replicated state of a group, and the circumstances of a change.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) topic: Live<'a>,
+    pub(super) group: &'a GroupName,
+    pub(super) step: Step,
+    /// `share.partition.max.record.locks`.
+    pub(super) locks_max: u64,
+}
+
+/// One partition of a [`View`].
+#[derive(Clone, Copy)]
+struct Stored<'a> {
+    span: KeySpan,
+    /// Its start has passed the expired offsets.
+    state: SharePartition<'a>,
+    /// The start that is stored, which may not have.
+    committed_start: u64,
+}
+
+impl<'a> View<'a> {
+    fn partition(self, number: u32) -> Option<Stored<'a>> {
+        let chain = self.topic.chain(number)?;
+        let committed = self.topic.share_partition(self.group, number)?;
+        let state = SharePartition { start: committed.start.max(start_of(self.topic, chain)), ..committed };
+        Some(Stored { span: chain.span(), state, committed_start: committed.start })
+    }
+
+    /// Whether an acknowledgement below `start` may be for a record that a split has moved to another partition. This
+    /// one has passed that offset as a hole. To ignore it would confirm a record that is yet to be delivered there.
+    fn may_name_other_half(self, number: u32, start: u64, item: Item) -> bool {
+        if item.start >= start || matches!(item.action, Action::Gap | Action::Return | Action::Hole) {
+            return false;
+        }
+        let end = item.end.min(start);
+        let mut links = self.topic.chain(number).into_iter().flat_map(Chain::links);
+        links.any(|link| link.is_shared && link.base < end && link.end.is_none_or(|it| item.start < it))
+    }
+}
+
+/// What one fetch could get. The counts of the stretches are those of the earlier deliveries.
+#[derive(Default)]
+struct Candidates {
+    /// Records that have one delivery left.
+    last: Vec<Grant>,
+    /// The other offsets below the frontiers.
+    again: Vec<Grant>,
+    new: Vec<Grant>,
+}
+
+/// The result of [`Queue::acquire`].
+#[derive(Default)]
+pub(super) struct Acquisition {
+    pub(super) acquired: Acquired,
+    /// The offsets that retention has removed before the group finished them.
+    pub(super) expired: Vec<PartitionOutcomes>,
+    /// Whether only the topic's limit has withheld new offsets.
+    pub(super) lacks_room: bool,
+}
+
+impl Queue {
+    pub(super) fn new(reset_epoch: ResetEpoch) -> Self {
+        Self { reset_epoch, partitions: SortedMap::new(), turn: 0 }
+    }
+
+    /// The partition's locks, brought up to date with the replicated state.
+    fn locks(&mut self, number: u32, stored: Stored<'_>, step: Step) -> &mut Locks {
+        if self.partitions.get(&number).is_some_and(|it| it.span != stored.span) {
+            probe!("share: a split ends the locks of a partition");
+            self.partitions.remove(&number);
+        }
+        let open = || Partition { span: stored.span, locks: Locks::new(stored.state, step.now, step.rules) };
+        let locks = &mut self.partitions.entry(number).or_insert_with(open).locks;
+        locks.prune(stored.state.start, step.now);
+        locks
+    }
+
+    /// Locks offsets, of which at most `room` are new.
+    pub(super) fn acquire(&mut self, view: View<'_>, request: &Acquire, room: u64) -> Acquisition {
+        let mut result = Acquisition::default();
+        let candidates = self.find_candidates(view, request, &mut result);
+        let offered = count(&candidates.last) + count(&candidates.again) + count(&candidates.new).min(room);
+        result.lacks_room = room == 0 && !candidates.new.is_empty();
+        let mut grants = Vec::new();
+        let mut wanted = u64::from(request.records_max);
+        if request.may_be_alone && !candidates.last.is_empty() {
+            result.acquired.is_alone = take(&candidates.last, wanted.min(1), &mut grants) > 0;
+        } else {
+            wanted -= take(&candidates.again, wanted, &mut grants);
+            take(&candidates.new, wanted.min(room), &mut grants);
+        }
+        let holder = Arc::new(request.holder.clone());
+        for grant in &grants {
+            let partition = self.partitions.get_mut(&grant.partition).expect("a candidate has its locks");
+            partition.locks.lock(grant.stretch, &holder, view.step);
+        }
+        grants.shared_sort_by_key(|grant| (grant.partition, grant.stretch.start));
+        result.acquired.has_more = offered > count(&grants);
+        result.acquired.grants = grants;
+        result
+    }
+
+    fn find_candidates(&mut self, view: View<'_>, request: &Acquire, result: &mut Acquisition) -> Candidates {
+        let mut candidates = Candidates::default();
+        self.turn = self.turn.wrapping_add(1);
+        let (later, first) = request.partitions.split_at(self.turn % request.partitions.len().max(1));
+        for readable in first.iter().chain(later) {
+            let partition = readable.partition;
+            let Some(stored) = view.partition(partition).filter(|it| it.span == readable.span) else {
+                result.acquired.stale.push(partition);
+                continue;
+            };
+            if stored.committed_start < stored.state.start {
+                let run =
+                    Run { start: stored.committed_start, end: stored.state.start, state: RunState::Finished };
+                result.expired.push(PartitionOutcomes { partition, span: stored.span, runs: vec![run] });
+            }
+            let free = self.locks(partition, stored, view.step).free(stored.state);
+            for stretch in free.stretches.into_iter().filter(|it| it.start < readable.end) {
+                let is_last = stretch.deliveries.saturating_add(1) >= view.step.rules.delivery_limit;
+                let list = if is_last { &mut candidates.last } else { &mut candidates.again };
+                list.push(Grant {
+                    partition,
+                    stretch: Stretch { end: stretch.end.min(readable.end), ..stretch },
+                });
+            }
+            let room = view.locks_max.saturating_sub(free.unfinished);
+            let end = readable.end.min(free.frontier.saturating_add(room));
+            if free.frontier < end {
+                let stretch = Stretch { start: free.frontier, end, deliveries: 0 };
+                candidates.new.push(Grant { partition, stretch });
+            }
+        }
+        result.expired.shared_sort_by_key(|it| it.partition);
+        candidates
+    }
+
+    /// Returns the outcomes to store under the step's ticket. There may be none.
+    pub(super) fn settle(
+        &mut self,
+        view: View<'_>,
+        holder: &Holder,
+        settlement: &Settlement,
+    ) -> Result<PartitionOutcomes, NotHeld> {
+        let partition = settlement.partition;
+        let stored = view.partition(partition).ok_or(NotHeld)?;
+        if settlement.span.is_some_and(|span| span != stored.span) {
+            return Err(NotHeld);
+        }
+        if settlement.items.iter().any(|item| view.may_name_other_half(partition, stored.state.start, *item))
+        {
+            return Err(NotHeld);
+        }
+        let locks = self.locks(partition, stored, view.step);
+        let runs = locks.settle(stored.state.start, holder, &settlement.items, view.step)?;
+        Ok(PartitionOutcomes { partition, span: stored.span, runs })
+    }
+
+    /// Releases the locks that `has_ended` selects, and returns the outcomes to store under the step's ticket.
+    pub(super) fn release(
+        &mut self,
+        view: View<'_>,
+        has_ended: impl Fn(&Held) -> bool,
+    ) -> Vec<PartitionOutcomes> {
+        let in_use = self.partitions.iter().filter(|(_, it)| !it.locks.is_empty());
+        let in_use: Vec<u32> = in_use.map(|(number, _)| *number).collect();
+        let mut outcomes = Vec::new();
+        for partition in in_use {
+            let Some(stored) = view.partition(partition) else {
+                self.partitions.remove(&partition);
+                continue;
+            };
+            let runs = self.locks(partition, stored, view.step).release(&has_ended, view.step);
+            if !runs.is_empty() {
+                outcomes.push(PartitionOutcomes { partition, span: stored.span, runs });
+            }
+        }
+        outcomes
+    }
+
+    pub(super) fn on_proposal_ended(&mut self, partition: u32, ticket: Ticket, now: Instant) {
+        if let Some(partition) = self.partitions.get_mut(&partition) {
+            partition.locks.on_proposal_ended(ticket, now);
+        }
+    }
+
+    /// When the first lock times out.
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.partitions.values().flat_map(|it| it.locks.held()).map(|(_, held)| held.until).min()
+    }
+
+    /// The number of offsets that are held, or whose outcomes are being stored.
+    pub(super) fn locked(&self) -> u64 {
+        self.partitions.values().map(|it| it.locks.locked()).sum()
+    }
+
+    pub(super) fn in_flight(&self) -> InFlight {
+        let mut in_flight = InFlight::default();
+        for Partition { span, locks } in self.partitions.values().filter(|it| !it.locks.is_empty()) {
+            in_flight.offsets.insert(span.start(), locks.locked() + locks.backing_off());
+            let newest = locks.held().map(|(_, held)| held.since).max();
+            in_flight.delivered_at = in_flight.delivered_at.max(newest);
+        }
+        in_flight
+    }
+
+    /// Fills in the partitions and the oldest lock.
+    pub(super) fn status(&mut self, view: View<'_>) -> QueueStatus {
+        let mut status = QueueStatus::default();
+        for partition in 0..view.topic.partition_count() as u32 {
+            let Some(stored) = view.partition(partition) else { continue };
+            let locks = self.locks(partition, stored, view.step);
+            status.partitions.push(partition_status(partition, stored.state, locks, view.locks_max));
+            let Some((offsets, held)) = locks.held().min_by_key(|(_, held)| held.since) else { continue };
+            let held_ms = view.step.now.since(held.since).as_millis() as u64;
+            if status.oldest_lock.as_ref().is_none_or(|oldest| oldest.held_ms < held_ms) {
+                let holder = Holder::clone(&held.holder);
+                status.oldest_lock = Some(OldestLock { holder, partition, offset: offsets.start, held_ms });
+            }
+        }
+        status
+    }
+}
+
+fn partition_status(
+    partition: u32,
+    stored: SharePartition<'_>,
+    locks: &Locks,
+    locks_max: u64,
+) -> PartitionStatus {
+    let free = locks.free(stored);
+    let mut status = PartitionStatus {
+        partition,
+        start: stored.start,
+        frontier: free.frontier,
+        locked: locks.locked(),
+        backing_off: locks.backing_off(),
+        is_full: free.unfinished >= locks_max,
+        ..PartitionStatus::default()
+    };
+    for run in stored.runs {
+        let offsets = run.end.saturating_sub(run.start.max(stored.start));
+        match run.state {
+            RunState::Finished => status.finished += offsets,
+            RunState::Available { .. } => status.redeliveries += offsets,
+            RunState::Dead { .. } => status.dead += offsets,
+        }
+    }
+    status
+}
+
+/// Adds the first `wanted` offsets of `candidates` to `grants`, each with its next delivery count. Returns how many.
+fn take(candidates: &[Grant], wanted: u64, grants: &mut Vec<Grant>) -> u64 {
+    let mut taken = 0;
+    for &Grant { partition, stretch } in candidates {
+        if taken == wanted || grants.len() == GRANTS_MAX {
+            break;
+        }
+        let offsets = (stretch.end - stretch.start).min(wanted - taken);
+        let deliveries = stretch.deliveries.saturating_add(1);
+        let stretch = Stretch { start: stretch.start, end: stretch.start + offsets, deliveries };
+        grants.push(Grant { partition, stretch });
+        taken += offsets;
+    }
+    taken
+}
+
+pub(super) fn count(grants: &[Grant]) -> u64 {
+    grants.iter().map(|grant| grant.stretch.end - grant.stretch.start).sum()
+}
