@@ -184,6 +184,17 @@ pub(super) fn session_of(meta: &Catalog, username: &[u8]) -> Result<Session, Rea
     Ok(Session::new(user, revision))
 }
 
+/// The session in which the node acts for `user`. That of a deleted user is revoked. A name that has never had an
+/// account is a principal such as `ANONYMOUS`, to which only ACL rules give permissions.
+pub(crate) fn session_for(meta: &Catalog, user: Arc<str>) -> Session {
+    let revision = match meta.cluster().user(&user) {
+        Some(account) => account.revision.0,
+        None if user.is_empty() || meta.cluster().is_user_deleted(&user) => 0,
+        None => Session::NO_ACCOUNT,
+    };
+    Session::new(user, revision)
+}
+
 /// The lockouts in force, sorted by user and address.
 pub(crate) fn locked_users(ctx: &Context) -> impl Iterator<Item = LockedUser<'_>> {
     ctx.meta.cluster().all_lockouts().filter_map(|(user, address, lockout)| {

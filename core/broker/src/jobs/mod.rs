@@ -5,6 +5,7 @@
 //! simulation stays reproducible.
 
 pub(crate) mod calls;
+mod requests;
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};

@@ -40,6 +40,15 @@ pub struct Served {
     pub end: Option<u64>,
 }
 
+/// One batch of [`Frames`] that has records, in Kafka's encoding.
+#[derive(Debug)]
+pub struct ServedBatch {
+    /// The partition offsets that it spans.
+    pub offsets: std::ops::Range<u64>,
+    pub parts: Vec<Bytes>,
+    pub count: u32,
+}
+
 impl From<batch::Error> for MalformedBatch {
     fn from(_: batch::Error) -> Self {
         Self
@@ -120,7 +129,7 @@ impl Projection {
         })
     }
 
-    fn walk(
+    pub(super) fn walk(
         self,
         batch: &Batch,
         mut visit: impl FnMut(Option<u64>, Stored<'_>) -> Result<(), MalformedBatch>,
@@ -173,7 +182,7 @@ impl Projection {
     }
 }
 
-enum Stored<'a> {
+pub(super) enum Stored<'a> {
     Kafka(batch::Record<'a>),
     Native(&'a [u8]),
 }
@@ -181,6 +190,10 @@ enum Stored<'a> {
 impl Frames {
     pub fn push(&mut self, projection: Projection, batch: Batch) {
         self.0.push((projection, batch));
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(Projection, Batch)> {
+        self.0.iter()
     }
 
     /// The bytes that [`serve`](Self::serve) has to convert or checksum.
@@ -192,6 +205,20 @@ impl Frames {
             it.converted_bytes(batch, accepts_zstd).or(needs_checksum.then_some(batch.payload.len()))
         };
         self.0.iter().filter_map(work).sum()
+    }
+
+    /// Like [`serve`](Self::serve), but keeps the batches apart, and leaves out transaction markers.
+    pub fn serve_each(&self, accepts_zstd: bool) -> Result<Vec<ServedBatch>, MalformedBatch> {
+        let mut batches = Vec::new();
+        for (projection, batch) in &self.0 {
+            let mut served = Served::default();
+            projection.serve(batch, accepts_zstd, &mut served)?;
+            let Some(end) = served.end.filter(|_| served.count > 0) else { continue };
+            let base_offset = served.parts.first().and_then(|it| it.first_chunk()).ok_or(MalformedBatch)?;
+            let offsets = u64::from_be_bytes(*base_offset)..end;
+            batches.push(ServedBatch { offsets, parts: served.parts, count: served.count });
+        }
+        Ok(batches)
     }
 
     /// A batch that is served as stored may start before the requested offset. No batch is empty.

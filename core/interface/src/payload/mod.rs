@@ -8,6 +8,7 @@
 //! converted records when a native client reads it.
 
 mod compact;
+mod dead_letter;
 mod import;
 mod kafka_batch;
 mod kafka_read;
@@ -31,11 +32,12 @@ use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, Producer
 use wire::request::Routing;
 
 pub use compact::{Aborted, Deleted, KeyMap, Rewriter, Rules, Source, work_bytes};
+pub use dead_letter::{Built, DeadLetterBatch, DeadRecords};
 pub use import::ImportedFrames;
 pub use import::{imported_header, is_imported};
 pub use kafka_batch::KafkaBatch;
 pub use kafka_batch::{kafka_checksum, kafka_sequence, original_kafka_checksum};
-pub use kafka_read::{Frames, Served};
+pub use kafka_read::{Frames, Served, ServedBatch};
 pub use kafka_read::{Projection, declared_timestamp_max};
 pub use partition::{COMPRESSED_BYTES_MIN, SubBatch, partition};
 pub use routes::{Partitioned, RouteTable, Routes};

@@ -1,0 +1,281 @@
+//! One attempt at the leading dead records of one partition: reads them, appends their dead letters, and finishes them.
+//!
+//! The read and the append are client requests of the user who configured the dead-letter topic. That user's
+//! permissions and consume quota therefore apply to each batch.
+
+use std::time::Duration;
+
+use metadata::vnode::{Live, PartitionOutcomes, Run, RunState, StoreOutcomes};
+use peer::message::group::GroupKey;
+use types::{GroupName, KeySpan, ResetEpoch, TopicName};
+
+use super::target::Target;
+use super::{BACKOFF, Cause, in_flight, log};
+use crate::api::kafka::fetch::{self, Fetch, Idle, PartitionData, PartitionFetch};
+use crate::api::kafka::share_config::DeadLetterTarget;
+use crate::api::request::Request;
+use crate::api::session::Session;
+use crate::api::share_log::ShareEvent;
+use crate::auth;
+use crate::budget::Charge;
+use crate::kafka::fetch::start_of;
+use crate::metadata::{CLUSTER, Catalog};
+use crate::payload::{Built, DeadRecords, Frames, MalformedBatch};
+use crate::runtime::ProposalError;
+use crate::share_groups::{Job, queues};
+
+/// The size of a read, and of a batch of dead letters, unless a single one is larger.
+const BATCH_BYTES: usize = 1024 * 1024;
+/// A read for a few offsets is smaller. It returns at least one batch in any case.
+const READ_BYTES_PER_OFFSET: u64 = 4096;
+/// Bounds the Raft entry that finishes them.
+const RUNS_MAX: usize = 4096;
+
+/// The leading dead runs of one partition, and the state in which they were found.
+#[derive(Debug)]
+pub(super) struct Work {
+    pub(super) key: GroupKey,
+    pub(super) partition: u32,
+    pub(super) target: Option<DeadLetterTarget>,
+    source: TopicName,
+    /// The vnode refuses to finish the runs if the span or the group's epoch has changed since.
+    span: KeySpan,
+    reset_epoch: ResetEpoch,
+    /// Not empty.
+    runs: Vec<Run>,
+    /// The first offset that retention has left.
+    log_start: u64,
+}
+
+pub(super) fn dead_runs<'a>(
+    topic: Live<'a>,
+    group: &GroupName,
+    partition: u32,
+) -> impl Iterator<Item = &'a Run> + use<'a> {
+    let runs = topic.share_partition(group, partition).map(|stored| stored.runs).unwrap_or_default();
+    runs.iter().filter(|run| matches!(run.state, RunState::Dead { .. }))
+}
+
+impl Work {
+    /// `None` if the partition has no dead record.
+    pub(super) fn of(meta: &Catalog, topic: Live<'_>, key: &GroupKey, partition: u32) -> Option<Self> {
+        let chain = topic.chain(partition)?;
+        let runs: Vec<Run> = dead_runs(topic, &key.group, partition).take(RUNS_MAX).copied().collect();
+        (!runs.is_empty()).then(|| Self {
+            key: key.clone(),
+            partition,
+            target: meta.share_config(&key.group).dead_letters,
+            source: topic.name.clone(),
+            span: chain.span(),
+            reset_epoch: topic.reset_epoch(),
+            runs,
+            log_start: start_of(topic, chain),
+        })
+    }
+
+    fn start(&self) -> u64 {
+        self.runs[0].start
+    }
+
+    fn end(&self) -> u64 {
+        self.runs[self.runs.len() - 1].end
+    }
+
+    fn runs_below(&self, end: u64) -> impl Iterator<Item = Run> {
+        self.runs
+            .iter()
+            .filter(move |run| run.start < end)
+            .map(move |run| Run { end: run.end.min(end), ..*run })
+    }
+
+    fn unreadable(&self) -> Cause {
+        Cause::Unreadable { partition: self.partition, offset: self.start() }
+    }
+}
+
+/// Finishes at least one offset, or says why it cannot.
+pub(super) async fn run(job: &Job, work: &Work) -> Result<(), Cause> {
+    if work.start() < work.log_start {
+        return pass_expired(job, work).await;
+    }
+    let Some(configured) = &work.target else { return discard(job, work).await };
+    let mut room_bytes = BATCH_BYTES;
+    loop {
+        let session = session_of(job, configured).await;
+        let target = Target::open(job, session, configured.topic.clone(), work.key.topic).await?;
+        in_flight::reserve(job, room_bytes).await;
+        let copied = copy(job, work, configured, target, room_bytes).await;
+        in_flight::release(job, room_bytes).await;
+        match copied? {
+            Copied::Below(end) => return finish(job, work, end).await,
+            Copied::NeedsRoom(bytes) => room_bytes = bytes,
+        }
+    }
+}
+
+async fn pass_expired(job: &Job, work: &Work) -> Result<(), Cause> {
+    finish(job, work, work.log_start).await?;
+    let count = work.runs_below(work.log_start).map(|run| run.end - run.start).sum();
+    let event = ShareEvent::DeadRecordsExpired { partition: work.partition, offset: work.start(), count };
+    let key = work.key.clone();
+    job.with(move |ctx| log(ctx, &key, event)).await;
+    Ok(())
+}
+
+/// The runs wait because some leader has seen a dead-letter topic. This node may only be behind that one.
+async fn discard(job: &Job, work: &Work) -> Result<(), Cause> {
+    let is_fresh = job.barrier(vec![CLUSTER]).await;
+    let group = work.key.group.clone();
+    let has_target = job.with(move |ctx| ctx.meta.share_config(&group).dead_letters.is_some()).await;
+    if !is_fresh || has_target {
+        return Err(Cause::Unconfirmed);
+    }
+    finish(job, work, work.end()).await?;
+    let key = work.key.clone();
+    let partition = work.partition;
+    let runs = work.runs.clone();
+    job.with_env(move |env| {
+        for run in runs {
+            env.share.dead_letters.on_discarded(env.deps.ctx, &key, partition, run);
+        }
+    })
+    .await;
+    Ok(())
+}
+
+enum Copied {
+    /// Every dead offset below this one has a durable dead letter, or no record.
+    Below(u64),
+    NeedsRoom(usize),
+}
+
+/// What becomes of one read.
+enum Prepared {
+    /// Nothing has to be appended.
+    Done(Copied),
+    Append {
+        request: Box<Request>,
+        count: u32,
+        end: u64,
+    },
+}
+
+async fn copy(
+    job: &Job,
+    work: &Work,
+    configured: &DeadLetterTarget,
+    target: Target,
+    room_bytes: usize,
+) -> Result<Copied, Cause> {
+    let Read { frames, end, memory } = read(job, work, session_of(job, configured).await).await?;
+    let dead = DeadRecords {
+        topic: work.source.clone(),
+        partition: work.partition,
+        group: work.key.group.clone(),
+        runs: work.runs_below(end).collect(),
+        now: job.with(|ctx| ctx.rt.wall).await,
+        copies_record: configured.copies_record,
+        batch_bytes_max: target.form.batch_bytes_max,
+        room_bytes,
+    };
+    let destination = target.clone();
+    let prepared = job.compute(move || prepare(&dead, &frames, end, &destination)).await;
+    drop(memory);
+    match prepared.map_err(|_| work.unreadable())? {
+        Prepared::Done(copied) => Ok(copied),
+        Prepared::Append { request, count, end } => {
+            let session = session_of(job, configured).await;
+            target.append(job, session, *request, work.key.topic).await?;
+            job.with_env(move |env| env.share.dead_letters.written += u64::from(count)).await;
+            Ok(Copied::Below(end))
+        }
+    }
+}
+
+fn prepare(
+    dead: &DeadRecords,
+    frames: &Frames,
+    end: u64,
+    target: &Target,
+) -> Result<Prepared, MalformedBatch> {
+    Ok(match dead.build(frames)? {
+        Built::Nothing => Prepared::Done(Copied::Below(end)),
+        Built::NeedsRoom(bytes) => Prepared::Done(Copied::NeedsRoom(bytes)),
+        Built::Letters { letters, rest } => {
+            let count = letters.count();
+            let request = Box::new(target.request(dead.partition, letters)?);
+            Prepared::Append { request, count, end: rest.unwrap_or(end) }
+        }
+    })
+}
+
+/// All of the partition's records from the first dead offset up to `end`, which is greater.
+struct Read {
+    frames: Frames,
+    end: u64,
+    memory: Charge,
+}
+
+async fn read(job: &Job, work: &Work, session: Session) -> Result<Read, Cause> {
+    let wanted = (work.end() - work.start()).saturating_mul(READ_BYTES_PER_OFFSET);
+    let bytes_max = wanted.min(BATCH_BYTES as u64) as usize;
+    let partition = PartitionFetch {
+        topic: work.key.topic,
+        partition: work.partition,
+        offset: work.start(),
+        until: work.end(),
+        bytes_max,
+        span: Some(work.span),
+        continues: false,
+    };
+    let request = fetch::Request::Fetch(Fetch {
+        partitions: vec![partition],
+        idle: Idle::default(),
+        wait: Duration::ZERO,
+        bytes_min: 1,
+        bytes_max,
+        accepts_zstd: true,
+        // A consumer may have been given a record whose transaction is open or aborted.
+        is_committed: false,
+    });
+    if let Ok(fetch::Reply::Fetched(mut fetched)) = job.request(session.clone(), request).await
+        && let Some(Ok(PartitionData { frames, next, .. })) = fetched.partitions.pop()
+        && next > work.start()
+    {
+        return Ok(Read { frames, end: next, memory: fetched.memory });
+    }
+    // A fetch does not tell a denial from a topic that it cannot find.
+    let source = work.source.clone();
+    let may_read =
+        job.with(move |ctx| auth::can_consume(ctx, &session, source.as_str().as_bytes(), None)).await;
+    Err(if may_read { work.unreadable() } else { Cause::SourceDenied })
+}
+
+/// Finishes the runs below `end`. It repeats a lost proposal, because a new attempt would repeat the dead letters.
+async fn finish(job: &Job, work: &Work, end: u64) -> Result<(), Cause> {
+    let runs = work.runs_below(end).map(|run| Run { state: RunState::Finished, ..run }).collect();
+    let outcomes = StoreOutcomes {
+        topic: work.key.topic,
+        group: work.key.group.clone(),
+        reset_epoch: work.reset_epoch,
+        at: job.with(|ctx| ctx.rt.wall).await,
+        partitions: vec![PartitionOutcomes { partition: work.partition, span: work.span, runs }],
+    };
+    let mut failures = 0;
+    loop {
+        match queues::store(job, outcomes.clone()).await {
+            Ok(_) => return Ok(()),
+            Err(ProposalError::Refused(_)) => return Err(Cause::Unconfirmed),
+            Err(ProposalError::Lost(_)) => job.back_off(failures, BACKOFF.max).await,
+        }
+        failures = failures.saturating_add(1);
+        let key = work.key.clone();
+        job.with(move |ctx| queues::check(ctx, &key)).await.map_err(|_| Cause::Unconfirmed)?;
+    }
+}
+
+/// Each request gets a new session, because a change of password ends the earlier ones.
+async fn session_of(job: &Job, configured: &DeadLetterTarget) -> Session {
+    let user = configured.user.clone();
+    job.with(move |ctx| auth::session_for(&ctx.meta, user)).await
+}
