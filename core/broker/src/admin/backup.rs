@@ -120,6 +120,9 @@ pub(super) fn serve(
             });
             PENDING
         }
+        Request::ConfigureGroup { group, settings, dead_letter_user } => {
+            super::settings::restore_group(ctx, id, group, &settings, &dead_letter_user)
+        }
         Request::CheckRoom { topics, ranges } => topics::rehearse(ctx, Footprint { topics, ranges }),
         Request::PauseCommits { failures } => {
             let nodes = Vec::from_iter(ctx.meta.cluster().nodes().map(|(node, _)| node));
@@ -303,6 +306,7 @@ fn publish(
         return Err(Reason::MalformedRequest);
     }
     check_restorable(ctx, topic)?;
+    super::settings::check_version(&ctx.meta, &row.settings.to_changes())?;
     // The vnode knows only this cluster's rounds, so it cannot refuse what another owner's sweep may delete.
     let is_owner = matches!(ctx.meta.cluster().tier().state, TierState::Owner | TierState::TakingOver);
     if !is_owner && export.segments().any(|(_, segment)| segment.remote.is_some()) {

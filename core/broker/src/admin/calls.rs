@@ -14,6 +14,7 @@ use super::job::Job;
 use super::kafka::native_members::FindMembers;
 use super::overview::group_states::AskFigures;
 use super::promotion::{FenceImporter, ListFenced};
+use super::share_offsets::leader::AtRow;
 use crate::api::event::CallId;
 use crate::context::Context;
 use crate::control::StatusQuery;
@@ -37,6 +38,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,
+        AtRow::KIND => serve::<AtRow>(job, body).await,
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
         TurnRequest::KIND => serve::<TurnRequest>(job, body).await,
         Explain::KIND => serve::<Explain>(job, body).await,

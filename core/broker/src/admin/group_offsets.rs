@@ -14,6 +14,7 @@ use wire::Reason;
 
 use super::census::{Barriers, Merge, Question};
 use super::kafka::native_members::{self, Wanted};
+use super::share_offsets::questions::{FoundAndKind, OffsetsAndKind};
 use super::{Admin, Deps, Outcome, finish, ready};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
@@ -39,12 +40,12 @@ const HIDDEN_AT_ONCE: usize = 64;
 
 #[derive(Debug, Codec)]
 pub(super) struct OffsetsOf {
-    group: GroupName,
+    pub(super) group: GroupName,
     /// `None` for all topics with positions of the group.
     topics: Option<Selection>,
 }
 
-/// The topics with positions of a group, each with whether a Kafka client has committed there.
+/// The topics with positions of a group, each with whether a Kafka client has written them.
 #[derive(Debug, Codec)]
 pub(super) struct TopicsOf {
     group: GroupName,
@@ -62,6 +63,12 @@ pub(super) struct Found {
     rows: SortedMap<TopicName, Row>,
     /// By coordinator topic.
     splits: SortedMap<TopicName, Splits>,
+}
+
+impl Found {
+    pub(super) fn topic_ids(&self) -> impl Iterator<Item = TopicId> {
+        self.rows.values().filter_map(|row| row.id)
+    }
 }
 
 impl Merge for Found {
@@ -173,12 +180,23 @@ impl Admin {
         finish(ctx, id, outcome);
     }
 
-    fn ask_for_offsets(&mut self, meta: &Catalog, id: RequestId, fetch: Box<Fetch>) -> Outcome {
+    fn ask_for_offsets(&mut self, meta: &Catalog, id: RequestId, mut fetch: Box<Fetch>) -> Outcome {
         let topics = fetch.topics();
         let vnodes = topics.as_ref().map(|topics| {
             Vec::from_iter(SortedSet::from_iter(topics.keys().map(|name| meta.vnode_for_name(name))))
         });
         let question = OffsetsOf { group: fetch.group.clone(), topics };
+        if meta.has_share_groups() {
+            let question = OffsetsAndKind { offsets: question };
+            return self.after_census(id, question, Barriers::All, vnodes, move |admin, deps, answers| {
+                let FoundAndKind { found, is_share } = answers.complete()?;
+                if is_share && fetch.selected.is_some() {
+                    return ready(Reply::Fetched(Fetched { is_share, ..Fetched::default() }));
+                }
+                fetch.so_far.is_share = is_share;
+                admin.resume_offsets(deps.ctx, id, fetch, found)
+            });
+        }
         self.after_census(id, question, Barriers::All, vnodes, move |admin, deps, answers| {
             admin.resume_offsets(deps.ctx, id, fetch, answers.complete()?)
         })
@@ -334,8 +352,9 @@ impl Question for TopicsOf {
             if group != self.group {
                 return Visit::Finish;
             }
+            let is_kafka = state.has_kafka_commit(id, &group) || state.is_share_group(id, &group);
             // Topics that have had the same name share a row.
-            *found.entry(topic.name.clone()).or_default() |= state.has_kafka_commit(id, &group);
+            *found.entry(topic.name.clone()).or_default() |= is_kafka;
             Visit::Cost(1)
         })
     }
@@ -383,7 +402,7 @@ pub(super) fn groups_after(
     keys.filter_map(move |key| Some((key.clone(), state.stored(key.1)?)))
 }
 
-fn led_coordinators(ctx: &Context) -> SortedSet<TopicName> {
+pub(super) fn led_coordinators(ctx: &Context) -> SortedSet<TopicName> {
     let all = (0..limits::COORDINATOR_TOPICS).map(TopicName::coordinator);
     all.filter(|name| ctx.raft.leads(ctx.meta.vnode_for_name(name))).collect()
 }
@@ -426,6 +445,6 @@ fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterat
     row
 }
 
-fn is_visible(ctx: &Context, session: &Session, topic: &TopicName) -> bool {
+pub(super) fn is_visible(ctx: &Context, session: &Session, topic: &TopicName) -> bool {
     auth::can_access_topic(ctx, session, topic.as_str().as_bytes())
 }

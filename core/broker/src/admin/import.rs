@@ -12,12 +12,13 @@ use types::name::is_printable;
 use types::settings::{OFF, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES};
 use types::{Codec, Offset, TopicId};
 use wire::import::{EXPRESSION_BYTES_MAX, ImportedOffset, SOURCE_BYTES_MAX, Step};
-use wire::request::SettingChanges;
+use wire::request::{ConfigScope, SettingChanges};
 use wire::response::KafkaGroup;
 use wire::{Payload, Reason};
 
 use super::census::Barriers;
 use super::promotion::FindPromoted;
+use super::share_offsets::import::ImportedStarts;
 use super::topics::{self, Setup};
 use super::{Admin, Outcome, PENDING, acls, ready, text};
 use crate::api::event::RequestId;
@@ -108,6 +109,29 @@ impl Admin {
                 ctx.call_leader(coordinator, query, Retry::Idempotent, tag);
                 PENDING
             }
+            Op::Step(Step::SetShareStarts { .. }) if !ctx.meta.has_share_groups() => {
+                Err(Reason::UpgradePending)
+            }
+            Op::Step(Step::SetShareStarts { group, starts }) => {
+                let (topic, partitions) = found?;
+                if starts.is_empty() || starts.len() > partitions {
+                    return Err(Reason::NoSuchRange);
+                }
+                let key = GroupKey { topic, group: group_name(&group).map_err(|_| Reason::InvalidGroup)? };
+                let imported = ImportedStarts { topic: name, key, starts, user: session.user.clone() };
+                self.serve(id, move |job| imported.store(job))
+            }
+            Op::Step(Step::ConfigureGroup { group, settings }) => {
+                found?;
+                super::settings::configure(
+                    ctx,
+                    id,
+                    session,
+                    &ConfigScope::Group(Some(group)),
+                    &settings,
+                    false,
+                )
+            }
             Op::Step(Step::Finish) => {
                 let (topic, _) = found?;
                 self.serve(id, move |job| super::promotion::promote(job, topic))
@@ -180,17 +204,22 @@ fn offset_changes(
     })
 }
 
-/// Sends the offsets to the topic's vnode, unless the group has Kafka members on that topic.
-pub(super) fn on_group(ctx: &mut Context, id: RequestId, commit: Box<OffsetCommit>, result: CallResult) {
+/// Fails unless the Kafka coordinator has answered that the group has no members on the topic.
+pub(super) fn check_idle(result: CallResult) -> Result<(), Reason> {
     let is_idle = match result {
         Ok((_, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup))) => true,
         Ok((_, Message::KafkaGroupReply(KafkaGroupReply::Group(group)))) => {
             KafkaGroup::from_bytes(group).is_ok_and(|group| group.members.is_empty())
         }
-        _ => return ctx.reply(id, Err(Reason::Unavailable)),
+        _ => return Err(Reason::Unavailable),
     };
-    if !is_idle {
-        return ctx.reply(id, Err(Reason::GroupActive));
+    if is_idle { Ok(()) } else { Err(Reason::GroupActive) }
+}
+
+/// Sends the offsets to the topic's vnode, unless the group has Kafka members on that topic.
+pub(super) fn on_group(ctx: &mut Context, id: RequestId, commit: Box<OffsetCommit>, result: CallResult) {
+    if let Err(reason) = check_idle(result) {
+        return ctx.reply(id, Err(reason));
     }
     let target = Target::Topic(commit.key.topic);
     let tag = AdminCall::ImportedOffsets(id);
@@ -204,6 +233,7 @@ pub(super) fn outcome_of_offsets(result: CallResult) -> Result<Payload, Reason> 
         CommitReply::NativeOffsets(_) | CommitReply::Refused(Refusal::GroupActive) => {
             Err(Reason::GroupActive)
         }
+        CommitReply::Refused(Refusal::ShareGroup) => Err(Reason::WrongGroupKind),
         CommitReply::Refused(Refusal::TooManyGroups) => Err(Reason::TooManyGroups),
         _ => Err(Reason::Unavailable),
     }

@@ -37,6 +37,7 @@ mod ring;
 mod routes;
 mod segments;
 mod settings;
+mod share_offsets;
 mod tier;
 mod topics;
 mod transactions;
@@ -291,10 +292,11 @@ impl Admin {
                 topics::create(ctx, &mut self.capacity, id, session, topic, setup)
             }
             R::AlterTopic { topic, settings } => {
-                settings::configure(ctx, id, &wire::request::ConfigScope::Topic(topic), &settings, false)
+                let scope = wire::request::ConfigScope::Topic(topic);
+                settings::configure(ctx, id, session, &scope, &settings, false)
             }
             R::Configure { scope, settings, dry_run } => {
-                settings::configure(ctx, id, &scope, &settings, dry_run)
+                settings::configure(ctx, id, session, &scope, &settings, dry_run)
             }
             R::DescribeConfig { scope } => settings::describe(&ctx.meta, &scope),
             R::SetQuota { entity, rates, dry_run } => quotas::set(ctx, id, *entity, &rates, dry_run),
@@ -413,6 +415,10 @@ impl Admin {
                 let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
                 groups::kafka::query_kafka_group(ctx, key, KafkaQuery::Describe(id));
                 PENDING
+            }
+            R::DescribeShareGroup { topic, group } => {
+                let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
+                self.serve_in_share(id, session, move |job| share_offsets::status::report(job, key))
             }
             R::GroupProgress { topic, group } => {
                 let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;

@@ -16,6 +16,7 @@ use wire::{Payload, Reason, Str};
 use super::topics::Setup;
 use super::{Outcome, policies, propose_cluster, ready, resolve_topic, topics};
 use crate::api::event::RequestId;
+use crate::api::session::Session;
 use crate::api::settings::ReportedSetting;
 pub(super) use crate::api::settings::parse;
 use crate::context::Context;
@@ -34,6 +35,7 @@ pub(crate) enum Shared {
 impl Shared {
     /// Checks a change of the cluster or a policy.
     pub(super) fn after(meta: &Catalog, scope: &ConfigScope, changes: Changes) -> Result<Self, Reason> {
+        check_version(meta, &changes)?;
         match scope {
             ConfigScope::Cluster => {
                 let live =
@@ -64,6 +66,12 @@ impl Shared {
     }
 }
 
+/// Refuses the values that a node of the previous release would not honour.
+pub(super) fn check_version(meta: &Catalog, changes: &Changes) -> Result<(), Reason> {
+    let is_too_new = settings::changes_need_share_groups(changes) && !meta.has_share_groups();
+    if is_too_new { Err(Reason::UpgradePending) } else { Ok(()) }
+}
+
 /// Says which value of `changes` the cluster or a group cannot have beside its other ones.
 pub(super) fn conflict(meta: &Catalog, scope: &ConfigScope, changes: &Changes) -> Option<String> {
     let mut defaults = meta.defaults().clone();
@@ -85,6 +93,7 @@ fn checked_scope(meta: &Catalog, scope: &ConfigScope, changes: &Changes) -> Resu
         ConfigScope::Broker(broker) => Ok(cluster::Scope::Broker(node_of(meta, broker)?)),
         ConfigScope::Group(name) => {
             let group = group_of(name)?;
+            check_version(meta, changes)?;
             if conflict(meta, scope, changes).is_some() {
                 return Err(Reason::InvalidSetting);
             }
@@ -114,11 +123,18 @@ fn group_of(name: &Str) -> Result<GroupName, Reason> {
 pub(super) fn configure(
     ctx: &mut Context,
     id: RequestId,
+    session: &Session,
     scope: &ConfigScope,
     changes: &SettingChanges,
     dry_run: bool,
 ) -> Outcome {
-    let changes = parse(scope.kind(), changes)?;
+    let changes = with_dead_letter_user(parse(scope.kind(), changes)?, &session.user);
+    // Only the name is stored, and a certificate without an account must not borrow that of its namesake.
+    if changes.contains_key(settings::DEAD_LETTER_USER)
+        && crate::auth::session_for(&ctx.meta, session.user.clone()).revision != session.revision
+    {
+        return Err(Reason::PermissionDenied);
+    }
     if let ConfigScope::Topic(name) = scope {
         let (topic, mut row) = row_of(&ctx.meta, name)?;
         change_row(&ctx.meta, &mut row, &changes)?;
@@ -135,6 +151,30 @@ pub(super) fn configure(
     let changes_limits = changes.keys().any(|name| settings::is_retention_limit(name));
     let tag = if changes_limits { ClusterChange::Limits } else { ClusterChange::Plain };
     propose_cluster(ctx, id, &cluster::Command::Configure { scope, changes }, tag)
+}
+
+/// Gives a group the settings of a backup. Its dead letters keep their `user`, because the one who restores them may
+/// have permissions that the one who configured them lacks.
+pub(super) fn restore_group(
+    ctx: &mut Context,
+    id: RequestId,
+    group: Bytes,
+    changes: &SettingChanges,
+    user: &[u8],
+) -> Outcome {
+    let user = cluster::UserName::new(user).map_err(|_| Reason::InvalidSetting)?;
+    let changes = with_dead_letter_user(parse(Scope::Group, changes)?, user.as_str());
+    let scope = checked_scope(&ctx.meta, &ConfigScope::Group(Some(group)), &changes)?;
+    propose_cluster(ctx, id, &cluster::Command::Configure { scope, changes }, ClusterChange::Plain)
+}
+
+/// Records who has chosen where a group's dead letters go, or what they contain.
+fn with_dead_letter_user(mut changes: Changes, user: &str) -> Changes {
+    let is_set = |name: &str| matches!(changes.get(name), Some(Some(_)));
+    if is_set(settings::DEAD_LETTER_TOPIC) || is_set(settings::DEAD_LETTER_COPY) {
+        changes.insert(settings::DEAD_LETTER_USER.to_owned(), Some(user.to_owned()));
+    }
+    changes
 }
 
 /// Makes `changes` that were computed from the values in `expected`, unless another change has come between.
@@ -157,6 +197,7 @@ pub(super) fn configure_if(
 
 /// Applies `changes` to a copy of a topic's row, or says why the topic cannot have them.
 pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> Result<(), Reason> {
+    check_version(meta, changes)?;
     let old_factor = row.settings.number(settings::REPLICAS);
     let old_in_sync_min = redundancy::in_sync_min_of(meta, row);
     if !defeated_by_policy(meta, row, changes)?.is_empty() {
@@ -260,7 +301,12 @@ pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
     if *scope == ConfigScope::Cluster {
         let state = meta.cluster();
         for (group, own) in state.group_settings() {
-            json["groups"][&*String::from_utf8_lossy(group.as_bytes())] = Value::from_iter(own.iter());
+            let group = String::from_utf8_lossy(group.as_bytes());
+            let configs = own.iter().filter(|(name, _)| *name != settings::DEAD_LETTER_USER);
+            json["groups"][&*group] = Value::from_iter(configs);
+            if let Some(user) = own.get(settings::DEAD_LETTER_USER) {
+                json["dead_letter_users"][&*group] = user.into();
+            }
         }
         for (node, row) in state.nodes() {
             if let Some(own) = state.broker_settings(node) {

@@ -66,6 +66,7 @@ pub(super) fn create(
     if let Setup::Elastic { settings, .. } | Setup::Fixed { settings, .. } = &setup
         && resolve_topic(&ctx.meta, topic).is_err()
     {
+        super::settings::check_version(&ctx.meta, &settings.to_changes())?;
         let layers = ctx.meta.defaults().layers(Binding::None, settings);
         if layers.conflict(types::settings::Scope::Topic, &settings.to_changes()).is_some() {
             return Err(Reason::InvalidTopicSetting);

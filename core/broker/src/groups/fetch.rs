@@ -76,6 +76,12 @@ pub(super) fn resume_group_fetch(
     {
         return members.proxy.positions.wait(deps.ctx, &GroupKey { topic, group }, id, resume());
     }
+    if let Some((_, topic)) = topic.as_ref().filter(|_| missing.is_none())
+        && let Some(group) = named_group(request)
+        && deps.ctx.positions.is_share_group(&deps.ctx.meta, &GroupKey { topic: *topic, group })
+    {
+        return deps.ctx.reply(id, Err(Reason::WrongGroupKind));
+    }
     let member = named_member(request).filter(|_| !members.fetches.is_revoked(id));
     let Some(((name, topic), (group, member))) = topic.zip(member) else {
         let start = Start { is_fresh: is_fresh || is_fetched, ..start };

@@ -45,7 +45,7 @@ use self::fetch::{group_fetch, leave_group, start_group_fetch};
 use self::lag::LagTracker;
 use self::members::Members;
 use self::offset_reset::{GroupOperation, ResetMode};
-use self::position_queries::{Resume, request_positions, stored_positions};
+use self::position_queries::{Resume, positions_reply, request_positions};
 use self::remote_members::Waiter;
 use self::reset_guard::ReaderProbes;
 use self::skip::Skips;
@@ -228,8 +228,8 @@ impl Groups {
             match request {
                 DeferredRequest::Stream => self.streams.start_stream(deps, &mut self.members, id),
                 DeferredRequest::Positions(node, call, key) => {
-                    let stored = stored_positions(deps.ctx, &key).filter(|_| is_fresh);
-                    deps.ctx.rt.respond(node, call, Message::PositionsReply(stored));
+                    let reply = positions_reply(deps.ctx, &key, is_fresh);
+                    deps.ctx.rt.respond(node, call, Message::PositionsReply(reply));
                 }
                 DeferredRequest::BoundsCheck => self.commits.bounds.on_barrier(id, is_fresh),
                 _ if !is_fresh => deps.ctx.reply(id, Err(Reason::Unavailable)),

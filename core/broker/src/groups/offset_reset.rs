@@ -23,7 +23,7 @@ use super::admission::check_group_names;
 use super::bounds_check::Held;
 use super::commit::{Error, Origin, new_commit};
 use super::kafka::{add_members, query_kafka_group, serves_kafka};
-use super::lag::estimate_lag;
+use super::lag::{ShareBasis, estimate_lag};
 use super::members::positions_of;
 use super::position_queries::Resume;
 use super::skip::Task;
@@ -244,7 +244,12 @@ impl Groups {
         let kafka = kafka.filter(|group| !group.members.is_empty());
         let exists = exists || kafka.is_some();
         let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
+        let is_share = deps.ctx.positions.is_share_group(&deps.ctx.meta, &key);
         match operation {
+            // Before the other refusals, whose advice would not help. A dry run must fail too.
+            GroupOperation::Reset { .. } | GroupOperation::Next(..) if is_share => {
+                return Err(Reason::WrongGroupKind);
+            }
             GroupOperation::Lag { from_range, page_size } => {
                 let requester = LagRequester::Client { id, from_range, page_size };
                 self.lags.measure_lag(deps, &self.members.coordinator, key, requester, commit_rate)?;
@@ -284,7 +289,7 @@ impl Groups {
                 let before = positions_of(deps.ctx, &key);
                 let after = positions::resolve_in(topic, &positions, before, &[topic.full_span()]);
                 let [lag_before, lag_after] = [before, after.as_slice()]
-                    .map(|at| estimate_lag(deps.ctx, deps.writer, deps.reader, topic, at).0);
+                    .map(|at| estimate_lag(deps.ctx, deps.writer, deps.reader, topic, at, None).0);
                 let origin = (id, Origin::Reset { lag_before, lag_after });
                 if dry_run {
                     deps.ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }));
@@ -416,6 +421,7 @@ fn info(
         ranges: member.ranges,
         idle_ms: member.idle_ms,
     });
-    let (lag, lag_exact) = estimate_lag(ctx, writer, reader, topic, positions_of(ctx, key));
+    let share = ShareBasis::of(ctx, key);
+    let (lag, lag_exact) = estimate_lag(ctx, writer, reader, topic, positions_of(ctx, key), share.as_ref());
     GroupInfo { generation: generation.0, members: members.collect(), lag, lag_exact, clients: Vec::new() }
 }

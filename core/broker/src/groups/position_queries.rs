@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use peer::Message;
-use peer::message::group::{Committed, GroupKey};
+use peer::message::group::{Committed, GroupKey, PositionsReply, SharePositions};
 use types::collections::SortedMap;
 use types::{GroupName, Instant, NodeId, TopicId, limits};
 use wire::Reason;
@@ -167,8 +167,13 @@ impl Groups {
         if let Err(absent) = ctx.meta.resolve(key.topic) {
             return self.finish_query(deps, &key, Err(absent_reason(absent)));
         }
-        let Ok((_, Message::PositionsReply(Some(mut committed)))) = result else {
-            return self.finish_query(deps, &key, Err(Reason::Unavailable));
+        let (mut committed, outcomes) = match result {
+            Ok((_, Message::PositionsReply(PositionsReply::Ordinary(committed)))) => (committed, None),
+            Ok((_, Message::PositionsReply(PositionsReply::Share(share)))) => {
+                let SharePositions { committed, outcomes } = *share;
+                (committed, Some(outcomes))
+            }
+            _ => return self.finish_query(deps, &key, Err(Reason::Unavailable)),
         };
         if let Some((vnode, leader)) = ctx.meta.owner_of(key.topic).zip(committed.leader) {
             ctx.raft.note_leader(vnode, leader);
@@ -181,7 +186,7 @@ impl Groups {
             }
             return ctx.rt.after(CATCH_UP_PAUSE, GroupsTimer::Positions(key));
         }
-        let answer = Answer { committed, ticket: query.ticket, received_at: ctx.rt.now };
+        let answer = Answer { committed, outcomes, ticket: query.ticket, received_at: ctx.rt.now };
         ctx.positions.fetched.insert(key.clone(), answer);
         self.finish_query(deps, &key, Ok(()));
         self.members.proxy.activate_staged_assignments_of(deps.ctx, &key);
@@ -257,7 +262,7 @@ impl Groups {
         let id = RequestId { connection: PEER_CONNECTION, number: 0 };
         let query = DeferredRequest::Positions(node, call, key);
         if name.is_none() || !ctx.rt.is_serving() || self.defer(ctx, id, name.as_deref(), query).is_err() {
-            ctx.rt.respond(node, call, Message::PositionsReply(None));
+            ctx.rt.respond(node, call, Message::PositionsReply(PositionsReply::Unavailable));
         }
     }
 }
@@ -271,8 +276,19 @@ pub(super) fn request_positions(ctx: &mut Context, key: GroupKey) {
     );
 }
 
+/// Answers a peer's query. `is_fresh` says whether its read barrier has passed.
+pub(super) fn positions_reply(ctx: &Context, key: &GroupKey, is_fresh: bool) -> PositionsReply {
+    let Some(committed) = stored_positions(ctx, key).filter(|_| is_fresh) else {
+        return PositionsReply::Unavailable;
+    };
+    match ctx.positions.share_outcomes(&ctx.meta, key) {
+        Some(outcomes) => PositionsReply::Share(Box::new(SharePositions { committed, outcomes })),
+        None => PositionsReply::Ordinary(committed),
+    }
+}
+
 /// What this node stores of the group. `None` if it does not store the topic's positions.
-pub(super) fn stored_positions(ctx: &Context, key: &GroupKey) -> Option<Committed> {
+fn stored_positions(ctx: &Context, key: &GroupKey) -> Option<Committed> {
     let meta = &ctx.meta;
     meta.resolve(key.topic).ok().filter(|_| meta.holds_positions(key.topic))?;
     let (topic_groups, charged_bytes) = ctx.positions.position_load(meta, key)?;

@@ -64,8 +64,15 @@ fn start(
         Op::Step(Step::Read { partition, from }) => {
             let span = Some(chain(partition)?.span());
             let bytes_max = READ_BYTES;
-            let partitions =
-                vec![PartitionFetch { topic, partition, offset: from.0, bytes_max, span, continues: false }];
+            let partitions = vec![PartitionFetch {
+                topic,
+                partition,
+                offset: from.0,
+                until: u64::MAX,
+                bytes_max,
+                span,
+                continues: false,
+            }];
             // Without a wait, the reply would be empty until the records are downloaded.
             let wait =
                 Duration::from_secs(if deps.ctx.meta.cluster().tier().location().is_some() { 8 } else { 0 });

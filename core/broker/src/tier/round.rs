@@ -214,6 +214,11 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
     if let Some(problem) = problem.take_if(|_| is_strict || exporters.is_empty()) {
         return Err(failure(problem));
     }
+    // After the exports, so that each dead record in them has its dead-letter topic.
+    let groups = job.with(|ctx| ctx.meta.cluster().group_settings().clone()).await;
+    for (group, own) in &groups {
+        manifest.group_settings.insert(String::from_utf8_lossy(group.as_bytes()).into_owned(), own.clone());
+    }
     let since = survey.intact.as_ref().map_or(manifest.time, |it| it.time);
     export::carry_over(job, &store, &mut manifest, vnodes, (&request.previous, since)).await?;
     // A vnode that is missing may have had part of a transaction.
@@ -386,10 +391,6 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
     manifest.pinned = cluster.tier().pinned.clone();
     manifest.quotas = cluster.quotas().clone();
     manifest.settings = cluster.live_settings().clone();
-    let groups = cluster.group_settings().iter();
-    manifest.group_settings = groups
-        .map(|(group, own)| (String::from_utf8_lossy(group.as_bytes()).into_owned(), own.clone()))
-        .collect();
     let describe = move || {
         let json = |policy| serde_json::Value::from(crate::api::policy::settings(policy)).to_string();
         let policies = cluster.policies().map(|(name, policy)| (name.to_string(), json(policy))).collect();

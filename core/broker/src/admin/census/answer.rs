@@ -9,6 +9,7 @@ use types::{Codec, FenceToken, RaftIndex, TokenRange, VnodeId};
 use super::{Question, topics, usage};
 use crate::admin::job::Job;
 use crate::admin::kafka::{directory, reassignments, topic_ids};
+use crate::admin::share_offsets::questions::{KindsOf, OffsetsAndKind, ShareGroupsOf};
 use crate::admin::{Admin, group_offsets, overview, promotion, trash};
 use crate::context::Context;
 use crate::jobs::calls::Call;
@@ -33,6 +34,9 @@ fn decode(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>> {
         group_offsets::OffsetsOf::KIND => begin::<group_offsets::OffsetsOf>(body),
         group_offsets::TopicsOf::KIND => begin::<group_offsets::TopicsOf>(body),
         group_offsets::GroupsOf::KIND => begin::<group_offsets::GroupsOf>(body),
+        KindsOf::KIND => begin::<KindsOf>(body),
+        ShareGroupsOf::KIND => begin::<ShareGroupsOf>(body),
+        OffsetsAndKind::KIND => begin::<OffsetsAndKind>(body),
         overview::Query::KIND => begin::<overview::Query>(body),
         overview::group_states::ListKeys::KIND => begin::<overview::group_states::ListKeys>(body),
         promotion::FindPromoted::KIND => begin::<promotion::FindPromoted>(body),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use peer::Message;
 use types::{Codec, NodeId, TopicId};
 use wire::Reason;
@@ -11,6 +12,7 @@ use wire::response::Explanation;
 use super::{cause, group};
 use crate::admin::Admin;
 use crate::admin::job::{Job, NODE_TIMEOUT};
+use crate::admin::share_offsets::status::inspect;
 use crate::context::Context;
 use crate::groups::GroupKey;
 use crate::jobs::calls::Call;
@@ -109,11 +111,13 @@ impl Call for ExplainGroup {
 
     async fn serve(self, job: &Job) -> GroupReply {
         let key = self.key;
-        let evidence = measure(job, key.clone()).await;
+        let (evidence, share) = join(measure(job, key.clone()), inspect(job, key.clone())).await;
+        let share = share.ok().flatten();
         job.with_env(move |env| match evidence {
             Ok((measured, kafka)) if leads(env.deps.ctx, key.topic) => {
                 let view = env.admin.explainer.view(&env.deps);
-                GroupReply::Report(Box::new(group::explain_group(&view, &key, &measured, &kafka)))
+                let explanation = group::explain_group(&view, &key, &measured, &kafka, share.as_ref());
+                GroupReply::Report(Box::new(explanation))
             }
             Err(Reason::Overloaded) => GroupReply::Overloaded,
             _ => GroupReply::Moved,

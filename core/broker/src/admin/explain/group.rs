@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 
 use types::{Instant, MemberName, RangeId};
-use wire::response::{Explanation, GroupLag, GroupProgress, RangeLag};
+use wire::response::{Explanation, GroupLag, GroupProgress, RangeLag, ShareGroup};
 
 use super::cause::Facts;
 use super::group_cause::Evidence;
-use super::kafka_group;
 use super::view::View;
+use super::{kafka_group, share_group};
 use crate::groups::{GroupKey, MemberStatus, StreamInfo};
 use crate::native::fetch::PollInfo;
 use crate::runtime::tags::groups::{KafkaAnswer, LagReport};
@@ -18,12 +18,13 @@ pub(super) const NAMED_MAX: usize = 64;
 /// Range ids per `assignment` fact, so that its text is never truncated.
 const RANGES_PER_FACT: usize = 128;
 
-/// Explains a group from what was `measured` and from local state.
+/// Explains a group from what was `measured` and from local state. `share` has the locks of a share group.
 pub(super) fn explain_group(
     view: &View<'_>,
     key: &GroupKey,
     measured: &LagReport,
     kafka: &KafkaAnswer,
+    share: Option<&ShareGroup>,
 ) -> Explanation {
     let lag = &measured.lag;
     let generation = view.groups.coordinator().generation(key).0;
@@ -38,6 +39,10 @@ pub(super) fn explain_group(
     let has_lag = view.ctx.meta.holds_positions(key.topic);
     if has_lag {
         facts.extend(lag_facts(lag, &measured.assessment.progress));
+    }
+    let is_share = view.ctx.positions.is_share_group(&view.ctx.meta, key);
+    if is_share {
+        facts.extend(share_group::facts(share));
     }
     facts.extend(members.iter().take(NAMED_MAX).map(|member| ("member", describe_member(view, member))));
     facts.extend(
@@ -76,8 +81,9 @@ pub(super) fn explain_group(
     if let Some(ago) = committed {
         facts.push(("committed_ms_ago", ago.to_string()));
     }
-    let cause =
-        Evidence { view, key, measured, members: &members, streams: &streams, kafka }.cause(&mut facts);
+    let evidence =
+        Evidence { view, key, measured, members: &members, streams: &streams, kafka, is_share, share };
+    let cause = evidence.cause(&mut facts);
     view.conclude(cause, facts)
 }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use types::cursor::SpanPosition;
 use types::{RangeId, VnodeId};
-use wire::response::{GroupProgress, GroupState, Verdict};
+use wire::response::{GroupProgress, GroupState, ShareGroup, Verdict};
 
 use super::cause::{Cause, Facts, join_names};
 use super::gaps::cause_of_stopped_reads;
-use super::kafka_group;
 use super::transaction::cause_of_pending_scan;
 use super::view::View;
+use super::{kafka_group, share_group};
 use crate::groups::{GroupKey, MemberStatus, StreamInfo};
 use crate::runtime::tags::groups::{KafkaAnswer, LagReport};
 
@@ -29,6 +29,9 @@ pub(super) struct Evidence<'a> {
     pub(super) members: &'a [MemberStatus],
     pub(super) streams: &'a [StreamInfo],
     pub(super) kafka: &'a KafkaAnswer,
+    pub(super) is_share: bool,
+    /// `None` also for a share group whose locks could not be read.
+    pub(super) share: Option<&'a ShareGroup>,
 }
 
 impl Evidence<'_> {
@@ -43,13 +46,17 @@ impl Evidence<'_> {
                 Cause::progressing("caught_up", "the group has committed all available records", NO_ACTION)
             }),
             GroupState::Progressing => self.progressing(),
-            GroupState::FallingBehind => self.falling_behind(),
+            GroupState::FallingBehind => self.nothing_to_deliver().unwrap_or_else(|| self.falling_behind()),
             GroupState::Blocked => self.blocked(),
             GroupState::Stalled | GroupState::LostRecords => {
-                let cause = self.obstacle(facts).unwrap_or_else(|| self.consumer_stall());
+                let cause = self.obstacle(facts).or_else(|| self.nothing_to_deliver());
+                let cause = cause.unwrap_or_else(|| self.consumer_stall());
                 cause.since(self.progress().stalled_ms.map(Duration::from_millis))
             }
-            GroupState::Unknown => self.obstacle(facts).unwrap_or_else(|| self.unmeasured()),
+            GroupState::Unknown => {
+                let cause = self.obstacle(facts).or_else(|| self.nothing_to_deliver());
+                cause.unwrap_or_else(|| self.unmeasured())
+            }
         });
         let loss = self.loss(&cause);
         cause.outranked_by(loss, facts).with_verdict(verdict_of(self.progress().state))
@@ -65,6 +72,16 @@ impl Evidence<'_> {
 
     fn positions(&self) -> &[SpanPosition] {
         self.view.ctx.meta.state_for(self.key.topic).positions(self.key.topic, &self.key.group)
+    }
+
+    fn reset_command(&self) -> &'static str {
+        if self.is_share { "`kafka-share-groups.sh --reset-offsets`" } else { "`malachi group reset`" }
+    }
+
+    /// Why the members of a share group get no records.
+    fn nothing_to_deliver(&self) -> Option<Cause> {
+        let readable = self.measured.lag.records.saturating_sub(self.progress().withheld);
+        share_group::nothing_to_deliver(self.share?, readable)
     }
 
     /// Only a coordinator with a quorum knows the members and can commit.
@@ -137,8 +154,10 @@ impl Evidence<'_> {
                 "the committed offset {} is beyond the end of range {}, so the group skips the records below it",
                 next.0, range.0
             );
-            let next =
-                "move the group back to the time of its last processed record with `malachi group reset`";
+            let next = format!(
+                "move the group back to the time of its last processed record with {}",
+                self.reset_command()
+            );
             Some(Cause::stalled("position_beyond_end", text, next))
         } else if !self.members.is_empty() && kafka_group::has_members(self.kafka) {
             let text = "the group has both native and Kafka members, so every record is read twice and they \
@@ -146,7 +165,7 @@ impl Evidence<'_> {
             let next = "stop the consumers of one protocol, or rename their group";
             Some(Cause::stalled("mixed_protocols", text, next))
         } else {
-            None
+            self.share.and_then(share_group::failing_dead_letters)
         }
     }
 
@@ -156,10 +175,11 @@ impl Evidence<'_> {
             "retention deleted {lost} record(s) before the group committed them; apart from that, {}",
             present.text()
         );
-        let mut next =
+        let mut next = format!(
             "extend the topic's retention; the loss is reported until an hour after the group has moved \
-             past it, or until `malachi group reset`"
-                .to_owned();
+             past it, or until {}",
+            self.reset_command()
+        );
         if !present.is_progressing() {
             next = format!("{next}. Also: {}", present.next_step());
         }
@@ -201,7 +221,9 @@ impl Evidence<'_> {
         let text = format!("the group {}, and is falling behind{place}{}", self.rates(), self.forecast());
         let topic = self.view.ctx.meta.state_for(self.key.topic).stored(self.key.topic);
         // `group split` counts only native members.
-        let next = if topic.is_some_and(|topic| topic.can_split()) && !kafka_group::has_members(self.kafka) {
+        let next = if self.is_share {
+            "speed up the consumers, or add some; a longer retention buys time"
+        } else if topic.is_some_and(|topic| topic.can_split()) && !kafka_group::has_members(self.kafka) {
             "speed up the consumers or add some, with `malachi group split` if they outnumber the ranges; \
              a longer retention buys time"
         } else {
@@ -252,7 +274,8 @@ impl Evidence<'_> {
             .state_for(topic)
             .leaf_ranges_of(topic)
             .find_map(|(id, _)| cause_of_pending_scan(view, id));
-        let may_use_kafka = self.positions().is_empty()
+        let may_use_kafka = self.is_share
+            || self.positions().is_empty()
             || view.ctx.meta.state_for(topic).has_kafka_commit(topic, &self.key.group);
         if let Some(cause) = self.rebalance(facts) {
             Some(cause)
@@ -274,6 +297,9 @@ impl Evidence<'_> {
     }
 
     fn unmeasured(&self) -> Cause {
+        if let Some(cause) = self.share.and_then(share_group::busy_members) {
+            return cause;
+        }
         if self.measured.assessment.awaits_first_commit {
             let text = "the Kafka consumers have not committed in some partitions, where the lag counts from the \
                  oldest record";
@@ -305,6 +331,9 @@ impl Evidence<'_> {
 
     /// Why the consumers do not commit in the stalled ranges.
     fn consumer_stall(&self) -> Cause {
+        if self.is_share {
+            return share_group::stall(self.share, self.has_members(), &self.ranges(), &self.forecast());
+        }
         let stalled = &self.progress().ranges;
         let owns = |member: &&MemberStatus| member.ranges.iter().any(|range| stalled.contains(&range.0));
         let owners: Vec<&MemberStatus> = self.members.iter().filter(owns).collect();

@@ -23,6 +23,7 @@ mod mirror;
 mod node;
 mod range;
 mod range_facts;
+mod share_group;
 mod tier;
 mod transaction;
 mod view;
@@ -192,6 +193,7 @@ impl Explainer {
                     &key,
                     &LagReport { lag, ..LagReport::default() },
                     &Ok(None),
+                    None,
                 ))
             }
         }

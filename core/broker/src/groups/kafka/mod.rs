@@ -6,6 +6,8 @@
 
 mod expiry;
 
+use std::sync::Arc;
+
 use metadata::vnode::{self, OffsetChanges};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
@@ -66,6 +68,19 @@ impl Groups {
             return Err(Refusal::TooManyGroups);
         }
         Ok(vnode::Commit { kafka: Some(Box::new(changes)), reset_epoch, ..new_commit(ctx, key, Vec::new()) })
+    }
+
+    /// Checks that a share group may get its first row on a topic whose vnode this node leads.
+    pub(crate) fn admit_share_group(
+        &mut self,
+        ctx: &mut Context,
+        user: &Arc<str>,
+        key: &GroupKey,
+    ) -> Result<(), Reason> {
+        if self.members.coordinator.has_members(key) {
+            return Err(Reason::GroupActive);
+        }
+        self.commits.admit_group(ctx, user, key)
     }
 
     pub(super) fn on_kafka_group(

@@ -14,6 +14,7 @@
 use std::ops::Range;
 
 use metadata::vnode::Live;
+use peer::message::group::RangeOutcomes;
 use types::collections::{SharedSort, SortedMap};
 use types::cursor::SpanPosition;
 use types::lineage::Walk;
@@ -49,6 +50,8 @@ pub(crate) struct RangeBacklog {
     pub(super) empty: EmptyPrefix,
     /// What follows `full`. It counts as lag, but the group cannot be expected to read it.
     pub(super) withheld: Option<Withheld>,
+    /// What a share group has done with these offsets.
+    pub(super) outcomes: RangeOutcomes,
 }
 
 /// The start of [`RangeBacklog::full`] that is known to hold no record. No consumer need ever commit it.
@@ -65,6 +68,16 @@ impl RangeBacklog {
         self.partial.end.since(self.partial.start) - self.gaps.0 + self.full_records()
     }
 
+    /// Takes the offsets that a share group has finished out of a count of unread `records`.
+    pub(super) fn less_finished(&self, records: u64) -> u64 {
+        // These are not among the `records`, and may be finished or not.
+        let empty = self.gaps.0 + self.gaps.1 + self.empty.offsets;
+        let finished = self.outcomes.finished.saturating_sub(empty);
+        let unfinished = self.outcomes.unfinished.saturating_sub(empty);
+        // The outcomes may be newer than the known end.
+        records.saturating_sub(finished).max(unfinished.min(records))
+    }
+
     pub(super) fn withheld_offsets(&self) -> u64 {
         self.withheld.map_or(0, |withheld| withheld.offsets)
     }
@@ -79,12 +92,13 @@ impl RangeBacklog {
         let share = |start: &SpanStart| {
             scale(self.partial.end.0.saturating_sub(start.from.0), start.span.size(), self.span.size())
         };
-        (self.starts.iter().map(share).sum::<u64>() + self.full_records()).min(self.upper_bound())
+        let unread = self.starts.iter().map(share).sum::<u64>() + self.full_records();
+        self.less_finished(unread.min(self.upper_bound()))
     }
 
     /// Whether the upper bound is the exact count.
     pub(super) fn is_exact(&self) -> bool {
-        self.partial.is_empty()
+        self.partial.is_empty() && !self.outcomes.is_estimate
     }
 
     /// The first offset that may be unread.
@@ -109,7 +123,8 @@ impl RangeBacklog {
         let partial = partial_start..full_start;
         let full = full_start..stored.end;
         let empty = EmptyPrefix { end: full_start, offsets: 0 };
-        Self { range, span, position, starts, partial, full, gaps: (0, 0), empty, withheld: None }
+        let outcomes = RangeOutcomes::default();
+        Self { range, span, position, starts, partial, full, gaps: (0, 0), empty, withheld: None, outcomes }
     }
 }
 
@@ -175,6 +190,21 @@ mod tests {
     fn spans_at_different_offsets_leave_a_partial_stretch() {
         assert_eq!(summarize(vec![span_start(8, 16, 30), span_start(0, 8, 20)]), (20, 10, 30));
         assert_eq!(summarize(vec![span_start(8, 16, 30), span_start(0, 8, 30)]), (30, 0, 20));
+    }
+
+    #[test]
+    fn finished_offsets_are_no_lag_but_never_hide_an_unfinished_one() {
+        let lag = |finished, unfinished, empty| {
+            let span = KeySpan::new(0, 16).unwrap();
+            let starts = vec![span_start(0, 16, 20)];
+            let mut backlog = RangeBacklog::new(RangeSeq(1), span, starts, Offset(10)..Offset(50));
+            backlog.outcomes = RangeOutcomes { finished, unfinished, is_estimate: false };
+            backlog.empty.offsets = empty;
+            backlog.estimate()
+        };
+        assert_eq!(lag(12, 1, 0), 18);
+        assert_eq!(lag(35, 2, 0), 2, "the known end is stale");
+        assert_eq!(lag(12, 1, 5), 18, "an empty offset may also be finished");
     }
 
     #[test]

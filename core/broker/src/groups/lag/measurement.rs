@@ -21,7 +21,7 @@ use super::progress::{Movement, Observation, Owner, RangeObservation, Rates, Unr
 use super::retention_headroom::{
     Consumer, RetentionLimits, retention_headroom_ms, sealed_record_bytes, time_to_outgrow_ms,
 };
-use super::{LagTracker, backlog_of};
+use super::{LagTracker, ShareBasis, backlog_of, share};
 use crate::api::overview::LagSample;
 use crate::api::reply::Reply;
 use crate::context::Context;
@@ -71,6 +71,8 @@ pub(crate) struct Measurement {
     has_native_members: bool,
     /// Whether only a read can tell that unread offsets have a record.
     is_sparse: bool,
+    /// Whether the group gets the records of aborted transactions, as a share group can.
+    is_uncommitted: bool,
     owners: SortedMap<RangeSeq, Owner>,
     record_bytes: Option<u64>,
     /// The first row whose reads have not started.
@@ -130,7 +132,8 @@ impl RangeRow {
 
     fn records(&self) -> u64 {
         let left = self.backlog.partial.end.since(self.scanned_to.min(self.backlog.partial.end));
-        (self.counted + left + self.backlog.full_records()).min(self.backlog.upper_bound())
+        let unread = self.counted + left + self.backlog.full_records();
+        self.backlog.less_finished(unread.min(self.backlog.upper_bound()))
     }
 
     fn is_exact(&self) -> bool {
@@ -139,6 +142,8 @@ impl RangeRow {
 
     fn unread(&self) -> Unread {
         match self.counted > 0 || self.backlog.full_records() > 0 {
+            // A share group has finished them all.
+            true if self.records() == 0 => Unread::No,
             true => Unread::Yes,
             false if self.is_exact() => Unread::No,
             false => Unread::Maybe,
@@ -196,6 +201,7 @@ impl LagTracker {
         let is_sparse = deps.ctx.meta.resolve(key.topic).is_ok_and(super::is_sparse);
         let measurement = Measurement {
             is_sparse,
+            is_uncommitted: false,
             seen: Observation::default(),
             has_native_members: coordinator.has_members(&key),
             owners: self.owners(deps.ctx, coordinator, &key),
@@ -224,6 +230,10 @@ impl LagTracker {
     }
 
     fn owners(&self, ctx: &Context, coordinator: &Coordinator, key: &GroupKey) -> SortedMap<RangeSeq, Owner> {
+        // Every member of a share group reads every range.
+        if ctx.positions.is_share_group(&ctx.meta, key) {
+            return SortedMap::new();
+        }
         let members = coordinator.member_statuses(ctx.rt.now, key);
         if members.is_empty() {
             return self.tracked.get(key).map(|tracked| tracked.kafka_owners.clone()).unwrap_or_default();
@@ -380,7 +390,8 @@ impl LagTracker {
         match (row.next(), batches.first(), layout) {
             (NextRead::Count(_), Some(_), Some(layout)) => row.count_batches(&batches, layout),
             (NextRead::AppendTime(at), Some(_), _) => {
-                row.find_oldest(&batches, deps.reader.stable(deps.ctx, deps.writer, segment.range));
+                let stable = deps.reader.stable(deps.ctx, deps.writer, segment.range);
+                row.find_oldest(&batches, stable.filter(|_| !measurement.is_uncommitted));
                 self.cache_empty_prefix(segment.range, &row.backlog);
                 if let Some(oldest) = row.oldest {
                     self.cache_append_time(segment.range, at, oldest);
@@ -427,7 +438,7 @@ impl LagTracker {
         };
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         measurement.rows.shared_sort_by_key(|row| row.backlog.range);
-        measurement.settle_unread(topic, ctx.rt.wall);
+        measurement.settle_unread(ctx, topic);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, seen, has_native_members, .. } = measurement;
         if requester == LagRequester::Survey
@@ -534,8 +545,12 @@ impl Measurement {
         let ctx = &*deps.ctx;
         let round = self.watermark_round;
         let positions = ctx.positions.committed(&ctx.meta, &self.key).unwrap_or(&self.positions);
-        let mut backlog = backlog_of(ctx, deps.writer, deps.reader, topic, positions);
-        tracker.skip_empty_prefixes(topic.id(), &mut backlog);
+        let basis = ShareBasis::of(ctx, &self.key);
+        let mut backlog = backlog_of(ctx, deps.writer, deps.reader, topic, positions, basis.as_ref());
+        self.is_uncommitted = share::is_uncommitted(basis.as_ref());
+        if !self.is_uncommitted {
+            tracker.skip_empty_prefixes(topic.id(), &mut backlog);
+        }
         let end_of = |id: RangeId| {
             let is_known = !topic.has_active_segment(id.seq)
                 || !deps.reader.is_watermark_stale(ctx, id, round)
@@ -579,7 +594,8 @@ impl Measurement {
     }
 
     /// Completes the observation with what the reads have found. Parents must precede their children.
-    fn settle_unread(&mut self, topic: Live<'_>, now: WallTime) {
+    fn settle_unread(&mut self, ctx: &Context, topic: Live<'_>) {
+        let now = ctx.rt.wall;
         let group = &self.key.group;
         let may_start_at_end =
             topic.has_kafka_commit(group) || self.positions.is_empty() && !self.has_native_members;
@@ -593,6 +609,7 @@ impl Measurement {
             let unread = match row.unread() {
                 Unread::Yes if may_start_at_end && has_no_position => Unread::IfAppended,
                 Unread::Yes if is_queued => Unread::Maybe,
+                Unread::Yes if share::is_occupied(ctx, &self.key, range.span, row.records()) => Unread::Maybe,
                 unread => unread,
             };
             unfinished.extend((is_queued || unread == Unread::Yes).then_some(seq));
@@ -601,6 +618,7 @@ impl Measurement {
                     .held_up
                     .insert(seq, Duration::from_millis(now.0.saturating_sub(withheld.by.since.0)));
             }
+            let position = Offset(position.0.saturating_add(row.backlog.outcomes.finished));
             let end = row.backlog.full.end;
             let lag = row.backlog.estimate();
             let owner = self.owners.get(&seq).copied();
@@ -616,15 +634,17 @@ impl Measurement {
             let trend = movement.troubled.get(&row.backlog.range).copied();
             let withheld = row.backlog.withheld;
             let waiting_since = withheld.filter(|_| row.records() == 0).map(|withheld| withheld.by.since);
+            let oldest = row.oldest.filter(|_| row.records() > 0);
             let held_for = self.seen.held_up.get(&row.backlog.range);
             let is_blocked = held_for.is_some_and(|age| *age >= ctx.rt.config.lag.stall_after);
             RangeLag {
                 range: row.backlog.range.0,
                 records: row.records() + row.backlog.withheld_offsets(),
                 exact: row.is_exact()
+                    && !row.backlog.outcomes.is_estimate
                     && withheld.is_none()
                     && (!self.is_sparse || row.backlog.full_records() == 0),
-                oldest_ms: row.oldest.or(waiting_since).map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
+                oldest_ms: oldest.or(waiting_since).map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
                 retention_headroom_ms: (row.records() > 0 || is_blocked)
                     .then(|| self.headroom(ctx, row, share, trend))
                     .flatten(),

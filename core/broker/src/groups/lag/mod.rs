@@ -19,6 +19,7 @@ mod count;
 mod measurement;
 mod progress;
 mod retention_headroom;
+mod share;
 mod sweep;
 
 use std::collections::VecDeque;
@@ -41,6 +42,7 @@ use crate::read::Reader;
 use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use crate::write::Writer;
 
+pub(super) use share::ShareBasis;
 pub use sweep::{GroupLags, LaggingGroup};
 
 #[derive(Debug, Default)]
@@ -112,8 +114,11 @@ impl Groups {
         key: &GroupKey,
     ) -> Result<GroupLag, Absent> {
         let topic = ctx.meta.resolve(key.topic)?;
-        let mut backlog = backlog_of(ctx, writer, reader, topic, positions_of(ctx, key));
-        self.lags.skip_empty_prefixes(key.topic, &mut backlog);
+        let share = ShareBasis::of(ctx, key);
+        let mut backlog = backlog_of(ctx, writer, reader, topic, positions_of(ctx, key), share.as_ref());
+        if !share::is_uncommitted(share.as_ref()) {
+            self.lags.skip_empty_prefixes(key.topic, &mut backlog);
+        }
         let (records, exact) = total_of(topic, &backlog);
         Ok(GroupLag { records, exact, commit_rate: self.lags.commit_rate_of(key), ..GroupLag::default() })
     }
@@ -169,12 +174,14 @@ pub(super) fn estimate_lag(
     reader: &Reader,
     topic: Live<'_>,
     positions: &[SpanPosition],
+    share: Option<&ShareBasis>,
 ) -> (u64, bool) {
-    total_of(topic, &backlog_of(ctx, writer, reader, topic, positions))
+    total_of(topic, &backlog_of(ctx, writer, reader, topic, positions, share))
 }
 
 fn total_of(topic: Live<'_>, backlog: &[backlog::RangeBacklog]) -> (u64, bool) {
-    let records = backlog.iter().map(|range| range.upper_bound() + range.withheld_offsets()).sum();
+    let records =
+        backlog.iter().map(|range| range.less_finished(range.upper_bound()) + range.withheld_offsets()).sum();
     let is_exact = backlog.iter().all(backlog::RangeBacklog::is_exact);
     (records, is_exact && (records == 0 || !is_sparse(topic)))
 }
@@ -198,10 +205,11 @@ fn backlog_of(
     reader: &Reader,
     topic: Live<'_>,
     positions: &[SpanPosition],
+    share: Option<&ShareBasis>,
 ) -> Vec<backlog::RangeBacklog> {
     // A group that has committed inside an open transaction reads uncommitted records, so nothing holds it up.
     let withheld = |id: RangeId| {
-        let withheld = reader.withheld(ctx, writer, id)?;
+        let withheld = reader.withheld(ctx, writer, id).filter(|_| !share::is_uncommitted(share))?;
         let own = &positions[overlapping(positions, topic.range(id.seq)?.span)];
         own.iter().all(|at| at.range != id.seq || at.next <= withheld.from).then_some(withheld)
     };
@@ -211,6 +219,8 @@ fn backlog_of(
     });
     for range in &mut ranges {
         range.withheld = withheld(topic.range_id(range.range));
+        let outcomes = share.and_then(|share| share.outcomes.get(&range.range));
+        range.outcomes = outcomes.copied().unwrap_or_default();
     }
     ranges
 }

@@ -254,6 +254,9 @@ impl Streams {
         if !deps.ctx.meta.holds_positions(topic) && stream.fetched != Some(topic) {
             return members.proxy.positions.wait(deps.ctx, &key, id, Resume::Stream);
         }
+        if deps.ctx.positions.is_share_group(&deps.ctx.meta, &key) {
+            return self.end_stream(deps, members, id, Reason::WrongGroupKind);
+        }
         if stream.notifier.is_some() && !has_positions(deps.ctx, &key) {
             count_skips_at_start(&mut members.fetches.skips, deps.ctx, topic, Some(key.group.clone()));
         }

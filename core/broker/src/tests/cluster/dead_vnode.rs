@@ -12,21 +12,21 @@ use crate::runtime::{InternalEvent, Phase};
 const UNAVAILABLE: Reply = Reply::Failed(Reason::Unavailable);
 
 /// Five nodes, of which the two in `down` are a majority of one vnode and not of another.
-struct Outage {
-    cluster: Cluster,
+pub(super) struct Outage {
+    pub(super) cluster: Cluster,
     down: Vec<usize>,
-    up: Vec<usize>,
+    pub(super) up: Vec<usize>,
     dead: VnodeId,
     /// Topics of the dead vnode, with one record each.
-    lost: Vec<&'static str>,
+    pub(super) lost: Vec<&'static str>,
     /// A name of the dead vnode that no topic has.
     unused: &'static str,
     /// Empty topics of a vnode that keeps its quorum.
-    healthy: Vec<&'static str>,
+    pub(super) healthy: Vec<&'static str>,
 }
 
 impl Outage {
-    fn prepare(backend: Backend) -> Self {
+    pub(super) fn prepare(backend: Backend) -> Self {
         let mut cluster = Cluster::with_nodes_on(backend, 5);
         cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
         cluster.reshard(4);
@@ -57,7 +57,7 @@ impl Outage {
         Self { cluster, down, up, dead, lost, unused, healthy }
     }
 
-    fn begin(&mut self) {
+    pub(super) fn begin(&mut self) {
         self.down.iter().for_each(|node| self.cluster.isolate(*node));
         self.cluster.deliver_all();
     }

@@ -396,6 +396,39 @@ fn explain_shows_a_mirror_that_is_behind_or_stopped() {
 }
 
 #[test]
+fn share_group_follows_its_source_until_the_import_is_finished() {
+    let cluster = &mut begin(Cluster::with_nodes(1), &[]);
+    let set = |cluster: &mut Cluster, group: &'static str, offsets: &[u64]| {
+        let starts = offsets.iter().map(|offset| Offset(START + offset)).collect();
+        cluster.call(0, step(Step::SetShareStarts { group: group.into(), starts }))
+    };
+    let start = |cluster: &Cluster| {
+        let topic = cluster.nodes[0].node.ctx.meta.resolve(cluster.nodes[0].root_range().topic).unwrap();
+        topic.share_partition(&group_name("g"), 0).unwrap().start - START
+    };
+    let configure = || {
+        let settings = SettingChanges(vec![(types::settings::SHARE_DELIVERY_LIMIT.into(), name("3"))]);
+        step(Step::ConfigureGroup { group: "g".into(), settings })
+    };
+    for offset in [7, 5] {
+        assert_eq!(set(cluster, "g", &[offset]), Reply::DONE);
+        assert_eq!(start(cluster), offset);
+    }
+    assert_eq!(cluster.call(0, configure()), Reply::DONE);
+    assert_eq!(cluster.nodes[0].node.ctx.meta.share_config(&group_name("g")).delivery_limit, 3);
+    assert_eq!(set(cluster, "g", &[1, 1]), failed(Reason::NoSuchRange));
+    assert_eq!(commit_offset(cluster, "ordinary", 9), GroupReply::OffsetsChanged { partitions: 1 });
+    assert_eq!(set(cluster, "ordinary", &[1]), failed(Reason::WrongGroupKind));
+    start_group(cluster, "running");
+    assert_eq!(set(cluster, "running", &[1]), failed(Reason::GroupActive));
+
+    assert_eq!(cluster.call(0, step(Step::Finish)), Reply::DONE);
+    assert_eq!(set(cluster, "g", &[9]), failed(Reason::NotImporting));
+    assert_eq!(cluster.call(0, configure()), failed(Reason::NotImporting));
+    assert_eq!(start(cluster), 5);
+}
+
+#[test]
 fn imported_offsets_replace_only_earlier_imported_ones() {
     let cluster = &mut begin(Cluster::with_nodes(1), &[]);
     // Returns the reply, and the group's offset after it.

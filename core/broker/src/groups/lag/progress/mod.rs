@@ -49,7 +49,8 @@ pub(super) struct Observation {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RangeObservation {
-    /// The lowest committed offset. Retention does not move it.
+    /// The lowest committed offset, plus the offsets that a share group has finished above it. Retention does not
+    /// raise it.
     pub(super) position: Offset,
     pub(super) end: Offset,
     /// An estimate that needs no reads, and so is comparable between measurements.
@@ -75,7 +76,7 @@ pub(super) struct Owner {
 pub(super) enum Unread {
     No,
     Yes,
-    /// The count is incomplete, or the group must finish a parent first.
+    /// The count is incomplete, the group must finish a parent first, or a share group is occupied.
     Maybe,
     /// Nothing is committed here, and a Kafka consumer may have started at the end.
     IfAppended,

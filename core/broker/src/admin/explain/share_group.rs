@@ -1,0 +1,144 @@
+//! The part of `explain group` that is about share groups.
+
+use std::time::Duration;
+
+use types::limits::UNFINISHED_OFFSETS_PER_TOPIC_MAX;
+use types::settings::{DEAD_LETTER_TOPIC, RETRY_BACKOFF_MS, SHARE_LOCKS};
+use wire::response::{RecordLock, ShareGroup};
+
+use super::cause::{Cause, Facts};
+
+/// A member that has held a record for this long is working on it, and not merely between two polls.
+const BUSY_AFTER: Duration = Duration::from_secs(5);
+const CHECK_HOLDER: &str = "if this lasts, check that member. Its lock ends at its timeout unless it is renewed, \
+     or when the member stops";
+
+/// `share` is `None` if the locks could not be read.
+pub(super) fn facts(share: Option<&ShareGroup>) -> Facts {
+    let mut facts = vec![("type", "share".to_owned())];
+    let Some(share) = share else {
+        facts.push(("locked_records", "unknown: the leader of the vnode did not report them".to_owned()));
+        return facts;
+    };
+    facts.push(("locked_records", share.locked.to_string()));
+    facts.push(("redeliveries", share.redeliveries.to_string()));
+    facts.push(("backing_off_records", share.backing_off.to_string()));
+    facts.push(("dead_records", share.dead.to_string()));
+    facts.extend(share.oldest_lock.as_ref().map(|lock| ("oldest_lock", describe_lock(lock))));
+    facts
+}
+
+fn describe_lock(RecordLock { member, partition, offset, held_ms }: &RecordLock) -> String {
+    let member = types::name::escape(member.as_bytes());
+    format!("member {member} has held offset {offset} of partition {partition} for {held_ms} ms")
+}
+
+/// Empty if no record is held.
+fn oldest_holder(share: &ShareGroup) -> String {
+    share.oldest_lock.as_ref().map(|lock| format!("; {}", describe_lock(lock))).unwrap_or_default()
+}
+
+fn longest_hold(share: &ShareGroup) -> Option<Duration> {
+    share.oldest_lock.as_ref().map(|lock| Duration::from_millis(lock.held_ms))
+}
+
+/// This needs an operator even while the other records flow.
+pub(super) fn failing_dead_letters(share: &ShareGroup) -> Option<Cause> {
+    let failure = share.dead_letter_failure.as_ref().filter(|_| share.dead > 0)?;
+    let text = format!("{} dead record(s) wait for their dead letters, because {failure}", share.dead);
+    let next = format!(
+        "remove that cause, or change the group's `{DEAD_LETTER_TOPIC}`. No record is lost meanwhile, unless \
+         retention deletes it"
+    );
+    Some(Cause::stalled("dead_letters_failing", text, next))
+}
+
+/// Why a fetch would get none of the `readable` unfinished records.
+pub(super) fn nothing_to_deliver(share: &ShareGroup, readable: u64) -> Option<Cause> {
+    let ShareGroup { locked, backing_off, dead, .. } = *share;
+    if readable > locked.saturating_add(backing_off).saturating_add(dead) {
+        return limit(share);
+    }
+    if locked > 0 {
+        let others = if backing_off > 0 { format!(" or backing off ({backing_off})") } else { String::new() };
+        let text = format!("all remaining records are locked ({locked}){others}{}", oldest_holder(share));
+        return Some(Cause::waiting("all_locked", text, CHECK_HOLDER).since(longest_hold(share)));
+    }
+    let text = format!("the remaining {backing_off} record(s) have failed, and wait for their next delivery");
+    let next = format!("find out why the members release them; `{RETRY_BACKOFF_MS}` sets the wait");
+    (backing_off > 0).then(|| Cause::waiting("backing_off", text, next))
+}
+
+fn limit(share: &ShareGroup) -> Option<Cause> {
+    let ShareGroup { locked, backing_off, dead, full_partitions, .. } = *share;
+    let (limit, next) = if full_partitions > 0 {
+        let limit = format!("{full_partitions} partition(s) have reached `{SHARE_LOCKS}`");
+        (limit, "raise that setting of the group, or have the members finish their records sooner")
+    } else if share.is_topic_full {
+        let limit = format!(
+            "its user has used up its part of the topic's {UNFINISHED_OFFSETS_PER_TOPIC_MAX} unfinished offsets"
+        );
+        (limit, "have the topic's share groups finish their records, or delete those that are abandoned")
+    } else {
+        return None;
+    };
+    let text = format!(
+        "the group gets no new records where {limit}: {locked} are locked, {backing_off} backing off and {dead} dead{}",
+        oldest_holder(share)
+    );
+    Some(Cause::waiting("lock_limit", text, next))
+}
+
+/// Why a group that could get more records finishes none for now.
+pub(super) fn busy_members(share: &ShareGroup) -> Option<Cause> {
+    let held_for = longest_hold(share).filter(|held_for| *held_for >= BUSY_AFTER)?;
+    let text =
+        format!("the members hold {} record(s), and more are waiting{}", share.locked, oldest_holder(share));
+    Some(Cause::waiting("members_busy", text, CHECK_HOLDER).since(Some(held_for)))
+}
+
+/// Why a stalled group finishes none of the records that it could get in `ranges`.
+pub(super) fn stall(share: Option<&ShareGroup>, has_members: bool, ranges: &str, forecast: &str) -> Cause {
+    let stall = format!("the group has available records in {ranges} and finishes none");
+    if !has_members {
+        return Cause::stalled(
+            "no_members",
+            format!("{stall}: it has no members{forecast}"),
+            "start a consumer",
+        );
+    }
+    let holder = share.map(oldest_holder).unwrap_or_default();
+    let next = "check whether the members are hung, have stopped polling, or release every record";
+    Cause::stalled("not_committing", format!("{stall}, although it has members{holder}{forecast}"), next)
+}
+
+#[cfg(test)]
+mod tests {
+    use types::NodeId;
+
+    use super::*;
+
+    fn code(share: &ShareGroup, readable: u64) -> Option<bytes::Bytes> {
+        nothing_to_deliver(share, readable).map(|cause| cause.into_explanation(NodeId(1), Facts::new()).cause)
+    }
+
+    #[test]
+    fn limit_is_the_cause_only_while_it_withholds_records() {
+        let busy = ShareGroup { locked: 100, ..ShareGroup::default() };
+        assert_eq!(code(&busy, 101), None);
+        for full in
+            [ShareGroup { full_partitions: 1, ..busy.clone() }, ShareGroup { is_topic_full: true, ..busy }]
+        {
+            assert_eq!(code(&full, 101), Some("lock_limit".into()));
+            assert_eq!(code(&full, 100), Some("all_locked".into()));
+        }
+    }
+
+    #[test]
+    fn failure_without_dead_records_is_over() {
+        let mut share = ShareGroup { dead_letter_failure: Some("x".into()), ..ShareGroup::default() };
+        assert!(failing_dead_letters(&share).is_none());
+        share.dead = 1;
+        assert!(failing_dead_letters(&share).is_some());
+    }
+}

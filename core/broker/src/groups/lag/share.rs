@@ -1,0 +1,44 @@
+//! What differs in the lag of a share group, whose position is only the start of its unfinished records.
+//!
+//! - Its lag is the distance from that start to the end, less the finished offsets.
+//! - It progresses whenever it finishes a record, even while the start stays.
+//! - It is not stalled by records that are locked or backing off, or while its members work on long jobs.
+
+use std::time::Duration;
+
+use peer::message::group::{GroupKey, ShareOutcomes};
+use types::KeySpan;
+
+use crate::context::Context;
+
+/// A lock that is older than this no longer shows that its holder works.
+const JOB_DURATION_MAX: Duration = Duration::from_secs(30 * 60);
+
+/// What a backlog needs beside a share group's positions.
+#[derive(Debug)]
+pub(in crate::groups) struct ShareBasis {
+    pub(super) outcomes: ShareOutcomes,
+    /// With `read_uncommitted`, it gets the records of open and aborted transactions.
+    pub(super) is_uncommitted: bool,
+}
+
+impl ShareBasis {
+    /// `None` for an ordinary group.
+    pub(in crate::groups) fn of(ctx: &Context, key: &GroupKey) -> Option<Self> {
+        let outcomes = ctx.positions.share_outcomes(&ctx.meta, key)?;
+        Some(Self { outcomes, is_uncommitted: !ctx.meta.share_config(&key.group).is_committed })
+    }
+}
+
+pub(super) fn is_uncommitted(share: Option<&ShareBasis>) -> bool {
+    share.is_some_and(|share| share.is_uncommitted)
+}
+
+/// Whether a share group has a good reason to finish none of the `lag` records of the range with this `span`.
+pub(super) fn is_occupied(ctx: &Context, key: &GroupKey, span: KeySpan, lag: u64) -> bool {
+    let Some(in_flight) = ctx.positions.in_flight.get(key) else { return false };
+    let offsets: u64 = in_flight.offsets.range(span.start()..span.end()).map(|(_, count)| *count).sum();
+    // Members that keep getting records of other partitions are not too busy for these.
+    let long_job = ctx.rt.config.lag.stall_after / 5..JOB_DURATION_MAX;
+    lag <= offsets || in_flight.delivered_at.is_some_and(|at| long_job.contains(&ctx.rt.now.since(at)))
+}

@@ -1,0 +1,127 @@
+//! What the tools say of a share group: its lag and state, its locks, the metrics and `explain group`.
+
+use types::settings::{DEAD_LETTER_TOPIC, RETRY_BACKOFF_MS, SHARE_LOCK_MS, SHARE_LOCKS};
+use wire::response::{Explanation, GroupState, ShareGroup};
+
+use super::*;
+use crate::tests::cluster::explain::{as_explanation, explain_group, text};
+use crate::tests::cluster::remote_positions::OUTSIDER;
+use crate::tests::lag::{facts, lag_request};
+
+impl Fixture {
+    fn configure(&mut self, setting: &'static str, value: &'static str) {
+        self.cluster.succeed(self.node, set(ConfigScope::Group(name("g")), setting, value));
+        self.cluster.advance(SECOND / 10);
+    }
+
+    #[track_caller]
+    fn expect_cause(&mut self, cause: &str) -> Explanation {
+        let explanation = as_explanation(self.cluster.call(self.node, explain_group("g")));
+        assert_eq!(text(&explanation.cause), cause, "{explanation:?}");
+        explanation
+    }
+
+    fn measured_state(&mut self) -> GroupState {
+        let request = wire::Request::GroupProgress { topic: name("t"), group: name("g") };
+        let reply = self.cluster.call(self.node, request);
+        let Reply::Ok(Payload::GroupProgress(progress)) = reply else { panic!("{reply:?}") };
+        progress.state
+    }
+
+    fn lag_at(&mut self, node: usize) -> u64 {
+        let reply = self.cluster.call(node, lag_request("g"));
+        let Reply::Ok(Payload::GroupLag(lag)) = reply else { panic!("{reply:?}") };
+        lag.records
+    }
+
+    fn describe_at(&mut self, node: usize, group: &'static str) -> Option<Box<ShareGroup>> {
+        let request = wire::Request::DescribeShareGroup { topic: name("t"), group: name(group) };
+        let reply = self.cluster.call(node, request);
+        let Reply::Ok(Payload::ShareGroup(group)) = reply else { panic!("{reply:?}") };
+        group
+    }
+}
+
+#[test]
+fn every_node_reports_the_lag_without_the_finished_records() {
+    let mut it = Fixture::with_records();
+    it.cluster.join();
+    it.cluster.wait_until("the new node is ready with a partial state", |cluster| {
+        cluster.nodes[OUTSIDER].ready && cluster.nodes[OUTSIDER].node.ctx.meta.is_partial(FIRST_VNODE)
+    });
+    it.deliver("a", 5);
+    assert_eq!(it.acknowledge("a", &[(1, 2, Ack::Release), (2, 5, Ack::Accept)]), Ok(()));
+    it.cluster.advance(SECOND / 10);
+    for node in 0..=OUTSIDER {
+        assert_eq!(it.lag_at(node), 3);
+        let group = it.describe_at(node, "g").unwrap();
+        assert_eq!((group.locked, group.redeliveries, group.dead), (1, 1, 0));
+        assert_eq!(group.oldest_lock.map(|lock| (lock.member, lock.offset)), Some(("a".to_owned(), 0)));
+        assert_eq!(it.describe_at(node, "other"), None);
+        let next =
+            wire::Request::NextRecords { topic: name("t"), group: name("g"), ranges: vec![], from_range: 0 };
+        assert_eq!(it.cluster.call(node, next), failed(Reason::WrongGroupKind));
+    }
+    let leader = it.cluster.leader(FIRST_VNODE).unwrap();
+    let stats = it.cluster.nodes[leader].node.gauges().share_groups;
+    assert_eq!((stats.locked, stats.acquired, stats.accepted, stats.released), (1, 5, 3, 1));
+}
+
+#[test]
+fn one_locked_record_never_stalls_the_group() {
+    let mut it = Fixture::new(Cluster::with_nodes(1), create("t"));
+    it.configure(SHARE_LOCK_MS, "3600000");
+    it.produce(1);
+    it.deliver("slow", 1);
+    for offset in 1..=60 {
+        it.produce(1);
+        it.deliver("fast", 1);
+        assert_eq!(it.acknowledge("fast", &[(offset, offset + 1, Ack::Accept)]), Ok(()));
+        it.cluster.advance(SECOND);
+        assert!(!it.measured_state().is_trouble(), "at offset {offset}");
+    }
+    assert_eq!(facts(&it.expect_cause("reading"), "lag"), ["1"]);
+
+    it.cluster.advance(90 * SECOND);
+    assert!(!it.measured_state().is_trouble());
+    assert!(text(&it.expect_cause("all_locked").text).contains("member slow has held offset 0"));
+}
+
+#[test]
+fn group_that_takes_no_available_record_is_stalled() {
+    let mut it = Fixture::with_records();
+    it.measured_state();
+    it.cluster.advance(40 * SECOND);
+    assert_eq!(it.measured_state(), GroupState::Stalled);
+    assert_eq!(facts(&it.expect_cause("no_members"), "type"), ["share"]);
+}
+
+#[test]
+fn explain_names_a_backoff() {
+    let mut it = Fixture::with_records();
+    it.configure(RETRY_BACKOFF_MS, "600000");
+    it.deliver("a", 6);
+    assert_eq!(it.acknowledge("a", &[(0, 1, Ack::Release), (1, 6, Ack::Accept)]), Ok(()));
+    it.cluster.advance(60 * SECOND);
+    assert_eq!(facts(&it.expect_cause("backing_off"), "backing_off_records"), ["1"]);
+    assert!(!it.measured_state().is_trouble());
+}
+
+#[test]
+fn explain_names_the_limit_on_locks() {
+    let mut it = Fixture::with_records();
+    it.configure(SHARE_LOCKS, "100");
+    it.produce(95);
+    assert_eq!(it.deliver("a", 500), [(0, 100, 1)]);
+    assert!(text(&it.expect_cause("lock_limit").text).contains(SHARE_LOCKS));
+}
+
+#[test]
+fn explain_names_a_failing_dead_letter_topic() {
+    let mut it = Fixture::with_records();
+    it.configure(DEAD_LETTER_TOPIC, "missing");
+    it.deliver("a", 6);
+    assert_eq!(it.acknowledge("a", &[(0, 1, Ack::Reject), (1, 6, Ack::Accept)]), Ok(()));
+    it.cluster.advance(2 * SECOND);
+    assert_eq!(facts(&it.expect_cause("dead_letters_failing"), "dead_records"), ["1"]);
+}
