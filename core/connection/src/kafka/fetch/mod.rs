@@ -6,7 +6,7 @@ mod encode;
 mod lookups;
 mod partitions;
 mod producers;
-mod progress;
+pub(super) mod progress;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -35,6 +35,7 @@ pub(super) use lookups::{
     begin_replays, delete_records, is_any_beyond_end, list_offsets, offset_for_leader_epoch,
 };
 pub(super) use producers::describe_producers;
+pub(super) use session::try_resize;
 
 /// The first version of Fetch whose clients know `KAFKA_STORAGE_ERROR`.
 const STORAGE_ERROR_VERSION: i16 = 6;

@@ -24,28 +24,28 @@ const RESOLVING_MAX: usize = 64;
 const RESOLVE_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
-pub(super) struct Progress(SortedMap<Key, Topic>);
+pub(in crate::kafka) struct Progress(SortedMap<Key, Topic>);
 
 /// How a fetch names a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Key {
+pub(in crate::kafka) enum Key {
     Name(TopicName),
     Id(TopicId),
     Invalid(Box<str>),
 }
 
 /// A topic of a fetch, with the highest partition and the highest leader epoch that are asked for.
-pub(super) struct Needed<'a> {
-    pub(super) key: &'a Key,
-    pub(super) highest: u32,
-    pub(super) leader_epoch: i32,
+pub(in crate::kafka) struct Needed<'a> {
+    pub(in crate::kafka) key: &'a Key,
+    pub(in crate::kafka) highest: u32,
+    pub(in crate::kafka) leader_epoch: i32,
 }
 
 #[derive(Debug)]
-pub(super) struct Topic {
-    pub(super) name: TopicName,
+pub(in crate::kafka) struct Topic {
+    pub(in crate::kafka) name: TopicName,
     id: TopicId,
-    pub(super) leader_epoch: i32,
+    pub(in crate::kafka) leader_epoch: i32,
     /// 0 while the topic must be resolved again.
     partition_count: usize,
     delivered: SortedMap<u32, Delivered>,
@@ -84,13 +84,13 @@ impl Key {
 }
 
 impl Progress {
-    pub(super) fn get(&mut self, key: &Key) -> Option<&mut Topic> {
+    pub(in crate::kafka) fn get(&mut self, key: &Key) -> Option<&mut Topic> {
         self.0.get_mut(key)
     }
 
     /// Has the node resolve the topics and partitions that are new. Returns, for each topic, the error of the
     /// partitions that are still unknown.
-    pub(super) async fn resolve(&mut self, cx: &Call, topics: &[Needed<'_>]) -> Vec<ErrorCode> {
+    pub(in crate::kafka) async fn resolve(&mut self, cx: &Call, topics: &[Needed<'_>]) -> Vec<ErrorCode> {
         if self.0.values().map(|topic| 1 + topic.delivered.len()).sum::<usize>() > ENTRIES_MAX {
             self.0 = topics.iter().filter_map(|topic| self.0.remove_entry(topic.key)).collect();
         }
@@ -169,7 +169,7 @@ async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> 
 }
 
 impl Topic {
-    pub(super) fn has(&self, partition: u32) -> bool {
+    pub(in crate::kafka) fn has(&self, partition: u32) -> bool {
         (partition as usize) < self.partition_count
     }
 
@@ -183,14 +183,22 @@ impl Topic {
         let resumed = last.filter(|last| last.position == offset).map(|last| last.scanned);
         let offset = resumed.unwrap_or(offset);
         let span = last.map(|last| last.span);
-        PartitionFetch { topic: self.id, partition, offset, bytes_max, span, continues: resumed.is_some() }
+        PartitionFetch {
+            topic: self.id,
+            partition,
+            offset,
+            until: u64::MAX,
+            bytes_max,
+            span,
+            continues: resumed.is_some(),
+        }
     }
 
     pub(super) fn on_delivered(&mut self, partition: u32, position: u64, data: &PartitionData) {
         self.delivered.insert(partition, Delivered { span: data.span, position, scanned: data.next });
     }
 
-    pub(super) fn on_error(&mut self, partition: u32, error: Error) {
+    pub(in crate::kafka) fn on_error(&mut self, partition: u32, error: Error) {
         match error {
             Error::Split => _ = self.delivered.remove(&partition),
             Error::Unresolved | Error::Denied => self.partition_count = 0,

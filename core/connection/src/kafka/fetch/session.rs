@@ -163,7 +163,7 @@ async fn ask(cx: &Call, request: SessionRequest) -> SessionReply {
     }
 }
 
-fn try_resize(memory: &mut Charge, bytes: usize) -> bool {
+pub(in crate::kafka) fn try_resize(memory: &mut Charge, bytes: usize) -> bool {
     let fits = bytes <= memory.amount() + memory.account().map_or(0, Account::room);
     if fits {
         memory.resize(bytes);

@@ -5,8 +5,8 @@ mod zones;
 
 use std::time::Duration;
 
-use broker::{ConnectionId, Event, Reply};
-use bytes::{Bytes, BytesMut};
+use broker::{ConnectionId, Reply};
+use bytes::Bytes;
 use kafka::batch::{Codec, Record};
 use kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -114,31 +114,6 @@ impl Fixture {
             self.broker.call(self.admin, 9, request).responses[0].partition_responses[0].error_code,
             0
         );
-    }
-
-    /// One request to `t`. Each record's key is its timestamp modulo 8.
-    fn produce_native(&mut self, timestamps: impl IntoIterator<Item = u64>) {
-        let mut records = BytesMut::new();
-        let mut count = 0;
-        for timestamp in timestamps {
-            let key = Some((timestamp % 8).to_string().into());
-            types::record::Record { key, value: vec![7; 100].into(), timestamp, headers: Vec::new() }
-                .encode(&mut records);
-            count += 1;
-        }
-        let request = broker::Request::Produce(broker::Produce {
-            topic: text("t"),
-            crc: wire::request::checksum(&records),
-            records: records.freeze(),
-            compression: types::Compression::None,
-            count,
-            sequence: None,
-            routing: wire::request::Routing::Current,
-            partitioned: None,
-            wants_ids: false,
-        });
-        let session = self.broker.session("admin");
-        assert!(matches!(self.broker.ask(|id| Event::Request { id, session, request }), Reply::Ok(_)));
     }
 
     fn fetch_one(&mut self, version: i16, at: (&str, i32, i64)) -> PartitionData {
@@ -255,13 +230,13 @@ fn only_one_batch_exceeds_the_limits_and_no_partition_starves() {
 fn consumers_follow_a_split_and_a_merge_in_key_order() {
     let mut it = Fixture::with(|_| {});
     it.run(wire::Request::CreateTopic { topic: text("t"), keyspace_bits: 16 });
-    it.produce_native(0..16);
+    it.broker.produce_native("t", 0..16);
     let parked = it.broker.send(it.admin, 12, fetch(&[("t", 0, 16)]));
     it.run(wire::Request::SplitRange { topic: text("t"), range: 0 });
     assert_eq!(each(&it.broker.receive(&parked), |it| it.error_code), [E::NotLeaderOrFollower.code()]);
-    it.produce_native(16..32);
+    it.broker.produce_native("t", 16..32);
     it.run(wire::Request::MergeRanges { topic: text("t"), a: 1, b: 2 });
-    it.produce_native(32..48);
+    it.broker.produce_native("t", 32..48);
     for version in [10, 11] {
         let mut timestamps = Vec::new();
         let mut at_end = 0;
@@ -335,7 +310,7 @@ fn search_by_time_matches_a_scan_of_unordered_timestamps() {
         assert_eq!([0, -3].map(|at| it.list("t", 0, at)), [(0, -1, -1); 2]);
         for (index, batch) in timestamps.chunks(3).enumerate() {
             match index % 3 < native_share {
-                true => it.produce_native(batch.iter().map(|at| *at as u64)),
+                true => it.broker.produce_native("t", batch.iter().map(|at| *at as u64)),
                 false => it.produce("t", 0, Codec::None, batch),
             }
             it.broker.advance(Duration::from_millis(300));
@@ -358,7 +333,7 @@ fn append_time_replaces_the_timestamps_of_both_protocols() {
     it.create("t", 1, Some(("message.timestamp.type", "LogAppendTime")));
     it.produce("t", 0, Codec::Lz4, &[9, 8]);
     it.broker.advance(Duration::from_secs(1));
-    it.produce_native([2, 3]);
+    it.broker.produce_native("t", [2, 3]);
     let times: Vec<_> =
         decode(&it.fetch_one(12, ("t", 0, 0))).records.iter().map(|it| it.timestamp).collect();
     assert!(times[0] > 1_700_000_000_000 && times[0] == times[1] && times[2] >= times[1] + 1000, "{times:?}");
@@ -420,7 +395,7 @@ fn deletion_moves_the_start_within_the_log() {
 fn the_first_epoch_is_in_every_batch_and_ends_with_the_partition() {
     let mut it = Fixture::new(1);
     it.produce("t", 0, Codec::None, &[1, 2]);
-    it.produce_native([3]);
+    it.broker.produce_native("t", [3]);
     for offset in [0, 2] {
         assert_eq!(it.fetch_one(12, ("t", 0, offset)).records.unwrap()[12..16], [0; 4]);
     }
@@ -468,7 +443,7 @@ fn position_in_an_earlier_topic_of_the_name_is_truncated_to_the_start() {
     it.run(wire::Request::PurgeTopic { topic: text("t"), id: None, force: false });
     it.create("t", 1, None);
     it.produce("t", 0, Codec::None, &[1, 2]);
-    it.produce_native([3]);
+    it.broker.produce_native("t", [3]);
     it.produce("t", 0, Codec::None, &[4]);
 
     let metadata = it.broker.call(it.admin, 12, MetadataRequest::default().with_topics(None));

@@ -1,0 +1,264 @@
+//! The fetch of a ShareFetch: has offsets locked, reads them, and repeats that until it has records or time runs out.
+//!
+//! A partition whose offsets cannot be read is left out for the rest of the request. They would be locked first each
+//! time, and keep the records of the other partitions from the client.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use interface::api::kafka::fetch::{self, Fetch, Idle, PartitionData, PartitionFetch};
+use interface::api::kafka::share::{
+    Acquire, Acquired, Error, Locked, Partition, Reply, Request, Settlement, Stretch, Wanted,
+};
+use interface::budget::Charge;
+use types::collections::{SortedMap, SortedSet};
+use types::{Instant, KeySpan, TopicId};
+
+use super::Call;
+use super::divide::{Division, Scan, divide};
+use super::failure::{Failure, error_of};
+use super::session::Session;
+use super::topics::Topics;
+
+/// How long a request goes on after an error. A client that got a transient one at once would retry without a pause.
+pub(super) const ERROR_WAIT: Duration = Duration::from_millis(500);
+/// How long a read waits for a download or an unavailable range. Without any wait, it would need a read barrier.
+const READ_WAIT: Duration = Duration::from_millis(500);
+/// Locked offsets that are at most this far apart share a read.
+const READ_GAP_MAX: u64 = 16;
+/// Each round that finds only holes reads this many times further beyond its locks than the one before.
+const LOOKAHEAD_GROWTH: u64 = 8;
+
+pub(super) type Deliveries = SortedMap<Partition, Result<Delivery, Failure>>;
+
+#[derive(Default)]
+pub(super) struct Delivery {
+    pub(super) records: Bytes,
+    pub(super) acquired: Vec<Stretch>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) records_max: u32,
+    pub(super) bytes_max: usize,
+    pub(super) deadline: Instant,
+}
+
+pub(super) struct Fetching<'a> {
+    cx: &'a Call,
+    topics: &'a Topics,
+    limits: Limits,
+    wanted: SortedSet<Partition>,
+    failed: SortedMap<Partition, Failure>,
+    /// Whether something has gone wrong that a retry may cure.
+    needs_pause: bool,
+    /// In offsets. Aborted batches and the other half of a split are known to be a hole only once they are read.
+    lookahead: u64,
+    /// The round that has found records.
+    found: Option<Round>,
+}
+
+/// What has become of the offsets of one [`Acquired`].
+#[derive(Default)]
+struct Round {
+    divisions: SortedMap<Partition, Division>,
+    spans: SortedMap<Partition, KeySpan>,
+    memory: Charge,
+}
+
+impl<'a> Fetching<'a> {
+    pub(super) fn new(cx: &'a Call, topics: &'a Topics, limits: Limits, partitions: Vec<Partition>) -> Self {
+        let mut fetching = Self {
+            cx,
+            topics,
+            limits,
+            wanted: partitions.iter().copied().collect(),
+            failed: SortedMap::new(),
+            needs_pause: partitions.is_empty() && limits.records_max > 0,
+            lookahead: 0,
+            found: None,
+        };
+        for partition in partitions {
+            if let Err(failure) = topics.get(partition) {
+                fetching.set_aside(partition, Some(failure));
+            }
+        }
+        fetching
+    }
+
+    pub(super) async fn run(&mut self, session: &mut Session) {
+        while !self.wanted.is_empty() {
+            let acquired = self.acquire(session).await;
+            if acquired.locked.is_empty() {
+                break;
+            }
+            let mut round = self.read(acquired).await;
+            if round.divisions.values().any(|division| !division.acquired.is_empty()) {
+                self.found = Some(round);
+                return;
+            }
+            // Until a hole is committed, its offsets beyond the locks would be locked next.
+            if self.cx.send(round.conclusion(session)).await != Ok(Reply::Done) {
+                for partition in round.divisions.keys() {
+                    self.set_aside(*partition, None);
+                }
+            }
+            if self.cx.now() >= self.limits.deadline {
+                return;
+            }
+        }
+        if self.needs_pause && self.wanted.is_empty() {
+            self.cx.sleep_until(self.limits.deadline.min(self.cx.now().plus(ERROR_WAIT))).await;
+        }
+    }
+
+    /// The response must follow at once, because its records count as delivered from now on.
+    pub(super) fn conclude(self, session: &mut Session) -> Deliveries {
+        let mut deliveries: Deliveries =
+            self.failed.into_iter().map(|(it, failure)| (it, Err(failure))).collect();
+        let Some(mut round) = self.found else { return deliveries };
+        drop(self.cx.send(round.conclusion(session)));
+        self.cx.hold(round.memory);
+        for (partition, Division { parts, acquired, count, .. }) in round.divisions {
+            let Some(last) = acquired.last() else { continue };
+            let topic = self.topics.get(partition).expect("only resolved partitions are wanted");
+            let records = Bytes::from(kafka::batch::with_leader_epoch(parts, topic.leader_epoch).concat());
+            session.on_delivered(partition, round.spans[&partition], last.end);
+            self.cx.count_consumed(&topic.name, count, records.len() as u64);
+            deliveries.insert(partition, Ok(Delivery { records, acquired }));
+        }
+        deliveries
+    }
+
+    fn set_aside(&mut self, partition: Partition, failure: Option<Failure>) {
+        self.wanted.remove(&partition);
+        self.failed.extend(failure.map(|failure| (partition, failure)));
+        self.needs_pause |= failure.is_none_or(Failure::is_transient);
+        self.limits.deadline = self.limits.deadline.min(self.cx.now().plus(ERROR_WAIT));
+    }
+
+    async fn acquire(&mut self, session: &mut Session) -> Acquired {
+        let partitions: Vec<Partition> = self.wanted.iter().copied().collect();
+        let mut topics = Vec::new();
+        for of_topic in partitions.chunk_by(|a, b| a.topic == b.topic) {
+            topics.push(Wanted {
+                topic: of_topic[0].topic,
+                partitions: of_topic.iter().map(|it| it.number).collect(),
+            });
+        }
+        session.turn = (session.turn + 1) % topics.len();
+        topics.rotate_left(session.turn);
+        let request = Acquire {
+            member: session.member.clone(),
+            topics,
+            records_max: self.limits.records_max,
+            wait: self.limits.deadline.since(self.cx.now()),
+        };
+        let acquired = match self.cx.send(Request::Acquire(request)).await {
+            Ok(Reply::Acquired(acquired)) => acquired,
+            refusal => {
+                let error = refusal.map_or_else(error_of, |_| Error::Unavailable);
+                Acquired {
+                    failed: partitions.into_iter().map(|it| (it, error)).collect(),
+                    ..Acquired::default()
+                }
+            }
+        };
+        for (partition, error) in &acquired.failed {
+            self.set_aside(*partition, Some(Failure::of_fetch(*error)));
+        }
+        acquired
+    }
+
+    async fn read(&mut self, acquired: Acquired) -> Round {
+        let reads: Vec<Vec<PartitionFetch>> = acquired.locked.iter().map(|it| self.reads_of(it)).collect();
+        let request = Fetch {
+            partitions: reads.concat(),
+            idle: Idle::default(),
+            wait: READ_WAIT,
+            bytes_min: 1,
+            bytes_max: self.limits.bytes_max,
+            accepts_zstd: true,
+            is_committed: acquired.is_committed,
+        };
+        let mut round = Round::default();
+        let mut results = scan(self.cx, request, &mut round.memory).await.into_iter();
+        for (locked, reads) in acquired.locked.iter().zip(reads) {
+            let mut scans = Vec::new();
+            let mut failure = None;
+            for result in results.by_ref().take(reads.len()) {
+                match result {
+                    Ok(scan) => scans.push(scan),
+                    Err(error) => failure = failure.or(Failure::of_read(error)),
+                }
+            }
+            let division = divide(&locked.stretches, scans);
+            if division.acquired.is_empty() && !division.has_holes() {
+                self.set_aside(locked.partition(), failure);
+            }
+            round.divisions.insert(locked.partition(), division);
+            round.spans.insert(locked.partition(), locked.readable.span);
+        }
+        if round.divisions.values().any(Division::has_holes) {
+            self.lookahead = self.lookahead.saturating_add(1).saturating_mul(LOOKAHEAD_GROWTH);
+        }
+        round
+    }
+
+    fn reads_of(&self, locked: &Locked) -> Vec<PartitionFetch> {
+        let mut reads = Vec::new();
+        for near in locked.stretches.chunk_by(|a, b| b.start <= a.end.saturating_add(READ_GAP_MAX)) {
+            reads.push(PartitionFetch {
+                topic: locked.topic,
+                partition: locked.readable.partition,
+                offset: near[0].start,
+                until: near[near.len() - 1].end,
+                bytes_max: self.limits.bytes_max,
+                span: Some(locked.readable.span),
+                // The leader has confirmed the span, and this node has named the end.
+                continues: true,
+            });
+        }
+        if let Some(last) = reads.last_mut() {
+            last.until = last.until.saturating_add(self.lookahead).min(locked.readable.end);
+        }
+        reads
+    }
+}
+
+impl Round {
+    fn conclusion(&mut self, session: &Session) -> Request {
+        let mut unused: SortedMap<TopicId, Vec<Settlement>> = SortedMap::new();
+        for (partition, division) in self.divisions.iter_mut().filter(|(_, it)| !it.unused.is_empty()) {
+            let items = std::mem::take(&mut division.unused);
+            unused.entry(partition.topic).or_default().push(Settlement {
+                partition: partition.number,
+                span: None,
+                items,
+            });
+        }
+        Request::Conclude { member: session.member.clone(), unused }
+    }
+}
+
+/// Returns a result for each read of `request`, and leaves the charge for their batches in `memory`.
+async fn scan(cx: &Call, request: Fetch, memory: &mut Charge) -> Vec<Result<Scan, fetch::Error>> {
+    let starts: Vec<u64> = request.partitions.iter().map(|read| read.offset).collect();
+    let Ok(fetch::Reply::Fetched(fetched)) = cx.send(fetch::Request::Fetch(request)).await else {
+        return starts.iter().map(|_| Err(fetch::Error::Unavailable)).collect();
+    };
+    *memory = fetched.memory;
+    cx.throttle(fetched.throttle);
+    let results = fetched.partitions;
+    let bytes = results.iter().flatten().map(|data| data.frames.work_bytes(true)).sum();
+    let convert = move || -> Vec<Result<Scan, fetch::Error>> {
+        results.into_iter().zip(starts).map(|(result, start)| scan_of(&result?, start)).collect()
+    };
+    if bytes == 0 { convert() } else { cx.compute(bytes, convert).await }
+}
+
+fn scan_of(data: &PartitionData, start: u64) -> Result<Scan, fetch::Error> {
+    let batches = data.frames.serve_each(true).map_err(|_| fetch::Error::Storage)?;
+    // Expired offsets are returned, so that the leader passes them as such.
+    Ok(Scan { offsets: start.max(data.bounds.start)..data.next, batches })
+}
