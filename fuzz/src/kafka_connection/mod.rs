@@ -114,7 +114,12 @@ impl Client {
         let kafka::Header { key, version, .. } = decoded?.header;
         let waits = matches!(
             key,
-            ApiKey::Metadata | ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::InitProducerId
+            ApiKey::Metadata
+                | ApiKey::Fetch
+                | ApiKey::ShareFetch
+                | ApiKey::JoinGroup
+                | ApiKey::SyncGroup
+                | ApiKey::InitProducerId
         );
         while waits && !self.has_given_up && !self.due.is_unframed {
             if let Some(len) = frame_len(&self.received) {
@@ -149,6 +154,10 @@ fn complete(frame: &mut Vec<u8>, Decoded { header, request, .. }: &Decoded) -> b
             return produce.acks != 0;
         }
         Request::Fetch(fetch) if fetch.max_wait_ms > 1 => {
+            let fetch = fetch.clone().with_max_wait_ms(1);
+            *frame = client::request(header.version, header.correlation_id, &fetch).into();
+        }
+        Request::ShareFetch(fetch) if fetch.max_wait_ms > 1 => {
             let fetch = fetch.clone().with_max_wait_ms(1);
             *frame = client::request(header.version, header.correlation_id, &fetch).into();
         }

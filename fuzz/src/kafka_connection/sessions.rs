@@ -38,11 +38,12 @@ pub(crate) fn frames() -> Vec<Vec<u8>> {
 fn sessions() -> impl Iterator<Item = Vec<Bytes>> {
     /// A session, and the last version to run it in.
     type Script = (fn(&mut Session), i16);
-    let scripts: [Script; 13] = [
+    let scripts: [Script; 14] = [
         (records, 18),
         (fetch_session, 18),
         (classic_group, 9),
         (consumer_group, 1),
+        (share_group, 2),
         (offsets, 10),
         (transactions, 6),
         (topics, 7),
@@ -245,6 +246,52 @@ fn consumer_group(it: &mut Session) {
     it.send(
         heartbeat("a", -1 - i32::from(it.version)).with_instance_id((it.version > 0).then(|| "i".into())),
     );
+}
+
+fn share_group(it: &mut Session) {
+    use {
+        alter_share_group_offsets_request::*, delete_share_group_offsets_request::*,
+        describe_share_group_offsets_request::*,
+    };
+    let heartbeat = |epoch| {
+        new!(ShareGroupHeartbeatRequest { group_id: group(), member_id: "a".into(), member_epoch: epoch })
+    };
+    it.create_topic(12);
+    it.find_coordinator();
+    let moved = new!(AlterShareGroupOffsetsRequestTopic {
+        topic_name: topic(),
+        partitions: vec![Default::default()]
+    });
+    it.send(new!(AlterShareGroupOffsetsRequest { group_id: group(), topics: vec![moved] }));
+    it.send(heartbeat(0).with_subscribed_topic_names(Some(vec![topic()])));
+    it.send(heartbeat(2));
+    share_session(it);
+    it.send(new!(ShareGroupDescribeRequest { group_ids: vec![group()] }));
+    let all = new!(DescribeShareGroupOffsetsRequestGroup { group_id: group(), topics: None });
+    it.send(new!(DescribeShareGroupOffsetsRequest { groups: vec![all] }));
+    it.send(heartbeat(-1));
+    let deleted = new!(DeleteShareGroupOffsetsRequestTopic { topic_name: topic() });
+    it.send(new!(DeleteShareGroupOffsetsRequest { group_id: group(), topics: vec![deleted] }));
+    it.send(new!(DeleteGroupsRequest { groups_names: vec![group()] }));
+}
+
+/// Opens a share session, accepts the first record, and closes.
+fn share_session(it: &mut Session) {
+    use {share_acknowledge_request::*, share_fetch_request::FetchTopic};
+    let asked = new!(FetchTopic { topic_id: TOPIC_ID, partitions: vec![Default::default()] });
+    it.send(new!(ShareFetchRequest {
+        group_id: Some(group()),
+        member_id: Some("a".into()),
+        max_wait_ms: 1,
+        max_records: 10,
+        topics: vec![asked],
+    }));
+    let accepted = new!(AcknowledgementBatch { acknowledge_types: vec![1] });
+    let partition = new!(AcknowledgePartition { acknowledgement_batches: vec![accepted] });
+    let acknowledged = new!(AcknowledgeTopic { topic_id: TOPIC_ID, partitions: vec![partition] });
+    let request = new!(ShareAcknowledgeRequest { group_id: Some(group()), member_id: Some("a".into()) });
+    it.send(request.clone().with_share_session_epoch(1).with_topics(vec![acknowledged]));
+    it.send(request.with_share_session_epoch(-1));
 }
 
 fn offsets(it: &mut Session) {

@@ -6,10 +6,23 @@ use kafka::{ErrorCode, string};
 
 use super::Call;
 
-/// Each feature's name, lowest level and current level. Tools derive the broker's release from
-/// `metadata.version`, in which 25 is Kafka 4.0.
-pub(super) const FEATURES: [(&str, i16, i16); 3] =
-    [("group.version", 0, 1), ("metadata.version", 25, 25), ("transaction.version", 0, 2)];
+/// The levels of a feature that the listener supports, and the one that is in effect.
+pub(super) struct Feature {
+    pub(super) name: &'static str,
+    min: i16,
+    max: i16,
+    pub(super) level: i16,
+}
+
+/// Tools derive the broker's release from `metadata.version`, in which 25 is Kafka 4.0.
+pub(super) fn features(cx: &Call) -> [Feature; 4] {
+    [
+        Feature { name: "group.version", min: 0, max: 1, level: 1 },
+        Feature { name: "metadata.version", min: 25, max: 25, level: 25 },
+        Feature { name: "share.version", min: 0, max: 2, level: if cx.has_share_groups { 2 } else { 0 } },
+        Feature { name: "transaction.version", min: 0, max: 2, level: 2 },
+    ]
+}
 
 pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiVersionsResponse {
     let response = ApiVersionsResponse::default();
@@ -33,19 +46,20 @@ pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiV
     cx.state(|state| state.commits_true_epochs = is_librdkafka || name.as_str() == "apache-kafka-java");
     // Older clients cannot parse a lowest level of 0.
     let supported =
-        FEATURES.into_iter().filter(|(_, min, _)| *min > 0 || cx.version >= 4).map(|(name, min, max)| {
-            SupportedFeatureKey::default().with_name(string(name)).with_min_version(min).with_max_version(max)
+        features(cx).into_iter().filter(|feature| feature.min > 0 || cx.version >= 4).map(|feature| {
+            let supported = SupportedFeatureKey::default().with_name(string(feature.name));
+            supported.with_min_version(feature.min).with_max_version(feature.max)
         });
-    let finalized = FEATURES.map(|(name, _, level)| {
-        let feature = FinalizedFeatureKey::default().with_name(string(name));
-        feature.with_min_version_level(level).with_max_version_level(level)
+    let finalized = features(cx).into_iter().filter(|feature| feature.level > 0).map(|feature| {
+        let finalized = FinalizedFeatureKey::default().with_name(string(feature.name));
+        finalized.with_min_version_level(feature.level).with_max_version_level(feature.level)
     });
     response
         .with_api_keys(kafka::api_versions())
         .with_supported_features(supported.collect())
         // The Java client ignores the features at the default of -1.
         .with_finalized_features_epoch(0)
-        .with_finalized_features(finalized.into())
+        .with_finalized_features(finalized.collect())
 }
 
 /// Kafka's rule for the name and version of a client's software (KIP-511).

@@ -435,6 +435,74 @@ fn group_requests_need_their_operations() {
 }
 
 #[test]
+fn share_group_requests_need_their_operations() {
+    use {
+        alter_share_group_offsets_request::*, delete_share_group_offsets_request::*,
+        describe_share_group_offsets_request::*,
+    };
+    let mut fixture = Fixture::new(USER, true);
+    let beat = new!(ShareGroupHeartbeatRequest { group_id: group(), member_id: string("m") });
+    let join = beat.clone().with_subscribed_topic_names(Some(vec![topic()]));
+    let describes = [(Operation::Describe, GROUP), (Operation::Describe, TOPIC)];
+    fixture.assert_needs(&[(Operation::Read, GROUP), (Operation::Describe, TOPIC)], |fixture| {
+        fixture.call(1, join.clone()).error_code
+    });
+    // Without `Read` on the topic, the member cannot create the group's row there.
+    let joined = fixture.call(1, join);
+    assert!(joined.assignment.unwrap().topic_partitions.is_empty());
+    assert_eq!(
+        fixture.call(1, beat.clone().with_member_epoch(joined.member_epoch)).error_code,
+        denial(TOPIC)
+    );
+    fixture.assert_needs(&describes, |fixture| {
+        fixture.call(1, new!(ShareGroupDescribeRequest { group_ids: vec![group()] })).groups[0].error_code
+    });
+    assert_eq!(fixture.broker.call(fixture.admin, 1, beat.with_member_epoch(-1)).error_code, 0);
+
+    fixture.assert_needs(&[(Operation::Read, GROUP), (Operation::Read, TOPIC)], |fixture| {
+        let partitions = vec![Default::default()];
+        let topics =
+            vec![new!(AlterShareGroupOffsetsRequestTopic { topic_name: topic(), partitions: partitions })];
+        let response =
+            fixture.call(0, new!(AlterShareGroupOffsetsRequest { group_id: group(), topics: topics }));
+        response.responses.first().map_or(response.error_code, |topic| topic.partitions[0].error_code)
+    });
+    fixture.assert_needs(&describes, |fixture| {
+        let topics =
+            vec![new!(DescribeShareGroupOffsetsRequestTopic { topic_name: topic(), partitions: vec![0] })];
+        let groups =
+            vec![new!(DescribeShareGroupOffsetsRequestGroup { group_id: group(), topics: Some(topics) })];
+        let described =
+            fixture.call(1, new!(DescribeShareGroupOffsetsRequest { groups: groups })).groups.remove(0);
+        described.topics.first().map_or(described.error_code, |topic| topic.partitions[0].error_code)
+    });
+    fixture.assert_needs(&[(Operation::Delete, GROUP), (Operation::Read, TOPIC)], |fixture| {
+        let topics = vec![new!(DeleteShareGroupOffsetsRequestTopic { topic_name: topic() })];
+        let response =
+            fixture.call(0, new!(DeleteShareGroupOffsetsRequest { group_id: group(), topics: topics }));
+        response.responses.first().map_or(response.error_code, |topic| topic.error_code)
+    });
+}
+
+#[test]
+fn open_share_group_that_an_admin_has_prepared_admits_the_consumers_of_its_topic() {
+    use alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic;
+    let mut fixture = Fixture::new(USER, false);
+    let partitions = vec![Default::default()];
+    let topics =
+        vec![new!(AlterShareGroupOffsetsRequestTopic { topic_name: topic(), partitions: partitions })];
+    let alteration = new!(AlterShareGroupOffsetsRequest { group_id: group(), topics: topics });
+    assert_eq!(fixture.broker.call(fixture.admin, 0, alteration).responses[0].partitions[0].error_code, 0);
+
+    let beat = new!(ShareGroupHeartbeatRequest { group_id: group(), member_id: string("m") });
+    let join = beat.with_subscribed_topic_names(Some(vec![topic()]));
+    fixture.set(&[Rule::allow(USER, Operation::Read, Resource::Topic(b"other"))]);
+    assert_eq!(fixture.call(1, join.clone()).error_code, denial(GROUP));
+    fixture.set(&[Rule::allow(USER, Operation::Read, TOPIC)]);
+    assert_eq!(fixture.call(1, join).error_code, 0);
+}
+
+#[test]
 fn transactional_requests_need_the_id_too() {
     let mut fixture = Fixture::new(USER, true);
     let init = new!(InitProducerIdRequest { transactional_id: Some(id()), transaction_timeout_ms: 60_000 });

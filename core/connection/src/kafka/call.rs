@@ -40,6 +40,7 @@ pub(super) struct State {
     /// The names that the node has given for topic ids.
     pub(super) topic_names: SortedMap<TopicId, super::topic_ids::Answer>,
     pub(super) fetches: super::fetch::Fetches,
+    pub(super) share_sessions: super::share_fetch::Sessions,
     pub(super) unacknowledged: super::produce::Unacknowledged,
     pub(super) redirects: super::redirects::Redirects,
     pub(super) zones: super::zones::Zones,
@@ -63,6 +64,8 @@ pub(super) struct Call {
     pub(super) is_trimmed: bool,
     /// Whether the next request had begun to arrive when this one started.
     pub(super) has_successor: bool,
+    /// See [`Host::has_share_groups`](super::Host::has_share_groups). Only for the list of features.
+    pub(super) has_share_groups: bool,
     /// From the request header. Empty if that has none.
     pub(super) client_id: Bytes,
     /// The client's IP address, as text.

@@ -8,7 +8,8 @@ use kafka::{EncodeError, ErrorCode, Header, Request, Response};
 use wire::VectoredBuf;
 
 use super::{
-    Call, admin, api_versions, consumer_groups, credentials, fetch, groups, offsets, produce, transactions,
+    Call, admin, api_versions, consumer_groups, credentials, fetch, groups, offsets, produce, share_fetch,
+    share_groups, transactions,
 };
 
 pub(super) type Handler = BoxFuture<'static, Body>;
@@ -92,6 +93,17 @@ requests! {
     ListGroups => groups::list_groups [error_code];
     ConsumerGroupHeartbeat => consumer_groups::consumer_group_heartbeat [error_code];
     ConsumerGroupDescribe => consumer_groups::consumer_group_describe [groups.error_code];
+
+    ShareGroupHeartbeat => share_groups::share_group_heartbeat [error_code];
+    ShareGroupDescribe => share_groups::share_group_describe [groups.error_code];
+    ShareFetch => share_fetch::share_fetch
+        [error_code, responses.partitions.error_code, responses.partitions.acknowledge_error_code];
+    ShareAcknowledge => share_fetch::share_acknowledge [error_code, responses.partitions.error_code];
+    DescribeShareGroupOffsets => share_groups::describe_share_group_offsets
+        [groups.error_code, groups.topics.partitions.error_code];
+    AlterShareGroupOffsets => share_groups::alter_share_group_offsets
+        [error_code, responses.partitions.error_code];
+    DeleteShareGroupOffsets => share_groups::delete_share_group_offsets [error_code, responses.error_code];
 
     OffsetCommit => offsets::offset_commit [topics.partitions.error_code];
     OffsetFetch => offsets::offset_fetch

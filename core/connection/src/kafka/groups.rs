@@ -243,8 +243,8 @@ pub(super) async fn authorize(cx: &Call, operation: Operation, group: &GroupId) 
 fn describe(cx: &Call, group: &GroupId, reply: GroupReply) -> DescribedGroup {
     let described = DescribedGroup::default().with_group_id(group.clone());
     let description = match reply {
-        GroupReply::Described { description } => description,
-        GroupReply::Failed(GroupError::NotFound) => {
+        GroupReply::Described { description } if !description.is_share => description,
+        GroupReply::Described { .. } | GroupReply::Failed(GroupError::NotFound) => {
             return described
                 .with_group_state(string("Dead"))
                 .with_error_code(if cx.version >= 6 { ErrorCode::GroupIdNotFound.code() } else { 0 })
@@ -316,6 +316,7 @@ pub(super) fn code(error: GroupError) -> i16 {
         GroupError::Denied => ErrorCode::GroupAuthorizationFailed,
         GroupError::InvalidGroup => ErrorCode::InvalidGroupId,
         GroupError::NotFound
+        | GroupError::WrongKind
         | GroupError::UpgradeDisabled
         | GroupError::NotConsumers
         | GroupError::CustomAssignor => ErrorCode::GroupIdNotFound,

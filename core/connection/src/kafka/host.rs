@@ -35,6 +35,12 @@ pub trait Host {
         Ok(())
     }
 
+    /// Whether the upgrade that brings share groups is finalized. ApiVersions precedes the login, and so cannot ask
+    /// the node.
+    fn has_share_groups(&self) -> bool {
+        true
+    }
+
     /// The quotas of this client id apply from now on.
     fn set_client_id(&mut self, _: &Arc<str>) {}
 
@@ -81,7 +87,7 @@ pub trait Host {
     /// belongs to a group, or looks for new partitions.
     fn on_split(&mut self, _: &TopicName, _partition: u32, _client_id: &[u8]) {}
 
-    /// A heartbeat of the `consumer` group protocol got an error that ends its consumer.
+    /// A heartbeat of a share group, or of the `consumer` group protocol, got an error that ends its consumer.
     fn on_member_refused(&mut self, _group: &[u8], _cause: &str) {}
 
     fn on_consumed(&mut self, _: &TopicName, _records: u32, _bytes: u64) {}

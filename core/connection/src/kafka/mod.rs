@@ -27,6 +27,8 @@ mod produce;
 mod redirects;
 mod repeats;
 pub mod scram;
+mod share_fetch;
+mod share_groups;
 #[cfg(test)]
 mod testing;
 mod topic_ids;

@@ -172,6 +172,31 @@ impl Broker {
         self.ask(|id| Event::Request { id, session, request })
     }
 
+    /// One request. Each record's key is its timestamp modulo 8.
+    pub(super) fn produce_native(&mut self, topic: &'static str, timestamps: impl IntoIterator<Item = u64>) {
+        let mut records = bytes::BytesMut::new();
+        let mut count = 0;
+        for timestamp in timestamps {
+            let key = Some((timestamp % 8).to_string().into());
+            types::record::Record { key, value: vec![7; 100].into(), timestamp, headers: Vec::new() }
+                .encode(&mut records);
+            count += 1;
+        }
+        let request = broker::Request::Produce(broker::Produce {
+            topic: Some(topic.into()),
+            crc: wire::request::checksum(&records),
+            records: records.freeze(),
+            compression: types::Compression::None,
+            count,
+            sequence: None,
+            routing: wire::request::Routing::Current,
+            partitioned: None,
+            wants_ids: false,
+        });
+        let session = self.session("admin");
+        assert!(matches!(self.ask(|id| Event::Request { id, session, request }), Reply::Ok(_)));
+    }
+
     pub(super) fn session(&mut self, user: &str) -> Session {
         let login = broker::Login::Proven { username: user.to_owned().into() };
         match self.ask(|id| Event::Login { id, login }) {

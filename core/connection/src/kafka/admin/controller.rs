@@ -13,7 +13,7 @@ use kafka::{ErrorCode, string};
 use wire::Reason;
 
 use super::{Call, Failure, ask, cluster_failure, ensure, status};
-use crate::kafka::api_versions::FEATURES;
+use crate::kafka::api_versions::features;
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
@@ -93,13 +93,14 @@ fn voter_addresses(cluster: &Cluster, quorum: &Quorum) -> Vec<Node> {
     nodes
 }
 
-/// The levels are fixed, so only a request that repeats them succeeds.
+/// Only `malachi upgrade finalize` changes a level, so only a request that repeats them succeeds.
 pub(in crate::kafka) async fn update_features(
     cx: &Call,
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
     let permission = cx.authorize(Operation::Alter, Resource::Cluster).await.map_err(cluster_failure);
-    let result = permission.and_then(|()| request.feature_updates.iter().try_for_each(check_level));
+    let result = permission
+        .and_then(|()| request.feature_updates.iter().try_for_each(|update| check_level(cx, update)));
     let (code, message) = status(&result);
     let updates = request.feature_updates.into_iter().filter(|_| result.is_ok());
     let results = updates.map(|update| {
@@ -111,10 +112,10 @@ pub(in crate::kafka) async fn update_features(
         .with_results(results.collect())
 }
 
-fn check_level(update: &FeatureUpdateKey) -> Result<(), Failure> {
+fn check_level(cx: &Call, update: &FeatureUpdateKey) -> Result<(), Failure> {
     let name = update.feature.as_str();
     let wanted = update.max_version_level;
-    let level = FEATURES.iter().find(|(feature, ..)| *feature == name).map_or(0, |(.., level)| *level);
+    let level = features(cx).iter().find(|feature| feature.name == name).map_or(0, |feature| feature.level);
     let message =
         format!("Invalid update version {wanted} for feature {name}. Its level is fixed at {level}.");
     ensure(wanted == level, ErrorCode::InvalidUpdateVersion, &message)
@@ -189,6 +190,10 @@ mod tests {
             let request = UpdateFeaturesRequest::default().with_feature_updates(vec![update]);
             assert_eq!(broker.call(user, 2, request).error_code, code);
         }
+        let share =
+            FeatureUpdateKey::default().with_feature(string("share.version")).with_max_version_level(2);
+        let request = UpdateFeaturesRequest::default().with_feature_updates(vec![share]);
+        assert_eq!(broker.call(admin, 2, request).error_code, 0);
         for (user, id, code) in [
             (admin, 1, ErrorCode::InvalidRequest.code()),
             (admin, 9, ErrorCode::BrokerIdNotRegistered.code()),

@@ -80,7 +80,9 @@ impl From<Reason> for Failure {
             Reason::NoSuchTopic => ErrorCode::UnknownTopicOrPartition,
             Reason::InvalidTopicName | Reason::Sealed => ErrorCode::InvalidTopicException,
             Reason::InvalidPartitions | Reason::TopicNotFixed => ErrorCode::InvalidPartitions,
-            Reason::InvalidTopicSetting | Reason::TooFewNodes => ErrorCode::InvalidConfig,
+            Reason::InvalidTopicSetting | Reason::TooFewNodes | Reason::UpgradePending => {
+                ErrorCode::InvalidConfig
+            }
             Reason::TooManyTopics | Reason::RangeLimit | Reason::TooManyRanges => ErrorCode::PolicyViolation,
             Reason::InvalidAssignment => ErrorCode::InvalidReplicaAssignment,
             Reason::InvalidReplicationFactor => ErrorCode::InvalidReplicationFactor,

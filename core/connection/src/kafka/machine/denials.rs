@@ -18,6 +18,8 @@ pub(super) fn is_administrative(request: &Request) -> bool {
         request.key(),
         ApiKey::Produce
             | ApiKey::Fetch
+            | ApiKey::ShareFetch
+            | ApiKey::ShareAcknowledge
             | ApiKey::ListOffsets
             | ApiKey::Metadata
             | ApiKey::OffsetForLeaderEpoch
@@ -26,6 +28,7 @@ pub(super) fn is_administrative(request: &Request) -> bool {
             | ApiKey::SyncGroup
             | ApiKey::Heartbeat
             | ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::ShareGroupHeartbeat
             | ApiKey::InitProducerId
             | ApiKey::AddPartitionsToTxn
             | ApiKey::AddOffsetsToTxn

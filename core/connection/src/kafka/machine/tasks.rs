@@ -54,7 +54,7 @@ pub(super) struct Sent<C> {
 impl Task {
     /// Whether it may wait for other clients, and is safe to abandon.
     pub(super) fn may_park(&self) -> bool {
-        matches!(self.header.key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
+        matches!(self.header.key, ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
     }
 }
 
@@ -72,6 +72,7 @@ impl<H: Host> Connection<H> {
             received_at: frame.received_at,
             is_trimmed: frame.is_trimmed,
             has_successor: !self.buffer.is_empty(),
+            has_share_groups: self.host.has_share_groups(),
             // A slice would keep the whole frame in memory.
             client_id: Bytes::copy_from_slice(std::mem::take(&mut header.client_id).as_bytes()),
             client_host: self.client_host.clone(),

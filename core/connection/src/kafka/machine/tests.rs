@@ -31,6 +31,10 @@ struct TestHost {
 impl Host for TestHost {
     type Change = ();
 
+    fn has_share_groups(&self) -> bool {
+        false
+    }
+
     fn may_start(&mut self, _: usize, _: &mut Charge, _: bool) -> bool {
         !self.lacks_memory
     }
@@ -399,6 +403,11 @@ fn api_versions_suits_old_and_future_clients() {
         let response = client.response::<ApiVersionsRequest>(version);
         assert_eq!(response.supported_features.iter().any(|it| it.min_version == 0), version == 4);
         assert!(response.finalized_features.iter().any(|it| it.name.as_str() == "metadata.version"));
+        assert_eq!(
+            response.supported_features.iter().any(|it| it.name.as_str() == "share.version"),
+            version == 4
+        );
+        assert!(response.finalized_features.iter().all(|it| it.name.as_str() != "share.version"));
         assert_eq!(response.finalized_features_epoch, 0);
     }
     let request = request.with_client_software_version("1".into()).with_node_id(1);

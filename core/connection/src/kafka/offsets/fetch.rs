@@ -208,6 +208,9 @@ async fn attempt(
         }
     }
     let fetched = read(cx, &group.group_id, topics.clone()).await?;
+    if fetched.is_share {
+        return Err(GroupError::WrongKind);
+    }
     let Some(denied) = fetched.hidden.first().filter(|_| topics.is_some()) else { return Ok(fetched) };
     // A denial is fatal to a consumer, so it must not rest on stale grants.
     match cx.authorize(Operation::Describe, Resource::Topic(denied.as_str().as_bytes())).await {

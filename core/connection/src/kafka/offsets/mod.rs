@@ -325,6 +325,9 @@ async fn check_deletion(
     authorize(cx, Operation::Delete, group).await?;
     match native_groups::describe_group(cx, group).await {
         GroupReply::Failed(error) => Err(error),
+        GroupReply::Described { description } if description.is_share && tolerated.is_some() => {
+            Err(GroupError::WrongKind)
+        }
         GroupReply::Described { description: it, .. }
             if it.members.is_empty() || tolerated == Some(&it.protocol_type) =>
         {

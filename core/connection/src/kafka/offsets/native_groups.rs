@@ -6,6 +6,8 @@ use interface::api::kafka::groups::{
     Client, DescribedMember, Description, GroupError, GroupOp, GroupReply, GroupState, Listed, NativeGroups,
 };
 use interface::api::kafka::offsets::{Reply, Request, Selection};
+use interface::api::kafka::share_groups::SHARE;
+use interface::api::kafka::share_offsets;
 use kafka::consumer;
 use kafka::messages::GroupId;
 use types::collections::{SortedMap, SortedSet};
@@ -26,7 +28,10 @@ pub(super) async fn describe_group(cx: &Call, group: &GroupId) -> GroupReply {
     }
     match read(cx, group, None).await {
         Ok(fetched) if fetched.topics.is_empty() => reply,
-        Ok(_) => GroupReply::Described { description: Description::default() },
+        Ok(fetched) => {
+            let description = Description { is_share: fetched.is_share, ..Description::default() };
+            GroupReply::Described { description }
+        }
         Err(error) => GroupReply::Failed(error),
     }
 }
@@ -83,6 +88,18 @@ pub(in crate::kafka) async fn complete_list(cx: &Call, groups: &mut Vec<Listed>)
     };
     let active = find(cx, None).await?;
     let mut all = SortedMap::from_iter(groups.drain(..).map(|group| (group.name.clone(), group)));
+    if with_offsets.iter().any(|name| !all.contains_key(name)) {
+        let share_groups = find_share_groups(cx).await?;
+        for name in with_offsets.iter().filter(|name| share_groups.contains(*name)) {
+            let listed = Listed {
+                name: name.clone(),
+                kind: SHARE,
+                state: GroupState::Empty,
+                protocol_type: SHARE.into(),
+            };
+            all.entry(name.clone()).or_insert(listed);
+        }
+    }
     for name in with_offsets.iter().chain(active.keys()) {
         let listed = |state, protocol_type: &str| Listed {
             name: name.clone(),
@@ -103,6 +120,14 @@ pub(in crate::kafka) async fn complete_list(cx: &Call, groups: &mut Vec<Listed>)
 pub(super) async fn has_members(cx: &Call, group: &GroupId) -> Result<bool, GroupError> {
     let name = GroupName::new(group.as_bytes()).map_err(|_| GroupError::InvalidGroup)?;
     Ok(!find(cx, Some([name].into())).await?.is_empty())
+}
+
+async fn find_share_groups(cx: &Call) -> Result<SortedSet<GroupName>, GroupError> {
+    match cx.send(share_offsets::Request::Groups).await {
+        Ok(share_offsets::Reply::Groups(found)) => Ok(found),
+        Ok(share_offsets::Reply::Failed(share_offsets::Error::Unsupported)) => Ok(SortedSet::new()),
+        _ => Err(GroupError::Unavailable),
+    }
 }
 
 async fn find(cx: &Call, groups: Option<SortedSet<GroupName>>) -> Result<NativeGroups, GroupError> {

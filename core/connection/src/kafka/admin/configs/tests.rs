@@ -174,7 +174,12 @@ fn refusal_has_the_code_of_kafka_and_changes_nothing() {
         (LOGGER, "root=WARN kafka.log=WARN", InvalidConfig, "does not exist"),
         (LOGGER, "root", InvalidRequest, "not allowed"),
         (GROUP_G, "consumer.session.timeout.ms=5", InvalidConfig, "equal to group.consumer.min.session"),
-        (GROUP_G, "share.isolation.level=read_committed", InvalidConfig, "Unknown group config name"),
+        (GROUP_G, "streams.num.standby.replicas=1", InvalidConfig, "Unknown group config name"),
+        (GROUP_G, "share.delivery.count.limit=1", InvalidConfig, "at least 2"),
+        (GROUP_G, "share.session.timeout.ms=5", InvalidConfig, "equal to group.share.min.session"),
+        (GROUP_G, "share.auto.offset.reset=by_duration:1h", InvalidConfig, "by_duration:PT1H"),
+        (GROUP_G, "errors.deadletterqueue.topic.name=__dead", InvalidConfig, "must not start with '__'"),
+        (GROUP_G, "malachi.dead.letter.user=admin", InvalidConfig, "Unknown group config name"),
         (TOPIC_T, "flush.ms=1 flush.ms", InvalidRequest, "duplicate config keys"),
         (TOPIC_T, "min.compaction.lag.ms=2 max.compaction.lag.ms=1", InvalidConfig, "min.compaction.lag.ms"),
     ] {
@@ -251,6 +256,34 @@ fn group_follows_its_own_timeouts_and_the_size_limit() {
     assert_eq!(client.heartbeat("a", joined.member_epoch).error_code, UnknownMemberId.code());
     client.set(GROUP_G, "consumer.session.timeout.ms consumer.heartbeat.interval.ms");
     assert_eq!(client.resources(), ["8:1", "4:1", "2:t"]);
+}
+
+#[test]
+fn share_group_inherits_from_the_cluster_and_hides_the_user_of_its_dead_letters() {
+    let mut client = Client::start();
+    client.set(CLUSTER, "group.share.delivery.count.limit=7 group.share.max.delivery.count.limit=9");
+    assert_eq!(client.shown(GROUP_G, "share.delivery.count.limit"), "3:7 3:7 5:5");
+    assert_eq!(client.alter(GROUP_G, "share.delivery.count.limit=10", false).0, InvalidConfig.code());
+    client.set(GROUP_G, "errors.deadletterqueue.topic.name=dead");
+    assert_eq!(client.shown(GROUP_G, "errors.deadletterqueue.topic.name"), "8:dead 8:dead");
+    assert_eq!(client.shown(GROUP_G, types::settings::DEAD_LETTER_USER), "");
+    client.set(GROUP_G, "errors.deadletterqueue.topic.name");
+    assert_eq!(client.resources(), ["8:1", "4:1", "2:t"]);
+}
+
+#[test]
+fn configs_of_share_groups_wait_for_the_upgrade_to_be_finalized() {
+    let broker = Broker::with(|config| config.machine_version_pin = Some(config.build.version_min));
+    let mut client = Client { broker, user: "admin" };
+    for (resource, edits) in
+        [(GROUP_G, "share.auto.offset.reset=earliest"), (CLUSTER, "group.share.delivery.count.limit=7")]
+    {
+        for dry_run in [true, false] {
+            let (code, message) = client.alter(resource, edits, dry_run);
+            assert!(code == InvalidConfig.code() && message.contains("upgrade"), "{edits}: {code} {message}");
+        }
+    }
+    client.set(GROUP_G, "share.auto.offset.reset consumer.session.timeout.ms=50000");
 }
 
 #[test]
