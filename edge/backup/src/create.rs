@@ -76,7 +76,6 @@ pub async fn create(
     manifest.users = access::users(cluster).await?;
     manifest.rules = access::rules(cluster).await?;
     manifest.settings = crate::settings::live(cluster).await?;
-    manifest.group_settings = crate::settings::of_groups(cluster).await?;
     manifest.quotas = crate::quotas::list(cluster).await?;
     let mut backup = Backup { manifest, topics: SortedMap::new(), store: location };
     Box::pin(take_cut(cluster, &mut backup)).await?;
@@ -131,6 +130,8 @@ async fn take_cut(cluster: &Cluster, Backup { manifest, topics, .. }: &mut Backu
     manifest.cut_at = wall_time(SystemTime::now());
     policies.extend(access::policies(cluster).await?);
     manifest.policies = access::encode_policies(policies);
+    // After the topics, so that each waiting dead record finds the dead-letter topic that it waits for.
+    manifest.group_settings = crate::settings::of_groups(cluster).await?;
     manifest.omitted_trash.clear();
     if manifest.omitted.is_empty() {
         for topic in retry(async || cluster.client.trash(None).await).await?.topics {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::Deserialize;
 use types::collections::SortedMap;
-use types::settings::{Settings, Source};
+use types::settings::{DEAD_LETTER_USER, Settings, Source};
 use wire::Reason;
 use wire::request::{ConfigScope, SettingChanges};
 
@@ -23,6 +23,9 @@ struct Described {
     settings: Vec<Entry>,
     #[serde(default)]
     groups: BTreeMap<String, BTreeMap<String, String>>,
+    /// By group.
+    #[serde(default)]
+    dead_letter_users: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -49,9 +52,11 @@ async fn describe(cluster: &Cluster) -> Result<Described> {
 
 pub(crate) async fn of_groups(cluster: &Cluster) -> Result<SortedMap<String, Settings>> {
     let mut groups = SortedMap::new();
-    for (group, values) in describe(cluster).await?.groups {
+    let mut described = describe(cluster).await?;
+    for (group, values) in described.groups {
         let mut own = Settings::default();
         own.merge(values.into_iter().map(|(name, value)| (name, Some(value))));
+        own.merge([(DEAD_LETTER_USER.to_owned(), described.dead_letter_users.remove(&group))]);
         groups.insert(group, own);
     }
     Ok(groups)
@@ -127,12 +132,7 @@ pub(crate) async fn restore_groups(
             }
             continue;
         }
-        let scope = ConfigScope::Group(Some(group.clone().into()));
-        let mut settings = SettingChanges::default();
-        for (name, value) in own.to_changes() {
-            settings.0.push((name.into(), value.map(Bytes::from)));
-        }
-        match cluster.call(wire::Request::Configure { scope, settings, dry_run: false }).await {
+        match cluster.call(configure_group(group, own)).await {
             Ok(_) => {}
             Err(error) if error.is(Reason::InvalidSetting) || error.is(Reason::TooManyGroups) => {
                 warnings.push(format!("the settings of the group {group:?} are not restored: {error}"));
@@ -141,4 +141,20 @@ pub(crate) async fn restore_groups(
         }
     }
     Ok(warnings)
+}
+
+/// `configure` would record the user of the restore as the one whose permissions the group's dead letters need.
+fn configure_group(group: &str, own: &Settings) -> wire::Request {
+    let group = Bytes::from(group.to_owned());
+    let mut changes = own.to_changes();
+    let user = changes.remove(DEAD_LETTER_USER).flatten();
+    let settings = SettingChanges::from(changes);
+    match user {
+        Some(user) => {
+            let step =
+                wire::backup::Request::ConfigureGroup { group, settings, dead_letter_user: user.into() };
+            wire::Request::Backup(step)
+        }
+        None => wire::Request::Configure { scope: ConfigScope::Group(Some(group)), settings, dry_run: false },
+    }
 }

@@ -13,9 +13,11 @@ use kafka::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest,
 };
 use types::collections::SharedSort;
+use types::settings::Changes;
 
 use crate::attach::describe_mirror;
 use crate::entries::Status;
+use crate::share_groups::{is_share_group, starts_of};
 use crate::source::check;
 use crate::topic::Topic;
 use crate::{Error, Importer, Mode, Result, cannot, concurrently};
@@ -27,9 +29,12 @@ const PROBE_GROUP: &str = "~malachi-import-probe";
 
 /// What one group has committed on one topic of the source.
 pub(crate) struct GroupOffsets {
-    group: String,
+    pub(crate) group: String,
     pub(crate) topic: Rc<str>,
-    offsets: Vec<ImportedOffset>,
+    /// Sorted by partition.
+    pub(crate) offsets: Vec<ImportedOffset>,
+    /// Set for a share group, whose `offsets` are its start offsets.
+    pub(crate) share_settings: Option<Rc<Changes>>,
 }
 
 impl Importer<'_> {
@@ -81,9 +86,8 @@ impl Importer<'_> {
         let name = group.group_id.as_str();
         let is_final = self.options.mode == Mode::Finish;
         let subject = format!("group {name:?}");
-        if group.protocol_type.as_str() == "share" {
-            self.warn(format!("share {subject} is not copied"));
-            return Ok(Vec::new());
+        if is_share_group(group) {
+            return Box::pin(self.read_share_group(broker, group)).await;
         }
         let has_members = is_final && self.has_members(broker, group, &subject).await?;
         let request = OffsetFetchRequest::default().with_group_id(group.group_id.clone()).with_topics(None);
@@ -99,7 +103,7 @@ impl Importer<'_> {
             if has_members {
                 return Err(active(&subject, &topic));
             }
-            all.push(GroupOffsets { group: name.to_owned(), topic, offsets });
+            all.push(GroupOffsets { group: name.to_owned(), topic, offsets, share_settings: None });
         }
         Ok(all)
     }
@@ -109,11 +113,17 @@ impl Importer<'_> {
         let is_final = self.options.mode == Mode::Finish;
         let subject = format!("group {:?}", read.group);
         let offsets = self.within_copy(&subject, topic, &read.offsets);
+        let is_share = read.share_settings.is_some();
         if matches!(self.options.mode, Mode::DryRun | Mode::Finish) {
-            self.warn_of_missing_commits(&subject, topic, &offsets);
+            self.warn_of_missing_commits(&subject, topic, &offsets, is_share);
+        }
+        // First, so that the group never runs here without its dead-letter topic.
+        if let Some(settings) = &read.share_settings {
+            Box::pin(self.store_share_settings(topic, &read.group, settings)).await?;
         }
         let key = (read.group.clone(), topic.name.clone());
         let mut hasher = DefaultHasher::new();
+        is_share.hash(&mut hasher);
         for ImportedOffset { partition, offset, metadata } in &offsets {
             (partition, offset, metadata).hash(&mut hasher);
         }
@@ -123,26 +133,29 @@ impl Importer<'_> {
             return Err(active(&subject, &topic.name));
         }
         if is_same != Some(true) && self.options.mode != Mode::DryRun {
-            match topic.at(&self.checkpoint_client).set_offsets(&read.group, offsets).await {
-                Err(error) if error.reason() == Some(Reason::GroupActive) => {
-                    let problem =
-                        format!("{subject} already consumes {topic} here, so its offsets are not copied");
-                    if is_final {
-                        return Err(Error::Refused(problem));
-                    }
-                    self.warn(problem);
-                    self.groups.borrow_mut().remove(&key);
-                    return Ok(());
+            let target = topic.at(&self.checkpoint_client);
+            let result = if is_share && !offsets.is_empty() {
+                target.set_share_starts(&read.group, &starts_of(topic, &offsets)).await
+            } else {
+                target.set_offsets(&read.group, offsets).await
+            };
+            if let Some(obstacle) = result.as_ref().err().and_then(|error| obstacle(error, topic, is_share)) {
+                let problem = format!("{subject} {obstacle}, so its offsets are not copied");
+                if is_final {
+                    return Err(Error::Refused(problem));
                 }
-                result => result.map_err(cannot("set the offsets of", &subject))?,
+                self.warn(problem);
+                self.groups.borrow_mut().remove(&key);
+                return Ok(());
             }
+            result.map_err(cannot("set the offsets of", &subject))?;
         }
         self.groups.borrow_mut().insert(key, hasher.finish());
         Ok(())
     }
 
     /// A consumer that had such a partition in Kafka forgets its place there when it restarts for the cut-over.
-    fn warn_of_missing_commits(&self, group: &str, topic: &Topic, sorted: &[ImportedOffset]) {
+    fn warn_of_missing_commits(&self, group: &str, topic: &Topic, sorted: &[ImportedOffset], is_share: bool) {
         let mut missing = Vec::new();
         for partition in &topic.partitions {
             let log = &partition.log;
@@ -152,13 +165,18 @@ impl Importer<'_> {
                 missing.push(log.index);
             }
         }
-        if let Some(first) = missing.first() {
-            self.warn(format!(
-                "{group} has no commit in {} partition(s) of {topic}, such as {first}, and skips their records \
-                 unless auto.offset.reset is earliest",
-                missing.len()
-            ));
-        }
+        let Some(first) = missing.first() else { return };
+        let effect = if !is_share {
+            "skips their records unless auto.offset.reset is earliest"
+        } else if sorted.is_empty() {
+            "skips their records unless share.auto.offset.reset is earliest"
+        } else {
+            "gets all their records"
+        };
+        let count = missing.len();
+        self.warn(format!(
+            "{group} has no commit in {count} partition(s) of {topic}, such as {first}, and {effect}"
+        ));
     }
 
     /// No offset passes the copy's end. If the source were lost, the group would skip new records up to it.
@@ -219,7 +237,7 @@ impl Importer<'_> {
         topic.map_or(Ok(()), |topic| Err(active(subject, &topic)))
     }
 
-    fn unfinished_topic(&self, name: &str) -> Option<Rc<str>> {
+    pub(crate) fn unfinished_topic(&self, name: &str) -> Option<Rc<str>> {
         let entries = self.entries.borrow();
         entries
             .get(name)
@@ -237,6 +255,9 @@ impl Importer<'_> {
         let mirror = describe_mirror(client, &topic.name).await?;
         let may_be_restored = mirror.is_some_and(|import| import.progress.checkpoint_at.is_none());
         for GroupOffsets { group, .. } in wanted {
+            if may_be_restored {
+                self.share_settings.borrow_mut().remove(group);
+            }
             if may_be_restored || stored.binary_search(&Bytes::from(group.clone())).is_err() {
                 self.groups.borrow_mut().remove(&(group.clone(), topic.name.clone()));
             }
@@ -247,6 +268,19 @@ impl Importer<'_> {
     /// Has all offsets on the topic sent again.
     pub(crate) fn forget_groups(&self, name: &str) {
         self.groups.borrow_mut().retain(|(_, topic), _| &**topic != name);
+        self.share_settings.borrow_mut().clear();
+    }
+}
+
+/// Describes a refusal that lasts until the operator acts.
+fn obstacle(error: &client::Error, topic: &Topic, is_share: bool) -> Option<String> {
+    match error.reason()? {
+        Reason::GroupActive | Reason::WrongGroupKind => Some(format!("already consumes {topic} here")),
+        // Release 0.4 cannot decode the request.
+        Reason::UpgradePending | Reason::MalformedRequest if is_share => {
+            Some("is a share group, which needs a finalized upgrade to release 0.5 or later".to_owned())
+        }
+        _ => None,
     }
 }
 
@@ -262,6 +296,6 @@ fn valid_offsets(group: &str, committed: Vec<OffsetFetchResponsePartition>) -> R
     Ok(all)
 }
 
-fn active(group: &str, topic: &str) -> Error {
+pub(crate) fn active(group: &str, topic: &str) -> Error {
     Error::Active(format!("{group} still consumes topic {topic:?} in Kafka"))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use client::{Client, Reason};
 use futures_util::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep, sleep_until};
+use types::settings::Changes;
 
 use crate::checkpoint::{Checkpoint, INTERVAL};
 use crate::copy::WORKERS;
@@ -42,6 +43,8 @@ pub struct Importer<'a> {
     pub(crate) first_copied_at: Cell<Option<Moment>>,
     /// A hash of the offsets last copied, by group and topic.
     pub(crate) groups: RefCell<BTreeMap<(String, Rc<str>), u64>>,
+    /// The settings last copied, by share group.
+    pub(crate) share_settings: RefCell<BTreeMap<String, Rc<Changes>>>,
     pub(crate) acls: Cell<Option<AclReport>>,
     /// Shrinks while the target is overloaded. The target limits appends by their uncompressed size.
     pub(crate) fetch_bytes: Cell<i32>,
@@ -92,6 +95,7 @@ impl<'a> Importer<'a> {
             listed_at: Cell::new(None),
             first_copied_at: Cell::new(None),
             groups: RefCell::default(),
+            share_settings: RefCell::default(),
             acls: Cell::new(None),
             fetch_bytes: Cell::new(FETCH_BYTES_MAX),
             was_overloaded: Cell::new(false),

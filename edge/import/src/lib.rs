@@ -32,6 +32,7 @@ mod quarantine;
 mod sasl;
 mod security;
 mod settings;
+mod share_groups;
 mod source;
 mod topic;
 

@@ -33,6 +33,7 @@ const READ_UNCOMMITTED: i8 = 0;
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 const TOPIC_RESOURCE: i8 = 2;
+const GROUP_RESOURCE: i8 = 32;
 /// The versions of Metadata that report what the user may do on the cluster.
 const CLUSTER_OPERATIONS_VERSIONS: RangeInclusive<i16> = 8..=10;
 const DESCRIBE_OPERATION: i32 = 1 << 8;
@@ -402,14 +403,27 @@ impl Source {
     }
 
     pub(crate) async fn configs(&self, topic: &str) -> Result<Vec<DescribeConfigsResourceResult>> {
+        self.configs_of(TOPIC_RESOURCE, topic, format!("the configs of topic {topic:?}")).await
+    }
+
+    pub(crate) async fn group_configs(&self, group: &str) -> Result<Vec<DescribeConfigsResourceResult>> {
+        self.configs_of(GROUP_RESOURCE, group, format!("the configs of group {group:?}")).await
+    }
+
+    async fn configs_of(
+        &self,
+        resource_type: i8,
+        name: &str,
+        subject: String,
+    ) -> Result<Vec<DescribeConfigsResourceResult>> {
         let resource = DescribeConfigsResource::default()
-            .with_resource_type(TOPIC_RESOURCE)
-            .with_resource_name(kafka::string(topic))
+            .with_resource_type(resource_type)
+            .with_resource_name(kafka::string(name))
             .with_configuration_keys(None);
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
         let result = self.call(&self.any_broker()?, |_| request).await?.results.pop();
         let (code, configs) = result.map_or((-1, Vec::new()), |it| (it.error_code, it.configs));
-        check(code, &format_args!("the configs of topic {topic:?}")).map(|()| configs)
+        check(code, &subject).map(|()| configs)
     }
 }
 

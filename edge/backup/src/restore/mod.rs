@@ -3,6 +3,7 @@
 mod choose;
 mod plan;
 mod retention;
+mod share_groups;
 mod stage;
 mod tier;
 mod to_time;
@@ -107,6 +108,7 @@ pub async fn restore(
     prepared.warnings.extend(access::restore(cluster, &prepared.backup.manifest, options.dry_run).await?);
     if !options.dry_run {
         prepared.warnings.extend(settings::restore_groups(cluster, &prepared.additions.groups).await?);
+        share_groups::check_dead_letter_topics(cluster, &prepared.backup, &SortedMap::new()).await?;
         for plan in &prepared.plans {
             plan.publish(cluster, prepared.bytes_max).await?;
         }
@@ -211,6 +213,7 @@ async fn prepare<'a>(
     let stays_trashed = |topic: &Topic| !is_named && topic.export.topic().1.is_trashed();
     warnings.extend(skip_restored(cluster, &mut backup.topics, allows_others, stays_trashed, ids).await?);
     check_room(cluster, &backup).await?;
+    share_groups::check_version(cluster, &backup, is_named).await?;
 
     let mut inventory = None;
     let mut destination = None;
@@ -233,9 +236,8 @@ async fn prepare<'a>(
     let existing = access::policies(cluster).await?;
     let mut policies = access::decode_policies(&backup.manifest.policies)?;
     let mut additions = settings::plan(cluster, &backup.manifest.settings, is_named, &mut warnings).await?;
-    if !is_named {
-        additions.groups = backup.manifest.group_settings.clone();
-    }
+    additions.groups = share_groups::group_settings(&backup, is_named);
+    share_groups::check_dead_letter_topics(cluster, &backup, &additions.groups).await?;
     let mut plans = Vec::new();
     let mut largest = 0;
     for ((_, topic), scan) in backup.labeled().into_iter().zip(scans) {

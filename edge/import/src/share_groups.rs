@@ -1,0 +1,248 @@
+//! Reads the start offsets and the settings of share groups. A checkpoint stores the starts like committed offsets.
+//!
+//! Kafka's protocol does not show what a group has finished above its start, or how often a record was delivered. So
+//! the copy repeats those records, and counts their deliveries anew.
+
+use std::rc::Rc;
+
+use client::{ImportedOffset, Reason};
+use kafka::ErrorCode;
+use kafka::messages::DescribeShareGroupOffsetsRequest;
+use kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
+use kafka::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka::messages::describe_share_group_offsets_response::{
+    DescribeShareGroupOffsetsResponsePartition, DescribeShareGroupOffsetsResponseTopic,
+};
+use kafka::messages::list_groups_response::ListedGroup;
+use types::collections::SharedSort;
+use types::settings::{self, Changes, Scope};
+
+use crate::groups::{GroupOffsets, active};
+use crate::source::check;
+use crate::topic::Topic;
+use crate::{Error, Importer, Mode, Result, cannot};
+
+/// The config source of a group's own settings.
+const GROUP_CONFIG: i8 = 8;
+/// These decide when a record is given up, so the source's broker defaults are copied too, if they differ from ours.
+const INHERITED: [&str; 2] = [settings::SHARE_DELIVERY_LIMIT, settings::SHARE_LOCK_MS];
+
+/// A classic group can have any protocol type, so that counts only if the list has no group types.
+pub(crate) fn is_share_group(group: &ListedGroup) -> bool {
+    let kind = if group.group_type.is_empty() { &group.protocol_type } else { &group.group_type };
+    kind.eq_ignore_ascii_case("share")
+}
+
+impl Importer<'_> {
+    pub(crate) async fn read_share_group(
+        &self,
+        broker: &str,
+        group: &ListedGroup,
+    ) -> Result<Vec<GroupOffsets>> {
+        let name = group.group_id.as_str();
+        let subject = format!("share group {name:?}");
+        let mut all = match self.read_starts(broker, group, &subject).await {
+            // The source may be too old to describe them. That must not hold up the other groups.
+            Err(Error::Source(cause)) if self.options.mode != Mode::Finish => {
+                self.warn(format!("{subject} is not copied: {cause}"));
+                return Ok(Vec::new());
+            }
+            result => result?,
+        };
+        if all.is_empty() {
+            return Ok(all);
+        }
+        let warn = |cause: String| self.warn(format!("a setting of {subject} is not copied: {cause}"));
+        let changes = Rc::new(match self.source.group_configs(name).await {
+            Ok(configs) => changes_of(&configs, warn),
+            Err(Error::Source(cause)) => {
+                self.warn(format!("the settings of {subject} are not copied: {cause}"));
+                Changes::new()
+            }
+            Err(error) => return Err(error),
+        });
+        for read in &mut all {
+            read.share_settings = Some(Rc::clone(&changes));
+        }
+        Ok(all)
+    }
+
+    /// Leaves the settings empty.
+    async fn read_starts(
+        &self,
+        broker: &str,
+        group: &ListedGroup,
+        subject: &str,
+    ) -> Result<Vec<GroupOffsets>> {
+        let topics = self.describe_starts(broker, group, subject).await?;
+        if topics.is_empty() {
+            self.warn(format!("{subject} has no topic that this user may describe, and is not copied"));
+        }
+        // A topic is listed from its first assignment on.
+        let has_members = !matches!(group.group_state.as_str(), "Empty" | "Dead");
+        let mut all = Vec::new();
+        for described in topics {
+            let Some(topic) = self.unfinished_topic(&described.topic_name) else { continue };
+            if has_members && self.options.mode == Mode::Finish {
+                return Err(active(subject, &topic));
+            }
+            let offsets = valid_starts(subject, &described.partitions)?;
+            let name = group.group_id.as_str().to_owned();
+            all.push(GroupOffsets { group: name, topic, offsets, share_settings: Some(Rc::default()) });
+        }
+        Ok(all)
+    }
+
+    async fn describe_starts(
+        &self,
+        broker: &str,
+        group: &ListedGroup,
+        subject: &str,
+    ) -> Result<Vec<DescribeShareGroupOffsetsResponseTopic>> {
+        let asked = DescribeShareGroupOffsetsRequestGroup::default()
+            .with_group_id(group.group_id.clone())
+            .with_topics(None);
+        let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
+        let found = self.source.call(broker, |_| request).await?.groups.pop().unwrap_or_default();
+        if found.error_code != ErrorCode::GroupIdNotFound.code() {
+            check(found.error_code, &subject)?;
+        }
+        Ok(found.topics)
+    }
+
+    /// Sends the settings to the target, unless they are unchanged or this is a dry run.
+    pub(crate) async fn store_share_settings(
+        &self,
+        topic: &Topic,
+        group: &str,
+        changes: &Rc<Changes>,
+    ) -> Result<()> {
+        if changes.is_empty() || self.share_settings.borrow().get(group) == Some(changes) {
+            return Ok(());
+        }
+        if let Some(Some(target)) = changes.get(settings::DEAD_LETTER_TOPIC)
+            && !target.is_empty()
+        {
+            self.warn(format!(
+                "share group {group:?} writes its dead letters with the permissions of this import's user, and \
+                 needs topic {target:?} here"
+            ));
+        }
+        if self.options.mode == Mode::DryRun {
+            return Ok(());
+        }
+        let target = topic.at(&self.checkpoint_client);
+        let mut result = target.configure_group(group, Changes::clone(changes)).await;
+        // One value beyond this cluster's bounds must not cost the others.
+        if result.as_ref().is_err_and(|error| error.reason() == Some(Reason::InvalidSetting)) {
+            result = self.store_each_setting(topic, group, changes).await;
+        }
+        match result.map_err(cannot("copy the settings of share group", format!("{group:?}"))) {
+            Ok(()) => _ = self.share_settings.borrow_mut().insert(group.to_owned(), Rc::clone(changes)),
+            Err(error) if error.is_temporary() => return Err(error),
+            Err(error) => self.warn(error.to_string()),
+        }
+        Ok(())
+    }
+
+    async fn store_each_setting(
+        &self,
+        topic: &Topic,
+        group: &str,
+        changes: &Changes,
+    ) -> std::result::Result<(), client::Error> {
+        let target = topic.at(&self.checkpoint_client);
+        for (name, value) in changes {
+            match target.configure_group(group, Changes::from([(name.clone(), value.clone())])).await {
+                Err(error) if error.reason() == Some(Reason::InvalidSetting) => {
+                    self.warn(format!("this cluster refuses the {name} of share group {group:?}"));
+                }
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// One start for each partition. Where the source has none, the group gets every record.
+pub(crate) fn starts_of(topic: &Topic, offsets: &[ImportedOffset]) -> Vec<u64> {
+    let mut starts = vec![0; topic.partitions.len()];
+    for known in offsets {
+        if let Some(start) = starts.get_mut(known.partition as usize) {
+            *start = known.offset;
+        }
+    }
+    starts
+}
+
+fn valid_starts(
+    subject: &str,
+    partitions: &[DescribeShareGroupOffsetsResponsePartition],
+) -> Result<Vec<ImportedOffset>> {
+    let mut all = Vec::new();
+    for partition in partitions {
+        check(partition.error_code, &subject)?;
+        let Ok(offset) = u64::try_from(partition.start_offset) else { continue };
+        let partition = partition.partition_index.cast_unsigned();
+        all.push(ImportedOffset { partition, offset, metadata: String::new() });
+    }
+    all.shared_sort_by_key(|start| start.partition);
+    Ok(all)
+}
+
+/// What makes a share group's settings here equal to the source's `configs`. Those that the source lacks stay.
+fn changes_of(configs: &[DescribeConfigsResourceResult], mut warn: impl FnMut(String)) -> Changes {
+    let mut changes = Changes::new();
+    for config in configs {
+        let name = config.name.as_str();
+        let value = config.value.as_deref().unwrap_or_default().trim();
+        if !settings::needs_share_groups(name, value) {
+            continue;
+        }
+        let default = settings::definition(name).map(|definition| definition.default);
+        let is_set =
+            config.config_source == GROUP_CONFIG || INHERITED.contains(&name) && default != Some(value);
+        let wanted = is_set.then_some(value);
+        match settings::check(Scope::Group, name, wanted) {
+            Ok(()) => _ = changes.insert(name.to_owned(), wanted.map(str::to_owned)),
+            Err(error) if is_set => warn(error.to_string()),
+            Err(_) => {}
+        }
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEFAULT_CONFIG: i8 = 5;
+
+    fn config(name: &'static str, value: &'static str, source: i8) -> DescribeConfigsResourceResult {
+        DescribeConfigsResourceResult::default()
+            .with_name(name.into())
+            .with_value(Some(value.into()))
+            .with_config_source(source)
+    }
+
+    #[test]
+    fn own_and_unusual_values_are_set_and_the_other_share_settings_removed() {
+        let configs = [
+            config(settings::DEAD_LETTER_TOPIC, "dead", GROUP_CONFIG),
+            config(settings::SHARE_DELIVERY_LIMIT, "9", DEFAULT_CONFIG),
+            config(settings::SHARE_LOCK_MS, "30000", DEFAULT_CONFIG),
+            config(settings::SHARE_LOCKS, "1", GROUP_CONFIG),
+            config("share.unknown", "1", DEFAULT_CONFIG),
+            config(settings::CONSUMER_SESSION_MS, "50000", GROUP_CONFIG),
+        ];
+        let mut warnings = Vec::new();
+        let changes = changes_of(&configs, |text| warnings.push(text));
+        let expected = Changes::from([
+            (settings::DEAD_LETTER_TOPIC.to_owned(), Some("dead".to_owned())),
+            (settings::SHARE_DELIVERY_LIMIT.to_owned(), Some("9".to_owned())),
+            (settings::SHARE_LOCK_MS.to_owned(), None),
+        ]);
+        assert_eq!(changes, expected);
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+    }
+}
