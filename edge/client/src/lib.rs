@@ -68,9 +68,10 @@ pub use wire::response::{
     GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupState, Hello, ImportInfo, KafkaGroup,
     KafkaMember, LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged,
     NodeHealth, NodeState, Page, Preview, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo,
-    RangeLag, RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Resharding, RingPage, RingStep,
-    SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary, UpgradeBlocker,
-    UpgradeStatus, UserDetails, UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
+    RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth, ReplicaInfo, Resharding, RingPage,
+    RingStep, SegmentInfo, SegmentPage, ShareGroup, TopicInfo, TopicState, TopicSummaries, TopicSummary,
+    UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo,
+    VnodeMove,
 };
 pub use wire::transactions::{Transaction, TransactionList, Withheld, WithheldPartition};
 pub use wire::trash::{TrashPage, TrashedTopic};

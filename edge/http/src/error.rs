@@ -204,7 +204,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         }
         R::NoSuchTransaction => ("transaction", StatusCode::NOT_FOUND),
         R::NoSuchGroup | R::NoSuchMember => ("group", StatusCode::NOT_FOUND),
-        R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups => {
+        R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups | R::WrongGroupKind => {
             ("group", StatusCode::CONFLICT)
         }
         R::InvalidBatch | R::InvalidCursor | R::InvalidRecordId | R::KeyRequired | R::PositionBeyondEnd => {

@@ -250,6 +250,10 @@ impl views::Source for Remote {
         self.0.group_progress(topic, group).await.ok()
     }
 
+    async fn share_group(&mut self, topic: &str, group: &[u8]) -> Option<client::ShareGroup> {
+        self.0.describe_share_group(topic, group).await.ok().flatten()
+    }
+
     async fn segments(
         &mut self,
         topic: &str,

@@ -10,7 +10,9 @@ mod output;
 use std::net::IpAddr;
 
 use broker::api::kafka::groups::{self, GroupError, GroupOp, GroupReply};
-use broker::api::kafka::{Reply as KafkaReply, Request as KafkaRequest, admin, fetch, import, scram};
+use broker::api::kafka::{
+    Reply as KafkaReply, Request as KafkaRequest, admin, fetch, import, scram, share_offsets,
+};
 use broker::api::session::{parse_permissions, permission_names};
 use broker::{NewPassword, Reply, Request};
 use serde_json::Value;
@@ -232,6 +234,9 @@ impl Change {
             ),
             KafkaRequest::Import(request) => Self::from_import(request),
             KafkaRequest::Groups(groups::Request::Group(request)) => Self::from_group(request),
+            KafkaRequest::ShareOffsets(share_offsets::Request::OnRow(row, op)) => {
+                Self::from_share_row(row, op)
+            }
             KafkaRequest::Admin(admin::Request::DeleteTopic(topic, _)) => {
                 Some(Self::new(Kind::TopicDeleted, topic.as_str().as_bytes()))
             }
@@ -276,9 +281,12 @@ impl Change {
                 change(Kind::TopicCreated).with("partitions", starts.len())
             }
             Step::Trim { .. } => change(Kind::RecordsDeleted),
-            Step::SetOffsets { group, .. } => {
+            Step::SetOffsets { group, .. } | Step::SetShareStarts { group, .. } => {
                 change(Kind::GroupReset).with("group", to_bounded_string(group))
             }
+            Step::ConfigureGroup { group, settings } => Self::new(Kind::ClusterConfigured, b"")
+                .with("group", to_bounded_string(group))
+                .with("settings", describe_changes(settings)),
             Step::Finish => change(Kind::TopicAltered).with("importing", false),
             Step::Grow { total } => change(Kind::TopicAltered).with("partitions", *total),
             Step::Report { settings, .. } if !settings.0.is_empty() => {
@@ -304,6 +312,17 @@ impl Change {
             _ => return None,
         };
         Some(change.with("group", to_bounded_string(&request.group)))
+    }
+
+    fn from_share_row(row: &share_offsets::Row, op: &share_offsets::Op) -> Option<Self> {
+        let topic = row.topic.as_str().as_bytes();
+        let change = match op {
+            share_offsets::Op::Reset(starts) => Self::new(Kind::GroupReset, topic)
+                .with("starts", to_bounded_string(format!("{starts:?}").as_bytes())),
+            share_offsets::Op::Delete => Self::new(Kind::GroupDeleted, topic),
+            _ => return None,
+        };
+        Some(change.with("group", to_bounded_string(row.group.as_bytes())))
     }
 
     /// Reads, dry runs, commits and the creation of a group are not audited.
@@ -438,6 +457,12 @@ impl Change {
             Wire::Backup(Step::PasswordHashes) => Self::new(Kind::PasswordHashesExported, b""),
             Wire::Backup(Step::Export { topic }) => Self::new(Kind::TopicExported, topic),
             Wire::Backup(Step::Publish { topic, .. }) => Self::new(Kind::TopicRestored, topic),
+            Wire::Backup(Step::ConfigureGroup { group, settings, dead_letter_user }) => {
+                Self::new(Kind::ClusterConfigured, b"")
+                    .with("group", text(&Some(group.clone())))
+                    .with("settings", describe_changes(settings))
+                    .with("dead_letter_user", text(&Some(dead_letter_user.clone())))
+            }
             _ => return None,
         })
     }
@@ -561,6 +586,15 @@ fn failure_reason(reply: &Reply) -> Option<Reason> {
         Reply::Failed(reason) => Some(*reason),
         Reply::Ok(Payload::Tier(wire::tier::Response::Refused(_))) => Some(Reason::InvalidOperation),
         Reply::Kafka(reply) => {
+            if let KafkaReply::ShareOffsets(share_offsets::Reply::Failed(error)) = &**reply {
+                return Some(match error {
+                    share_offsets::Error::Unknown => Reason::Timeout,
+                    share_offsets::Error::NoTopic => Reason::NoSuchTopic,
+                    share_offsets::Error::NoRow | share_offsets::Error::WrongKind => Reason::NoSuchGroup,
+                    share_offsets::Error::InvalidOffset => Reason::InvalidOperation,
+                    _ => Reason::Unavailable,
+                });
+            }
             let KafkaReply::Groups(GroupReply::Failed(error)) = &**reply else { return None };
             Some(match error {
                 GroupError::Denied => Reason::PermissionDenied,

@@ -10,6 +10,7 @@ mod kafka_transactions;
 mod maintenance;
 pub(crate) mod names;
 mod repair;
+mod share_groups;
 #[cfg(test)]
 mod tests;
 mod tier;
@@ -283,6 +284,7 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             topic = names.topic(*range), range = range.seq.0, producer = producer.0, %offset,
             "the outcome of a kafka transaction is lost; readers skip its records, which may have been committed"
         ),
+        LogEvent::ShareGroup { topic, group, event } => share_groups::log(topic, group, event),
         LogEvent::KafkaTransaction { id, change } => kafka_transactions::log(id, change),
         LogEvent::Health(HealthLogEvent::Withdrew { reason }) => {
             tracing::error!(reason, "withdrawing from the cluster")
@@ -504,6 +506,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::MetadataStopped { .. } => "metadata_stopped",
         LogEvent::KafkaGroup { change, .. } => kafka_groups::kind(change),
         LogEvent::TransactionLost { .. } => "kafka_transaction_lost",
+        LogEvent::ShareGroup { event, .. } => share_groups::kind(event),
         LogEvent::KafkaTransaction { change, .. } => kafka_transactions::kind(change),
         LogEvent::ReshardStalled { .. } => "reshard_stalled",
         LogEvent::Health(_) => "node_health",

@@ -4,6 +4,7 @@
 //! verdict: the node is ready again as soon as the cause is gone. Feature flags play no part, and vnodes
 //! only if none is usable or a new node is catching up.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -81,6 +82,7 @@ struct StorageReport {
 pub struct Readiness {
     published: Arc<Mutex<Published>>,
     other_brokers: Arc<Mutex<Vec<Bytes>>>,
+    has_share_groups: Arc<AtomicBool>,
     /// What a new node is waiting for.
     catching_up: Arc<Mutex<Option<String>>>,
     volumes: Arc<[VolumeHealth]>,
@@ -197,6 +199,15 @@ impl Readiness {
 
     pub(crate) fn publish_other_brokers(&self, addresses: Vec<Bytes>) {
         *self.other_brokers.lock().unwrap_or_else(PoisonError::into_inner) = addresses;
+    }
+
+    /// Whether the upgrade that brings share groups is finalized.
+    pub(crate) fn has_share_groups(&self) -> bool {
+        self.has_share_groups.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn publish_share_groups(&self, is_finalized: bool) {
+        self.has_share_groups.store(is_finalized, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, Published> {

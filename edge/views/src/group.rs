@@ -11,6 +11,7 @@ use wire::request::Subject;
 use wire::response::{self, GroupInfo, GroupLag, GroupProgress, GroupRow, MemberInfo};
 
 use crate::explain::facts;
+use crate::share_group::ShareGroup;
 use crate::{Source, lossy, wire_name};
 
 /// Marks an id that holds a group's name in base64url.
@@ -97,6 +98,9 @@ pub struct Group {
     /// Absent unless Kafka clients use the group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kafka: Option<KafkaGroup>,
+    /// Absent unless this is a share group whose locks could be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<ShareGroup>,
 }
 
 /// A consumer group's state in the Kafka protocol.
@@ -105,7 +109,7 @@ pub struct KafkaGroup {
     /// As in Kafka. `Unknown` if the coordinator did not answer, in which case members may be missing.
     #[schema(example = "Stable")]
     pub state: String,
-    /// `classic` or `consumer`; empty if the state is unknown.
+    /// `classic`, `consumer` or `share`; empty if the state is unknown.
     pub protocol: String,
     /// Empty if none has been chosen.
     #[schema(example = "range")]
@@ -221,6 +225,9 @@ impl Group {
                 }),
             }
         };
+        let share = source.share_group(topic, group).await;
+        // Any number of its members can read one partition.
+        let is_share = share.is_some() || kafka.as_ref().is_some_and(|it| it.protocol == "share");
         let assigned: usize = info.members.iter().map(|member| member.ranges as usize).sum();
         let range = |range: &response::RangeLag| RangeLag {
             range: range.range,
@@ -245,13 +252,18 @@ impl Group {
             progress: Progress::new(source.group_progress(topic, group).await.as_ref(), Some(lag)),
             members: info.members.iter().enumerate().map(member).collect(),
             // A new coordinator has assigned nothing yet.
-            idle_members: if assigned == 0 { 0 } else { info.members.len().saturating_sub(assigned) },
+            idle_members: if assigned == 0 || is_share {
+                0
+            } else {
+                info.members.len().saturating_sub(assigned)
+            },
             ranges: lag.ranges.iter().map(range).collect(),
             kafka: kafka.map(|it| KafkaGroup {
                 state: it.state,
                 protocol: it.protocol,
                 assignor: it.assignor,
             }),
+            share: share.map(ShareGroup::from),
         }
     }
 }

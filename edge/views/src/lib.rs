@@ -55,6 +55,7 @@ pub mod ring;
 pub mod risks;
 pub mod segment;
 pub mod setting;
+pub mod share_group;
 mod source;
 pub mod tier;
 pub mod topic;

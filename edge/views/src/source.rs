@@ -2,7 +2,9 @@
 
 use wire::clients::{List, Query};
 use wire::request::{Depth, Subject};
-use wire::response::{ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage};
+use wire::response::{
+    ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage, ShareGroup,
+};
 
 /// A way to query a broker: the CLI's connection, or the caller of an HTTP request.
 pub trait Source: Send {
@@ -31,6 +33,9 @@ pub trait Source: Send {
         topic: &str,
         group: &[u8],
     ) -> impl Future<Output = Option<GroupProgress>> + Send;
+
+    /// `None` if it is no share group, or if its locks could not be read.
+    fn share_group(&mut self, topic: &str, group: &[u8]) -> impl Future<Output = Option<ShareGroup>> + Send;
 
     /// At most `max` segments, starting at the range and segment number `from`.
     fn segments(

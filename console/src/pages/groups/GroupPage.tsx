@@ -24,12 +24,14 @@ import { DeleteGroup, EvictMember, ResetGroup, type GroupPath } from "./dialogs"
 import { LagCharts } from "./LagCharts";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
 import { NextRecords } from "./NextRecords";
+import { ShareStats } from "./ShareStats";
 import { TopicTable } from "./tables";
 import { growthAdvice, unitOf } from "./units";
 
 type Group = Schema<"Group">;
 
 const RANGES_LISTED_MAX = 20;
+const SHARE_RESET_HINT = "Use kafka-share-groups.sh --reset-offsets for a share group.";
 
 function useGroup(path: GroupPath) {
   return useQuery({
@@ -103,6 +105,11 @@ function describeKafka({ state, protocol, assignor }: Schema<"KafkaGroup">): str
     .join(" · ");
 }
 
+function describeKind({ share, kafka }: Group): string | undefined {
+  if (share && kafka?.state !== "Unknown") return "Share group";
+  return kafka ? describeKafka(kafka) : undefined;
+}
+
 function partitionColumns(topic: string): ColumnDef<Schema<"RangeLag">>[] {
   return [
     {
@@ -137,10 +144,14 @@ function LagTable({ group }: { group: Group }) {
       <Link to={`${topicPath(topic)}?range=${row.original.range}`}>Range {row.original.range}</Link>
     ),
   };
+  const ownerColumn: ColumnDef<Schema<"RangeLag">> = {
+    header: "Member",
+    cell: ({ row }) => owners.get(row.original.range) ?? "–",
+  };
   const columns: ColumnDef<Schema<"RangeLag">>[] = [
     ...(unit === "partition" ? partitionColumns(topic) : [rangeColumn]),
     ...lagColumns<Schema<"RangeLag">>(),
-    { header: "Member", cell: ({ row }) => owners.get(row.original.range) ?? "–" },
+    ...(group.share ? [] : [ownerColumn]),
   ];
   return (
     <Panel title={title} flush>
@@ -182,10 +193,11 @@ export function GroupPage() {
       ? group.members.some(({ kafka }) => kafka) && "Stop the group’s Kafka consumers first."
       : "The group has not loaded.",
   } as const;
+  const resetReason = group?.share ? SHARE_RESET_HINT : button.disabledReason;
   const Dialog = dialog && { reset: ResetGroup, delete: DeleteGroup }[dialog];
   const actions = (
     <>
-      <ActionButton {...button} onClick={() => setDialog("reset")}>
+      <ActionButton {...button} disabledReason={resetReason} onClick={() => setDialog("reset")}>
         Reset position
       </ActionButton>
       <ActionButton {...button} onClick={() => setDialog("delete")}>
@@ -201,7 +213,7 @@ export function GroupPage() {
         ...(several ? [] : [{ label: topic, to: topicPath(topic, "groups") }]),
       ]}
       badge={group?.kafka && <KafkaState {...group.kafka} />}
-      description={group?.kafka && describeKafka(group.kafka)}
+      description={group && describeKind(group)}
       actions={!several && actions}
     >
       {whole && several && (
@@ -225,6 +237,7 @@ export function GroupPage() {
           <Stat label="Time until data loss" {...headroom(group)} hint="when retention overtakes the group" />
         </Stats>
       )}
+      {group?.share && <ShareStats share={group.share} />}
       {group && !group.kafka && group.idle_members > 0 && (
         <Notice
           tone="warn"
@@ -249,7 +262,9 @@ export function GroupPage() {
         {(data) => <Verdict explanation={data} />}
       </Panel>
       {group && <LagTable group={group} />}
-      <NextRecords key={topic} path={path} unit={unitOf(group)} disabledReason={button.disabledReason} />
+      {!query.isPending && !group?.share && (
+        <NextRecords key={topic} path={path} unit={unitOf(group)} disabledReason={button.disabledReason} />
+      )}
       {group && <LagCharts path={path} />}
       <Panel
         title="Members"

@@ -10,6 +10,7 @@ use client::{
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 use views::group::{ConsumerGroup, Group, GroupDeleted, GroupSummary, Member, MemberEvicted, name_of};
+use views::share_group::ShareGroup;
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
@@ -321,6 +322,7 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
     ];
     fields
         .into_iter()
+        .chain(group.share.iter().flat_map(share_fields))
         .filter_map(|(name, value)| Some(vec![name.to_owned(), value?]))
         .for_each(|row| table.row(row));
     table.print("")?;
@@ -342,6 +344,23 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
         ]);
     }
     Ok(table.print("(no unread records)")?)
+}
+
+fn share_fields(share: &ShareGroup) -> [(&'static str, Option<String>); 8] {
+    let oldest_lock = share.oldest_lock.as_ref().map(|lock| {
+        let held = units::duration_cell(lock.held_ms);
+        format!("partition {}, offset {}, held by {} for {held}", lock.partition, lock.offset, lock.member)
+    });
+    [
+        ("type", Some("share".to_owned())),
+        ("locked_records", Some(share.locked_records.to_string())),
+        ("redeliveries", Some(share.redeliveries.to_string())),
+        ("backing_off_records", Some(share.backing_off_records.to_string())),
+        ("dead_records", Some(share.dead_records.to_string())),
+        ("at_lock_limit", share.at_lock_limit.then(|| "true".to_owned())),
+        ("oldest_lock", oldest_lock),
+        ("dead_letter_failure", share.dead_letter_failure.clone()),
+    ]
 }
 
 fn print_partitions(partitions: &[views::group::RangeLag]) -> std::io::Result<()> {
@@ -464,6 +483,12 @@ async fn evict(Evict { target, member }: Evict) -> anyhow::Result<()> {
 
 async fn split(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::Result<()> {
     let mut client = connect.open(connect::ADMIN).await?;
+    // A broker of release 0.4 does not know this request.
+    if let Ok(Some(_)) = client.describe_share_group(&topic, &name_of(&group)).await {
+        let next_step = "To split the topic anyway, see `malachi range split`.";
+        let code = Code { next_step, ..Reason::WrongGroupKind.into() };
+        return Err(failure::error(code, "Every member of a share group already reads every range."));
+    }
     let members = u32::try_from(client.describe_group(&topic, &name_of(&group)).await?.members.len())?;
     let progress = super::topic::split_progress(Some(members));
     let ranges = topic_setup::split(&mut client, &topic, members, progress).await?;

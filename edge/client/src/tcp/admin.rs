@@ -7,7 +7,8 @@ use types::TopicId;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, KafkaGroup, NextRecord, NextRecords,
-    RangeInfo, TopicInfo, TopicSummaries, TopicSummary, UserDetails, UserDetailsPage, UserPage, UserV2,
+    RangeInfo, ShareGroup, TopicInfo, TopicSummaries, TopicSummary, UserDetails, UserDetailsPage, UserPage,
+    UserV2,
 };
 use wire::trash::TrashPage;
 use wire::{Payload, Reason, Request, Str};
@@ -278,6 +279,15 @@ impl Client {
     pub async fn describe_kafka_group(&self, topic: &str, group: &[u8]) -> Result<Option<KafkaGroup>, Error> {
         match self.call(Request::DescribeKafkaGroup { topic: text(topic), group: string(group) }).await? {
             Payload::KafkaGroup(group) => Ok(group.map(|group| *group)),
+            _ => Err(unexpected_payload()),
+        }
+    }
+
+    /// Returns a share group's locks, redeliveries and dead records on `topic`, or `None` if it is no share group.
+    /// A broker before release 0.5 refuses this with `unknown_api_key`.
+    pub async fn describe_share_group(&self, topic: &str, group: &[u8]) -> Result<Option<ShareGroup>, Error> {
+        match self.call(Request::DescribeShareGroup { topic: text(topic), group: string(group) }).await? {
+            Payload::ShareGroup(group) => Ok(group.map(|group| *group)),
             _ => Err(unexpected_payload()),
         }
     }

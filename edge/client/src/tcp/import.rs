@@ -123,6 +123,19 @@ impl TopicImport {
         self.step(Step::SetOffsets { group: group.to_owned().into(), offsets }).await.map(drop)
     }
 
+    /// Sets a share group's start offset in each partition, and drops what it has finished above them. Fails with
+    /// `group_active` if it has members on the topic.
+    pub async fn set_share_starts(&self, group: &str, starts: &[u64]) -> Result<(), Error> {
+        let starts = starts.iter().copied().map(Offset).collect();
+        self.step(Step::SetShareStarts { group: group.to_owned().into(), starts }).await.map(drop)
+    }
+
+    /// Changes all of the named settings of a group or none, while the topic is being imported.
+    pub async fn configure_group(&self, group: &str, settings: Changes) -> Result<(), Error> {
+        let step = Step::ConfigureGroup { group: group.to_owned().into(), settings: settings.into() };
+        self.step(step).await.map(drop)
+    }
+
     /// Adds empty partitions, unless the topic has `total` already.
     pub async fn grow(&self, total: u32) -> Result<(), Error> {
         self.step(Step::Grow { total }).await.map(drop)

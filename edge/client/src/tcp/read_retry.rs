@@ -63,6 +63,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::DescribeLayout
             | ApiKey::DescribeRing
             | ApiKey::DescribeSetup
+            | ApiKey::DescribeShareGroup
             | ApiKey::DescribeTopic
             | ApiKey::DescribeUsers
             | ApiKey::Explain

@@ -5,7 +5,9 @@ use views::cluster::NodeNames;
 use views::{Source, wire_name};
 use wire::Request;
 use wire::request::{Depth, Subject};
-use wire::response::{ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage};
+use wire::response::{
+    ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage, ShareGroup,
+};
 
 use super::{ApiError, Caller};
 
@@ -68,6 +70,11 @@ impl Source for Caller {
     async fn group_progress(&mut self, topic: &str, group: &[u8]) -> Option<GroupProgress> {
         let request = Request::GroupProgress { topic: wire_name(topic), group: wire_name(group) };
         ask!(self, request, GroupProgress).ok().map(|progress| *progress)
+    }
+
+    async fn share_group(&mut self, topic: &str, group: &[u8]) -> Option<ShareGroup> {
+        let request = Request::DescribeShareGroup { topic: wire_name(topic), group: wire_name(group) };
+        ask!(self, request, ShareGroup).ok().flatten().map(|group| *group)
     }
 
     async fn segments(

@@ -84,6 +84,7 @@ impl Reporter {
             self.report_at = now + REPORT_INTERVAL;
         }
         self.readiness.publish_other_brokers(node.other_brokers());
+        self.readiness.publish_share_groups(node.has_share_groups());
         self.readiness.publish_storage(node);
         self.leadership.tick(node, now);
         self.check_join(node, router, now);

@@ -27,7 +27,9 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
     all.push((throttled, |s| s.gauges.reads.throttled));
     all.extend(TIER_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
     all.extend(FETCH_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
-    let labelled: [(_, _, &[_]); 6] = [
+    all.extend(SHARE_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
+    let labelled: [(_, _, &[_]); 7] = [
+        (SHARE_ACKNOWLEDGED, "type", &ACKNOWLEDGEMENT_TYPES),
         (TABLE_REFUSALS, "table", &REFUSING_TABLES),
         (("malachi_tier_requests_total", "Requests to the object store"), "operation", &TIER_REQUESTS),
         (REBALANCES, "cause", &REBALANCE_CAUSES),
@@ -67,6 +69,27 @@ const FETCH_COUNTERS: &[Series] = &[
     ("malachi_kafka_fetch_sessions_evicted_total", "Fetch sessions that were abandoned or had to make room", |s| s.gauges.fetch_sessions.evicted),
     ("malachi_kafka_fetch_sessions_declined_total", "Fetches that asked for a session and were served without one, for lack of room", |s| s.gauges.fetch_sessions.declined),
     ("malachi_kafka_fetch_partitions_total", "Partitions that Kafka fetches have examined. Those passed over as unchanged do not count", |s| s.gauges.fetched_partitions),
+];
+
+#[rustfmt::skip]
+const SHARE_COUNTERS: &[Series] = &[
+    ("malachi_share_acquired_records_total", "Offsets that this node has locked for the fetches of share groups, including redeliveries", |s| s.gauges.share_groups.acquired),
+    ("malachi_share_dead_letters_total", "Dead letters that this node has written. One that is repeated after a failure counts again", |s| s.gauges.share_groups.dead_lettered),
+    ("malachi_share_discarded_records_total", "Records that were rejected or out of deliveries, in share groups without a dead-letter topic", |s| s.gauges.share_groups.discarded),
+    ("malachi_share_redelivered_records_total", "Offsets that this node has locked for a second or later delivery", |s| s.gauges.share_groups.redelivered),
+    ("malachi_share_timed_out_records_total", "Record locks that ended because they timed out, or because the node of their holder went down", |s| s.gauges.share_groups.timed_out),
+];
+
+const SHARE_ACKNOWLEDGED: (&str, &str) = (
+    "malachi_share_acknowledged_records_total",
+    "Records that the members of share groups have acknowledged, by type, in the vnodes this node leads",
+);
+
+const ACKNOWLEDGEMENT_TYPES: [(&str, CoreAccessor); 4] = [
+    ("accept", |s| s.gauges.share_groups.accepted),
+    ("release", |s| s.gauges.share_groups.released),
+    ("reject", |s| s.gauges.share_groups.rejected),
+    ("renew", |s| s.gauges.share_groups.renewed),
 ];
 
 #[rustfmt::skip]
@@ -131,6 +154,7 @@ const CORE: &[Series] = &[
     ("malachi_kafka_transactions_aborted_total", "Aborts that this node has finished as the coordinator", |s| s.gauges.kafka_transactions.aborted),
     ("malachi_kafka_group_members", "Members of the Kafka groups that this node coordinates", |s| count(s.gauges.kafka_groups.members)),
     ("malachi_kafka_group_memory_bytes", "Estimated memory of the Kafka groups that this node coordinates", |s| count(s.gauges.kafka_groups.bytes)),
+    ("malachi_share_locked_records", "Offsets that the members of share groups hold, in the vnodes this node leads", |s| s.gauges.share_groups.locked),
     ("malachi_producers", "Idempotent producers tracked for deduplication, counted once per range", |s| count(s.gauges.producers.0)),
     ("malachi_kafka_producers", "Kafka producers that count against this node's limit, once per partition", |s| count(s.gauges.kafka_producers)),
     ("malachi_kafka_producers_forgotten_early_total", "Kafka producers that were forgotten after 15 idle minutes, because the table was three quarters full", |s| s.gauges.dedup.forgotten_early),
@@ -235,7 +259,8 @@ const REFUSING_TABLES: [(&str, CoreAccessor); Table::ALL.len()] = by_table!(
     KafkaProducers,
     TransactionalIds,
     OpenTransactions,
-    AbortedTransactions
+    AbortedTransactions,
+    RecordLocks
 );
 
 const REBALANCES: (&str, &str) = (

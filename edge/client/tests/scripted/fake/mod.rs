@@ -347,6 +347,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::RewindStream { .. }
         | Request::EvictMember { .. }
         | Request::GroupProgress { .. }
+        | Request::DescribeShareGroup { .. }
         | Request::ListTransactions { .. }
         | Request::AbortTransaction { .. }
         | Request::DescribeWithheld { .. }

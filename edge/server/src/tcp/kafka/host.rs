@@ -48,6 +48,10 @@ impl Host for KafkaHost<'_> {
         self.budget.quotas.charge_produce(bytes)
     }
 
+    fn has_share_groups(&self) -> bool {
+        self.shared.readiness.has_share_groups()
+    }
+
     fn set_client_id(&mut self, id: &Arc<str>) {
         self.budget.quotas.set_client_id(id);
         self.budget.activity.set_client_id(id);
