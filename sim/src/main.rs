@@ -101,7 +101,7 @@ fn main() -> ExitCode {
 fn share(world: World) -> u32 {
     match world.0 {
         "records" | "groups" | "pipelines" | "growth" | "reads" | "kafka" | "transactions" | "namesakes"
-        | "backups" | "operator" | "tiering" => 25,
+        | "backups" | "operator" | "queues" | "tiering" => 25,
         "cluster" | "loss" | "histories" | "broker" | "fault-sweep" | "compaction" => 12,
         name if WORLDS.iter().any(|world| world.0 == name) => 5,
         _ => 1,

@@ -31,6 +31,7 @@ pub const WORLDS: &[World] = &[
     World("transactions", records::kafka::transactions::run),
     World("namesakes", records::kafka::namesakes::run),
     World("operator", records::kafka::operator::run),
+    World("queues", records::kafka::operator::queues::world::run),
     World("tiering", records::tiering::run),
     World("backups", records::tiering::run_transactions),
     World("fault-sweep", records::fault_sweep::run),

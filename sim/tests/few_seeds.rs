@@ -19,6 +19,7 @@ const TOO_SLOW: &[&str] = &[
     "transactions",
     "namesakes",
     "operator",
+    "queues",
     "tiering",
     "backups",
 ];

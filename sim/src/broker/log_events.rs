@@ -150,6 +150,7 @@ impl World {
             | LogEvent::Health(_)
             | LogEvent::KafkaGroup { .. }
             | LogEvent::KafkaTransaction { .. }
+            | LogEvent::ShareGroup { .. }
             | LogEvent::TransactionLost { .. }
             | LogEvent::MemberInTrouble { .. }
             | LogEvent::TopicFixed { .. }

@@ -180,6 +180,18 @@ summary! {
     /// Lasting outages of a minority, and the partitions that took no writes in them.
     outages,
     stuck_partitions,
+    /// Records delivered to share groups, those with a count above 1, and those whose lock cannot have ended yet.
+    share_deliveries,
+    share_redeliveries,
+    share_locks_certain,
+    /// Records whose acknowledgement was confirmed, or refused.
+    share_acks_confirmed,
+    share_acks_refused,
+    /// Resets and deletions of a share group on a topic.
+    share_resets,
+    /// Dead letters found on the disks, and runs in which `explain` had to say why some were not written.
+    dead_letters,
+    dead_letters_explained,
     /// Replicas damaged by fault injection.
     damaged,
     /// Nodes with permanent `EIO` on a volume.

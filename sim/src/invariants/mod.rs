@@ -7,6 +7,7 @@ pub(crate) mod deletion;
 pub(crate) mod delivery;
 pub(crate) mod kafka;
 pub(crate) mod one_cluster;
+pub(crate) mod queues;
 pub(crate) mod recovery;
 pub(crate) mod repair;
 pub(crate) mod resources;

@@ -135,6 +135,15 @@ fn operator() {
     exceeds(&total, &[("commands", 500), ("records_acknowledged", 2000), ("transactions_committed", 40)]);
     exceeds(&total, &[("drains_in_outages", 0), ("copies_removed", 50), ("min_insync_audits", 10)]);
     exceeds(&total, &[("late_retries", 50), ("records_dropped", 300), ("full_reads", 12), ("outages", 0)]);
+    exceeds(&total, &[("share_deliveries", 1000), ("dead_letters", 0)]);
+}
+
+#[test]
+fn queues() {
+    let total = run("queues", 0..8);
+    exceeds(&total, &[("share_deliveries", 3000), ("share_redeliveries", 200), ("share_locks_certain", 100)]);
+    exceeds(&total, &[("share_acks_confirmed", 2000), ("share_acks_refused", 20), ("share_resets", 0)]);
+    exceeds(&total, &[("dead_letters", 20), ("dead_letters_explained", 0), ("ring_changes", 0)]);
 }
 
 #[test]

@@ -43,6 +43,9 @@ pub(super) enum Client {
     Namesake(usize),
     /// Any client of the `operator` world.
     Careless(usize),
+    /// The share session of a worker, and its heartbeats.
+    Worker(usize),
+    ShareMember(usize),
     Producer(usize),
     Consumer(usize),
     Transactional(usize),
@@ -130,12 +133,16 @@ impl World {
         self.records.kafka.sockets.values().any(|socket| socket.client.is_none())
     }
 
+    /// The connection that the client's next request to this node would use, if it has one.
+    pub(super) fn socket_id(&self, client: Client, to: NodeId) -> Option<ConnectionId> {
+        let mut sockets = self.records.kafka.sockets.iter();
+        sockets.find(|(_, it)| it.client == Some(client) && it.process.0 == to).map(|(id, _)| *id)
+    }
+
     fn connect_kafka(&mut self, client: Client, to: NodeId) -> Option<ConnectionId> {
         let id = ConnectionId(FIRST_ID + self.next_number());
-        let sockets = &self.records.kafka.sockets;
-        if let Some((id, _)) = sockets.iter().find(|(_, it)| it.client == Some(client) && it.process.0 == to)
-        {
-            return Some(*id);
+        if let Some(id) = self.socket_id(client, to) {
+            return Some(id);
         }
         let node = self.nodes.get(&to).filter(|_| self.is_kafka_port_open(to))?;
         let socket = Socket {
@@ -173,6 +180,7 @@ impl World {
         self.clock.log(|| format!("Kafka {client:?} loses its connection"));
         match client {
             Client::Compaction(_) | Client::Namesake(_) | Client::Careless(_) | Client::SessionCloser => {}
+            Client::Worker(_) | Client::ShareMember(_) => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),
             Client::Transactional(_) | Client::Echo(_) | Client::Committed(_) | Client::Monitor(_) => {}

@@ -79,7 +79,7 @@ pub(super) fn text(text: &str) -> Str {
     Some(bytes(text))
 }
 
-fn role(key: ApiKey) -> Role {
+pub(super) fn role(key: ApiKey) -> Role {
     use ApiKey as Key;
     match key {
         Key::CreateTopic => procedure(2, |world, to| world.create_careless_topic(to, Shape::Plain)),
@@ -244,6 +244,9 @@ fn role(key: ApiKey) -> Role {
         Key::DescribeGroup => harmless(|_, to| Wire::DescribeGroup { topic: to.name(), group: text(GROUP) }),
         Key::DescribeKafkaGroup => {
             harmless(|_, to| Wire::DescribeKafkaGroup { topic: to.name(), group: text(GROUP) })
+        }
+        Key::DescribeShareGroup => {
+            harmless(|_, to| Wire::DescribeShareGroup { topic: to.name(), group: text(GROUP) })
         }
         Key::GroupLag => {
             harmless(|_, to| Wire::GroupLag { topic: to.name(), group: text(GROUP), from_range: 0, max: 0 })

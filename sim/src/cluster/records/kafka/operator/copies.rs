@@ -11,6 +11,7 @@ use metadata::cluster::{Cluster, RingChange};
 use metadata::vnode::Segment;
 use storage::segment::layout;
 use types::collections::{SortedMap, SortedSet};
+use types::record::Record;
 use types::{NodeId, Offset, RangeId, SegmentId, VnodeId};
 
 use super::model::{Place, Stored};
@@ -138,19 +139,31 @@ impl World {
         replicas: &[NodeId],
         last: Offset,
     ) -> Checked {
+        for (offset, record) in self.sealed_records(segment, replicas, last)? {
+            let model = &mut self.careless().model;
+            let number = model.identify(topic, &record)?;
+            model.locate(number, Place { range: segment.range.seq, offset })?;
+        }
+        Ok(())
+    }
+
+    /// The records through `last`, from the first of the replicas that has them all.
+    pub(super) fn sealed_records(
+        &self,
+        segment: SegmentId,
+        replicas: &[NodeId],
+        last: Offset,
+    ) -> Result<Vec<(Offset, Record)>, Violation> {
         let image =
             replicas.iter().find_map(|id| self.copy_on(*id, segment, last).transpose()).transpose()?;
-        let model = &mut self.careless().model;
+        let mut all = Vec::new();
         for batch in
             image.iter().flat_map(|image| &image.batches).filter(|batch| batch.header.base_offset <= last)
         {
             let records = broker::payload::records_of(batch);
-            for (offset, record) in records.map_err(|error| Violation::new("CODEC", error.to_string()))? {
-                let number = model.identify(topic, &record)?;
-                model.locate(number, Place { range: segment.range.seq, offset })?;
-            }
+            all.extend(records.map_err(|error| Violation::new("CODEC", error.to_string()))?);
         }
-        Ok(())
+        Ok(all)
     }
 
     pub(super) fn check_copies(&mut self) -> Checked {

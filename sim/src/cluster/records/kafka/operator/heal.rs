@@ -40,9 +40,11 @@ impl World {
         self.add_missing_nodes()?;
         self.finish_retries()?;
         self.finish_reassignments()?;
+        self.drain_queues()?;
         for topic in state(self).model.topics_where(|row| !row.life.is_deleted()) {
             self.audit_contents(topic)?;
         }
+        self.check_queues()?;
         self.run_outage()
     }
 
@@ -130,6 +132,7 @@ impl World {
             else {
                 self.summary.records_dropped += model.check_contents(topic, &natively, self.clock.now)?;
                 self.summary.full_reads += 1;
+                self.careless().model.topics[topic].contents = natively;
                 return Ok(());
             };
             ensure(self.clock.now < deadline, "READS", || {

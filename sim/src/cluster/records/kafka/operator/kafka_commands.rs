@@ -67,6 +67,25 @@ pub(super) fn role(key: ApiKey) -> Role {
             let request = messages::ConsumerGroupDescribeRequest::default().with_group_ids(vec![group_id(0)]);
             world.administer_group(to, request)
         }),
+        // These name no share group. `queues` has the commands for those that have workers.
+        ApiKey::ShareGroupDescribe => harmless(|world, to| {
+            let request = messages::ShareGroupDescribeRequest::default().with_group_ids(vec![group_id(0)]);
+            world.administer_group(to, request)
+        }),
+        ApiKey::DescribeShareGroupOffsets => harmless(|world, to| {
+            use messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as Asked;
+            let asked = Asked::default().with_group_id(group_id(0)).with_topics(None);
+            world.administer_group(
+                to,
+                messages::DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]),
+            )
+        }),
+        ApiKey::DeleteShareGroupOffsets => harmless(|world, to| {
+            let request = messages::DeleteShareGroupOffsetsRequest::default().with_group_id(group_id(0));
+            world.administer_group(to, request)
+        }),
+        // With a group's name, this could make a share group of it.
+        ApiKey::AlterShareGroupOffsets => plain::<messages::AlterShareGroupOffsetsRequest>(),
         ApiKey::DescribeTransactions => harmless(|world, to| {
             let ids = vec![transactional_id(FIRST_TRANSACTIONAL)];
             world.administer_kafka(
@@ -106,6 +125,9 @@ pub(super) fn role(key: ApiKey) -> Role {
         | ApiKey::Heartbeat
         | ApiKey::LeaveGroup
         | ApiKey::ConsumerGroupHeartbeat
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge
         | ApiKey::InitProducerId
         | ApiKey::AddPartitionsToTxn
         | ApiKey::AddOffsetsToTxn
@@ -135,7 +157,16 @@ impl World {
         to: Target,
         request: R,
     ) -> Checked {
-        self.with_coordinator((Client::Careless(to.client), to.node), GROUP, 0, move |world, node| {
+        self.administer_numbered_group(to, 0, request)
+    }
+
+    pub(super) fn administer_numbered_group<R: client::Request<Response: Debug> + Debug + 'static>(
+        &mut self,
+        to: Target,
+        group: usize,
+        request: R,
+    ) -> Checked {
+        self.with_coordinator((Client::Careless(to.client), to.node), GROUP, group, move |world, node| {
             world.administer_kafka(Target { node, ..to }, request)
         })
     }

@@ -7,6 +7,7 @@
 //! - [`sizes`]: a size limit takes no more than it must.
 //! - [`assignments`]: reassignments and elections finish.
 //! - [`outage`]: a healthy range keeps serving beside one that is stuck.
+//! - [`queues`]: in odd seeds, share groups finish no record without a reason.
 //!
 //! Each seed draws its own subset of the [`commands`], [`kafka_commands`] and [`settings`], and its own table sizes.
 //! With all of them at once, every record would have a reason to be gone. Names are never reused, which is the
@@ -20,6 +21,7 @@ mod heal;
 mod kafka_commands;
 mod model;
 mod outage;
+pub mod queues;
 mod readers;
 pub mod scenarios;
 mod settings;
@@ -41,6 +43,7 @@ use types::{NodeId, Offset, RangeId, VnodeId};
 use self::commands::Command;
 use self::copies::Copies;
 use self::model::{Model, Visibility};
+use self::queues::Queues;
 use self::readers::Reader;
 use self::writers::Writer;
 use super::{Checked, Client};
@@ -63,6 +66,7 @@ pub(in crate::cluster) struct Careless {
     copies: Copies,
     writers: Vec<Writer>,
     readers: Vec<Reader>,
+    queues: Queues,
     /// This seed's commands, each as often as its weight.
     commands: Vec<Command>,
     /// The settings that this seed changes.
@@ -96,14 +100,10 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         ..Careless::new()
     };
     world.kafka().careless = Some(careless);
-    world.run_script(|world| {
-        world.boot_all();
-        world.wait(World::convergence_blocker)?;
-        world.set_up_topics()?;
-        world.clock.schedule_in(1, SimEvent::KafkaTick);
-        world.run_careless_faults()?;
-        world.heal_after_operator()
-    })
+    if seed % 2 == 1 {
+        world.add_queues(0.7);
+    }
+    world.run_with_operator(World::run_careless_faults)
 }
 
 /// The settings of the `records` world, without its clients.
@@ -159,6 +159,18 @@ fn state(world: &World) -> &Careless {
 }
 
 impl World {
+    fn run_with_operator(&mut self, run_faults: fn(&mut Self) -> Checked) -> Outcome {
+        self.run_script(|world| {
+            world.boot_all();
+            world.wait(World::convergence_blocker)?;
+            world.set_up_topics()?;
+            world.set_up_queues()?;
+            world.clock.schedule_in(1, SimEvent::KafkaTick);
+            run_faults(world)?;
+            world.heal_after_operator()
+        })
+    }
+
     fn careless(&mut self) -> &mut Careless {
         self.kafka().careless.as_mut().expect("this is the operator world")
     }
@@ -191,7 +203,7 @@ impl World {
                 self.track_segments(topic)?;
             }
         }
-        Ok(())
+        self.observe_queues(&vnode)
     }
 
     /// A node that is cut off keeps a limit that the others have lifted.
@@ -219,7 +231,7 @@ impl World {
                 FIRST_SESSION.. => self.issue_command(client, node)?,
             }
         }
-        Ok(())
+        self.queues_tick()
     }
 
     /// People destroy a machine as soon as the cluster has let it go.

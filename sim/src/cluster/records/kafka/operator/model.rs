@@ -63,6 +63,8 @@ pub(super) struct Topic {
     /// The highest offset up to which each partition's records were to be deleted.
     pub(super) trims: SortedMap<u64, u64>,
     pub(super) sizes: Sizes,
+    /// The records that the final read has found.
+    pub(super) contents: SortedSet<usize>,
     histories: SortedMap<Option<Bytes>, Vec<usize>>,
 }
 
@@ -70,7 +72,7 @@ pub(super) struct Topic {
 #[derive(Clone)]
 pub(super) struct Stored {
     pub(super) id: TopicId,
-    group: VnodeId,
+    pub(super) group: VnodeId,
     pub(super) vnode: Rc<Vnode>,
 }
 
@@ -84,6 +86,8 @@ impl Stored {
 pub(super) struct Model {
     pub(super) topics: Vec<Topic>,
     pub(super) writes: Vec<Write>,
+    /// Of the topics that no writer uses, which count toward a node's limit too.
+    pub(super) other_sizes: SortedMap<TopicId, Sizes>,
     pub(super) cluster: Asked,
     pub(super) policies: Asked,
     pub(super) has_clock_steps: bool,
@@ -256,6 +260,24 @@ impl Model {
         is_trimmed
             || self.lowest_limit(topic, is_age_limit).is_some_and(|limit| limit <= age_ms)
             || self.may_exceed_size(number)
+    }
+
+    /// From when a reader may have found no record at its offset, although that had not expired. It needs the topic's
+    /// final contents.
+    pub(super) fn removable_from(&self, number: usize) -> u64 {
+        let Write { topic, record, sent_at, .. } = &self.writes[number];
+        if !self.is_required(number) {
+            return 0;
+        }
+        if !self.may_compact(*topic) || self.topics[*topic].contents.contains(&number) {
+            return u64::MAX;
+        }
+        if record.is_tombstone() {
+            return *sent_at;
+        }
+        let history = &self.topics[*topic].histories[&record.key];
+        let mut later = history.iter().filter(|other| **other > number).map(|other| &self.writes[*other]);
+        later.find(|write| write.visibility != Visibility::Forbidden).map_or(u64::MAX, |write| write.sent_at)
     }
 
     pub(super) fn may_lose_its_start(&self, topic: usize) -> bool {

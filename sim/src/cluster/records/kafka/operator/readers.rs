@@ -6,6 +6,7 @@
 use broker::{Fetch, FetchFormat, Fetched, Reply, Request};
 use bytes::Bytes;
 use kafka::ErrorCode;
+use kafka::client::FetchedRecord;
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka::messages::fetch_response::PartitionData;
 use kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -59,6 +60,15 @@ struct Pass {
 impl Reader {
     pub(super) fn new(client: usize) -> Self {
         Self { kind: [Kind::Cursor, Kind::Group, Kind::Kafka][client % 3], pass: None }
+    }
+}
+
+/// The record as its writer made it.
+pub(super) fn record_of(found: FetchedRecord) -> Record {
+    let timestamp = found.timestamp.cast_unsigned();
+    match found.value {
+        Some(value) => Record { key: found.key, value, timestamp, headers: Vec::new() },
+        None => Record::tombstone(found.key.unwrap_or_default(), timestamp),
     }
 }
 
@@ -258,12 +268,7 @@ impl World {
         };
         pass.offset = fetched.next_offset.or(Some(offset));
         for found in fetched.records.into_iter().filter(|found| found.offset >= offset) {
-            let timestamp = found.timestamp.cast_unsigned();
-            let record = match found.value {
-                Some(value) => Record { key: found.key, value, timestamp, headers: Vec::new() },
-                None => Record::tombstone(found.key.unwrap_or_default(), timestamp),
-            };
-            self.on_record_read(client, &record)?;
+            self.on_record_read(client, &record_of(found))?;
         }
         Ok(())
     }

@@ -55,6 +55,10 @@ impl Sizes {
 }
 
 impl Model {
+    fn all_sizes(&self) -> impl Iterator<Item = &Sizes> {
+        self.topics.iter().map(|topic| &topic.sizes).chain(self.other_sizes.values())
+    }
+
     /// Takes the lowest `retention.node.bytes` that a running node has now.
     pub(super) fn set_node_limit(&mut self, limit: Option<u64>) {
         for topic in &mut self.topics {
@@ -71,7 +75,7 @@ impl Model {
         let sizes = &self.topics[topic].sizes;
         let Some(limit) = sizes.node_limit else { return false };
         sizes.peaks.keys().any(|node| {
-            let peaks = self.topics.iter().filter_map(|other| other.sizes.peaks.get(node));
+            let peaks = self.all_sizes().filter_map(|other| other.peaks.get(node));
             peaks.sum::<u64>() > limit
         })
     }
@@ -103,7 +107,7 @@ impl Model {
             let is_rest_of_range =
                 |other: &Sealed| other.start.range == segment.start.range && other.start >= segment.start;
             let is_as_new = |other: &Sealed| other.at >= segment.at;
-            let of_all_topics = || self.topics.iter().map(|topic| topic.sizes.total(is_as_new)).sum::<u64>();
+            let of_all_topics = || self.all_sizes().map(|sizes| sizes.total(is_as_new)).sum::<u64>();
             minimum.is_some_and(|minimum| sizes.total(follows) >= minimum)
                 || range_max.is_some_and(|max| sizes.total(is_rest_of_range) > max)
                 || topic_max.is_some_and(|max| sizes.total(is_as_new) > max)

@@ -1,0 +1,250 @@
+//! Share groups on the operator's topics. They run in the [`world`] `queues`, and in odd seeds of `operator`.
+//!
+//! [`workers`] join the groups, and fetch and acknowledge in [`sessions`]. The operator has further [`commands`]. The
+//! run records what the workers saw, each group's stored [`progress`], and the [`dead_letters`] on the disks. At the
+//! end, [`heal`] drains the queues and applies [`crate::invariants::queues`] to every record.
+//!
+//! | Group | Starts at | Reads | Dead records |
+//! |---|---|---|---|
+//! | [`STRICT`] | the earliest offset | committed records | always need a dead letter |
+//! | [`LOOSE`] | the latest offset | all records | need one at times |
+//! | [`LATE`] | the earliest offset, once the faults have ended | committed records | do not occur |
+
+mod commands;
+mod dead_letters;
+mod doubts;
+mod heal;
+mod progress;
+mod requests;
+mod sessions;
+mod workers;
+pub mod world;
+
+use std::rc::Rc;
+
+use kafka::messages::GroupId;
+use metadata::vnode::{Life, Topic, Vnode};
+use types::GroupName;
+use types::collections::{SortedMap, SortedSet};
+use types::settings::{
+    DEAD_LETTER_TOPIC, SHARE_DELIVERY_LIMIT, SHARE_HEARTBEAT_MS, SHARE_ISOLATION, SHARE_LOCK_MS, SHARE_LOCKS,
+    SHARE_OFFSET_RESET, SHARE_SESSION_MS,
+};
+use wire::Request;
+use wire::request::ConfigScope;
+
+use self::dead_letters::DeadLetters;
+use self::progress::Snapshot;
+use self::workers::Worker;
+use super::super::transactions::group_id;
+use super::commands::Role;
+use super::settings::{Asked, Changes, encode};
+use super::{Checked, state};
+use crate::cluster::world::World;
+use crate::invariants::queues::{Letters, Rules, Story};
+
+const STRICT: usize = 0;
+const LOOSE: usize = 1;
+const LATE: usize = 2;
+/// Above the numbers of the ordinary groups.
+const FIRST_GROUP_NUMBER: usize = 100;
+const WORKERS_PER_GROUP: usize = 3;
+const SESSION_MS: &str = "3000";
+const HEARTBEAT_MS: &str = "1000";
+
+/// It has no groups in a run without queues.
+#[derive(Default)]
+pub(super) struct Queues {
+    groups: Vec<Group>,
+    workers: Vec<Worker>,
+    by_id: SortedMap<QueueId, Queue>,
+    /// By session: see [`doubts`].
+    doubts: Vec<u64>,
+    dead_letters: DeadLetters,
+    /// Workers pause when the faults end, and go on only while this is set.
+    is_draining: bool,
+}
+
+struct Group {
+    name: GroupName,
+    asked: Asked,
+    /// Its members stay away until then, so that the operator can change its offsets.
+    closed_until: u64,
+    may_be_reset: bool,
+}
+
+/// One group on one topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueId {
+    group: usize,
+    topic: usize,
+}
+
+#[derive(Default)]
+struct Queue {
+    snapshots: Vec<Snapshot>,
+    /// By record.
+    stories: SortedMap<usize, Story>,
+    letters: Letters,
+    /// The start offsets that the operator has asked for, in any partition.
+    chosen_starts: SortedSet<u64>,
+    /// By partition, the offset after the highest that was delivered.
+    delivered_ends: SortedMap<i32, i64>,
+}
+
+impl Group {
+    fn new(index: usize) -> Self {
+        let name = GroupName::new(id_of(index).as_bytes()).expect("the name is valid");
+        Self { name, asked: Asked::default(), closed_until: 0, may_be_reset: false }
+    }
+
+    fn lowest(&self, setting: &'static str) -> u64 {
+        self.asked.numbers(setting).min().expect("the group starts with this setting")
+    }
+
+    fn highest(&self, setting: &'static str) -> u64 {
+        self.asked.numbers(setting).max().expect("the group starts with this setting")
+    }
+}
+
+impl Queues {
+    fn rules(&self, index: usize) -> Rules {
+        let group = &self.groups[index];
+        Rules {
+            lock_min: 1000 * group.lowest(SHARE_LOCK_MS),
+            limit_min: group.lowest(SHARE_DELIVERY_LIMIT) as u16,
+            limit_max: group.highest(SHARE_DELIVERY_LIMIT) as u16,
+            may_discard: index != STRICT,
+            starts_at_end: index == LOOSE,
+            sees_every_delivery: index == LATE,
+        }
+    }
+
+    fn queue(&mut self, id: QueueId) -> &mut Queue {
+        self.by_id.entry(id).or_default()
+    }
+}
+
+fn id_of(group: usize) -> GroupId {
+    group_id(FIRST_GROUP_NUMBER + group)
+}
+
+fn reads_committed(group: usize) -> bool {
+    group != LOOSE
+}
+
+fn is_consumable(topic: &Topic) -> bool {
+    matches!(topic.life, Life::Open | Life::Sealed)
+}
+
+/// The trash hides a topic's progress, including the last changes if they are applied in the same step as its entry.
+fn is_progress_visible(world: &World, topic: usize) -> bool {
+    state(world).model.row(topic).is_some_and(|row| !row.is_trashed())
+}
+
+fn queues(world: &World) -> &Queues {
+    &state(world).queues
+}
+
+impl World {
+    fn queues_mut(&mut self) -> &mut Queues {
+        &mut self.careless().queues
+    }
+
+    /// Gives the run its share groups, and the operator each of their commands with this probability.
+    pub(super) fn add_queues(&mut self, probability: f64) {
+        let groups = [STRICT, LOOSE, LATE];
+        let workers =
+            (0..groups.len() * WORKERS_PER_GROUP).map(|index| Worker::new(index / WORKERS_PER_GROUP));
+        self.queues_mut().workers = workers.collect();
+        self.queues_mut().groups = groups.map(Group::new).into();
+        for role in commands::roles() {
+            if self.chance(probability) {
+                self.add_command(role);
+            }
+        }
+    }
+
+    fn add_command(&mut self, role: Role) {
+        if let Role::Operator { weight, command } = role {
+            self.careless().commands.extend(std::iter::repeat_n(command, weight));
+        }
+    }
+
+    /// The checks assume that every node has the first configs before any worker starts.
+    pub(super) fn set_up_queues(&mut self) -> Checked {
+        if queues(self).groups.is_empty() {
+            return Ok(());
+        }
+        let minima = Changes::from([
+            ("group.share.min.session.timeout.ms", Some(SESSION_MS)),
+            ("group.share.min.heartbeat.interval.ms", Some(HEARTBEAT_MS)),
+        ]);
+        let settings = encode(&minima);
+        self.carry_out(Request::Configure { scope: ConfigScope::Cluster, settings, dry_run: false })?;
+        // A node that lacks the minima would refuse the groups' values.
+        self.wait(Self::convergence_blocker)?;
+        for group in [STRICT, LOOSE, LATE] {
+            let changes = self.first_share_config(group);
+            self.queues_mut().groups[group].asked.add(&changes);
+            let scope = ConfigScope::Group(Some(id_of(group).0.into_bytes()));
+            self.carry_out(Request::Configure { scope, settings: encode(&changes), dry_run: false })?;
+        }
+        // A small table of topics may have no room for it later.
+        if state(self).has_small_tables || self.chance(0.6) {
+            let request = self.dead_letter_topic_creation();
+            self.call_until_done(&request.into())?;
+        }
+        self.wait(Self::convergence_blocker)
+    }
+
+    fn first_share_config(&mut self, group: usize) -> Changes {
+        let isolation = if reads_committed(group) { "read_committed" } else { "read_uncommitted" };
+        let mut changes = Changes::from([
+            (SHARE_OFFSET_RESET, Some(if group == LOOSE { "latest" } else { "earliest" })),
+            (SHARE_ISOLATION, Some(isolation)),
+            (SHARE_SESSION_MS, Some(SESSION_MS)),
+            (SHARE_HEARTBEAT_MS, Some(HEARTBEAT_MS)),
+        ]);
+        if group == LATE {
+            changes.insert(SHARE_LOCK_MS, Some("60000"));
+            changes.insert(SHARE_DELIVERY_LIMIT, Some("5"));
+            changes.insert(SHARE_LOCKS, Some("100"));
+            return changes;
+        }
+        for (name, values) in commands::CONFIGS {
+            changes.insert(name, Some(self.pick(values)));
+        }
+        if group == STRICT || self.chance(0.3) {
+            changes.insert(DEAD_LETTER_TOPIC, Some(dead_letters::TOPIC));
+        }
+        changes
+    }
+
+    pub(super) fn queues_tick(&mut self) -> Checked {
+        self.note_doubts();
+        for index in 0..queues(self).workers.len() {
+            let Queues { workers, is_draining, .. } = queues(self);
+            let is_active = if self.healing { *is_draining } else { workers[index].group != LATE };
+            if is_active && self.chance(0.1) {
+                self.run_worker(index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the newest state of a vnode, once the model has it.
+    pub(super) fn observe_queues(&mut self, vnode: &Rc<Vnode>) -> Checked {
+        if queues(self).groups.is_empty() {
+            return Ok(());
+        }
+        for topic in 0..state(self).model.topics.len() {
+            let stored = state(self).model.topics[topic].stored.clone();
+            let Some(stored) = stored.filter(|stored| Rc::ptr_eq(&stored.vnode, vnode)) else { continue };
+            for group in [STRICT, LOOSE, LATE] {
+                self.observe_progress(QueueId { group, topic }, &stored)?;
+            }
+        }
+        self.collect_dead_letters(vnode)
+    }
+}
