@@ -121,6 +121,35 @@ fn restore_brings_back_the_live_settings_and_forecasts_by_them() {
     assert!(ok(&target, "config get --group g").contains("consumer.session.timeout.ms\t50000\tgroup"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn share_group_is_never_restored_without_its_dead_letter_topic() {
+    let source = Fixture::new();
+    let target = Fixture::new();
+    let _brokers = [source.start(), target.start()];
+    let dir = source.dir.path().join("backup").display().to_string();
+    let topic = crate::mirror::create(&crate::import::admin(&source).await, "t", &[]).await;
+    crate::import::append(&topic, 0..1, "job").await;
+    topic.set_share_starts("jobs", &[0]).await.unwrap();
+    ok(&source, "config set --group jobs errors.deadletterqueue.topic.name=dead");
+    ok(&source, "config set --group jobs share.record.lock.duration.ms=2000");
+    ok(&source, &format!("backup create {dir}"));
+    let restore = format!("restore {dir} --topic t");
+
+    // The group keeps the settings that it has.
+    ok(&target, "config set --group jobs share.delivery.count.limit=3");
+    refused(&target, &format!("{restore} --dry-run"), &["would discard its dead records"]);
+    ok(&target, "config unset --group jobs share.delivery.count.limit");
+
+    // The cluster refuses those of the backup.
+    ok(&target, "config set group.share.min.record.lock.duration.ms=5000");
+    refused(&target, &restore, &["would discard its dead records"]);
+    refused(&target, "topic describe t", &["no_such_topic"]);
+    ok(&target, "config unset group.share.min.record.lock.duration.ms");
+
+    ok(&target, &restore);
+    assert!(ok(&target, "config get --group jobs").contains("deadletterqueue.topic.name\tdead\tgroup"));
+}
+
 #[test]
 fn placement_that_stops_writes_is_warned_of() {
     let fixture = &Fixture::new();

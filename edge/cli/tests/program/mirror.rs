@@ -302,6 +302,31 @@ async fn unchanged_offsets_are_copied_again_after_a_deletion_or_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn share_group_arrives_with_its_settings_and_never_ahead_of_the_records() {
+    let regions = Regions::new();
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let topic = create(&admin(&regions.source).await, "t", &[]).await;
+    for (offset, value) in [(0, "a"), (1, "b"), (2, "c")] {
+        append(&topic, offset..offset + 1, value).await;
+    }
+    let limit = "share.delivery.count.limit";
+    let standby = admin(&regions.target).await;
+    for (start, copied, value) in [(1, "1", Some("3")), (9, "3", None)] {
+        topic.set_share_starts("jobs", &[start]).await.unwrap();
+        topic.configure_group("jobs", [(limit.to_owned(), value.map(str::to_owned))].into()).await.unwrap();
+        assert_eq!(parse(regions.import(""))["groups"], json!(["jobs"]));
+        let group = parse(regions.target.run("group describe t jobs --json"));
+        assert_eq!(group["ranges"][0]["committed_offset"], copied);
+        assert_eq!(group["share"]["locked_records"], 0);
+        let config = standby.describe_config(wire::request::ConfigScope::Cluster).await.unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&config).unwrap()["groups"]["jobs"][limit], json!(value));
+    }
+    for command in ["reset t jobs --to-start --dry-run", "skip t jobs", "split t jobs"] {
+        assert_fails(regions.target.run(&format!("group {command}")), "wrong_group_kind", "share group");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn refused_group_holds_up_neither_other_groups_nor_deletions() {
     let regions = Regions::new();
     let _brokers = [regions.source.start(), regions.target.start()];

@@ -1,5 +1,6 @@
 //! The upgrade drill: from the previous release to this build, back and forward again, with native and Kafka clients.
-//! It repeats that from this build to the canary, finalizes, raises the format, and expects a rollback to be refused.
+//! It then finalizes, which must turn share groups on and end the way back. It repeats that from this build to the
+//! canary, which also raises the format.
 //!
 //! `make drill-upgrade` builds the other binaries. The `canary` feature adds a machine version, a
 //! command, a cluster flag and an on-disk format.
@@ -14,6 +15,7 @@ use super::load::Load;
 use super::rig::{Rig, Volumes, assert_available_during};
 use super::{DrillConfig, Random, metadata};
 use crate::kafka_clients::install::python;
+use crate::process::node::Node;
 use crate::process::{Fixture, wait_for};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
@@ -36,6 +38,7 @@ pub(crate) fn run(config: DrillConfig) {
     let load = rig.load();
     let mut kafka = KafkaClients::start(&rig);
     upgrade_from_previous(&mut rig, &load, &mut kafka, order, &old);
+    finalize_current(&mut rig, &load, &mut kafka, order[0], &old);
     kafka.check("finish");
     drop(kafka);
     upgrade_to_canary(&mut rig, &load, order, &new);
@@ -51,12 +54,49 @@ fn upgrade_from_previous(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, o
             roll(rig, load, &[index], binary);
             kafka.check("progress");
         }
+        if binary == CURRENT {
+            kafka.check("no share groups");
+        }
         // The nodes are compared at one index of their logs, which each transaction moves.
         kafka.check("pause");
         assert_eq!(status(rig)["machine_version"], version);
         assert_eq!(formats(rig), original_formats);
         metadata::assert_equal(&rig.nodes);
     }
+}
+
+/// This release changes no file format, so the previous one still starts. It must serve no client.
+fn finalize_current(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, index: usize, old: &str) {
+    assert_eq!(status(rig)["rollback_free"], true);
+    kafka.check("progress");
+    raise_version(rig, index);
+    assert_eq!(status(rig)["rollback_free"], false);
+    kafka.check("share groups");
+
+    let began = Instant::now();
+    rig.stop(index);
+    let installed = rig.nodes[index].fixture.binary.replace(old.to_owned());
+    assert_refuses_to_serve(&rig.nodes[index], load);
+    rig.nodes[index].fixture.binary = installed;
+    rig.start_node(index);
+    let description = format!("{} refused to serve after a rollback", rig.nodes[index].name);
+    rig.await_recovery(load, description, began.elapsed(), Duration::ZERO);
+    kafka.check("progress");
+}
+
+/// Runs a stopped node for a while. It must find that the metadata is too new, and must not disturb the others.
+fn assert_refuses_to_serve(node: &Node, load: &Load) {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let mut broker = node.fixture.spawn_with_stderr(log.reopen().unwrap());
+    wait_for("the refusal", || {
+        let output = std::fs::read_to_string(log.path()).unwrap();
+        assert!(!broker.has_exited() && !node.is_ready(), "{} exited or serves: {output}", node.name);
+        output.contains("stopped applying entries")
+    });
+    assert_available_during(load, Duration::from_secs(1), "a rollback is refused");
+    let readiness = node.fixture.http("/ready").unwrap();
+    assert!(readiness.contains("version_mismatch"), "{readiness}");
+    broker.kill();
 }
 
 fn upgrade_to_canary(rig: &mut Rig, load: &Load, order: [usize; 3], new: &str) {
@@ -103,14 +143,20 @@ fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize) {
     }
 }
 
-/// Raises the machine version and then the format, to those of the canary.
-fn finalize(rig: &mut Rig, load: &Load, via: usize) {
+/// Returns the output of `upgrade finalize`.
+fn raise_version(rig: &Rig, via: usize) -> String {
     let version = status(rig)["machine_version"].as_u64();
     let original_formats = formats(rig);
     wait_for("nothing to block the upgrade", || rig.cli(via, "upgrade check").is_ok());
-    assert!(rig.cli(via, "upgrade finalize --yes").unwrap().contains(CANARY_FLAG));
+    let output = rig.cli(via, "upgrade finalize --yes").unwrap();
     wait_for("the new machine version", || status(rig)["machine_version"].as_u64() > version);
     assert_eq!(formats(rig), original_formats, "finalizing changes no format");
+    output
+}
+
+/// Raises the machine version and then the format, to those of the canary.
+fn finalize(rig: &mut Rig, load: &Load, via: usize) {
+    assert!(raise_version(rig, via).contains(CANARY_FLAG));
     rig.cli(via, &format!("{CANARY_FLAG} --yes")).unwrap();
     let is_raised = |marker: &String| marker.ends_with(&format!("requires={CANARY_RELEASE}\n"));
     wait_for("every marker to require the new release", || markers(rig).iter().all(is_raised));

@@ -14,7 +14,15 @@ import tempfile
 import time
 from pathlib import Path
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    AcknowledgeType,
+    Consumer,
+    KafkaError,
+    Producer,
+    ShareConsumer,
+    TopicPartition,
+)
 
 ARCHIVES = Path(__file__).resolve().parents[2] / "saved"
 BINARY = Path(sys.argv[2]).resolve()
@@ -169,6 +177,26 @@ def check_tiered():
     shows("policy get tiered", "cold")
 
 
+def write_queue():
+    """The rejected job waits for its dead-letter topic, which does not exist yet."""
+    malachi("topic create jobs --partitions 1")
+    malachi("config set --group workers share.auto.offset.reset=earliest")
+    for setting in ["topic.name=failed", "copy.record.enable=true"]:
+        malachi(f"config set --group workers errors.deadletterqueue.{setting}")
+    produce("jobs", [f"job:{name}" for name in ["ACCEPT", "RELEASE", "ACCEPT", "REJECT"]])
+    with worker() as client:
+        for job in take_jobs(client):
+            client.acknowledge(job, getattr(AcknowledgeType, job.value().decode()))
+        equal(list(client.commit_sync().values()), [None])
+
+
+def check_queue():
+    with worker() as client:
+        equal([(job.offset(), job.delivery_count()) for job in take_jobs(client)], [(1, 2)])
+    malachi("topic create failed --partitions 1 --set errors.deadletterqueue.group.enable=true")
+    wait_for("the dead letter", lambda: values("failed") == {0: "REJECT"})
+
+
 def write_users():
     malachi(f"user create alice {PASSWORD} --perms consume --role viewer")
     malachi("acl add deny alice read --topic payments")
@@ -213,6 +241,7 @@ def write():
             write_elastic()
             write_compacted()
             write_tiered()
+            write_queue()
             _open = write_transactions()
             write_snapshots()
             malachi("tier backup")
@@ -240,6 +269,8 @@ def check(archive, source):
         check_transactions()
         check_tiered()
         check_users()
+        if not archive.name.startswith("0.4."):
+            check_queue()
 
 
 @contextlib.contextmanager
@@ -317,6 +348,23 @@ def transactional_producer():
 def consumer(group, settings=None):
     defaults = {"group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
     return contextlib.closing(Consumer(KAFKA | defaults | (settings or {})))
+
+
+def worker():
+    settings = {"group.id": "workers", "share.acknowledgement.mode": "explicit"}
+    return contextlib.closing(ShareConsumer(KAFKA | settings))
+
+
+def take_jobs(client):
+    client.subscribe(["jobs"])
+    jobs = []
+
+    def has_some():
+        jobs.extend(client.poll(1))
+        return jobs
+
+    wait_for("jobs", has_some)
+    return jobs
 
 
 def committed(group, partition):

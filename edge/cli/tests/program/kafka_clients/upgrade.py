@@ -1,4 +1,5 @@
-"""The upgrade drill's Kafka clients: a producer, and a group that copies its records in transactions.
+"""The upgrade drill's Kafka clients: a producer, a group that copies its records in transactions, and later a
+share group.
 
 Each line of standard input names a check, which prints `ok` once it has passed.
 """
@@ -8,9 +9,25 @@ import sys
 import threading
 import time
 import traceback
-from contextlib import closing
+from contextlib import closing, suppress
 
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import (
+    AcknowledgeType,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    ShareConsumer,
+    TopicPartition,
+)
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewTopic,
+    ResourceType,
+)
 
 BROKER = {
     "bootstrap.servers": sys.argv[1],
@@ -20,12 +37,19 @@ BROKER = {
     "sasl.password": "admin123",
 }
 READER = BROKER | {"auto.offset.reset": "earliest", "enable.auto.commit": False, "session.timeout.ms": 10_000}
+WORKER = BROKER | {"group.id": "workers", "share.acknowledgement.mode": "explicit"}
+WORKER_CONFIGS = {
+    "share.auto.offset.reset": "earliest",
+    "errors.deadletterqueue.topic.name": "dead",
+    "errors.deadletterqueue.copy.record.enable": "true",
+}
 TIMEOUT_SECONDS = 120
 
 stopping = threading.Event()
 paused = threading.Event()
 acknowledged = []
 copied = []
+worked = set()
 
 
 def produce():
@@ -84,6 +108,48 @@ def verify():
             copied.append(len(copied))
 
 
+def work():
+    """Rejects the first record, which the previous release has written, and accepts the others."""
+    consumer = ShareConsumer(WORKER)
+    consumer.subscribe(["input"])
+    while True:
+        try:
+            records = consumer.poll(1)
+        except KafkaException as error:
+            assert not error.args[0].fatal(), error
+            continue
+        for record in records:
+            value = int(record.value())
+            consumer.acknowledge(record, AcknowledgeType.ACCEPT if value else AcknowledgeType.REJECT)
+            worked.add(value)
+
+
+def configure_workers(admin):
+    entries = [
+        ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+        for name, value in WORKER_CONFIGS.items()
+    ]
+    group = ConfigResource(ResourceType.GROUP, WORKER["group.id"], incremental_configs=entries)
+    admin.incremental_alter_configs([group])[group].result(TIMEOUT_SECONDS)
+
+
+def create_dead_letter_topic(admin):
+    topic = NewTopic("dead", 1, config={"errors.deadletterqueue.group.enable": "true"})
+    error = admin.create_topics([topic])["dead"].exception(TIMEOUT_SECONDS)
+    if error:
+        print(f"creating the dead-letter topic failed: {error}", file=sys.stderr)
+    return error is None or error.args[0].code() == KafkaError.TOPIC_ALREADY_EXISTS
+
+
+def assert_refused(code, action):
+    try:
+        action()
+    except KafkaException as error:
+        assert error.args[0].code() == code, error
+    else:
+        raise AssertionError(f"error {code} was expected")
+
+
 def wait_for(description, condition):
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
@@ -97,10 +163,34 @@ def progress():
     wait_for("a new record to be copied", lambda: len(copied) > before)
 
 
+def no_share_groups():
+    assert_refused(KafkaError.INVALID_CONFIG, lambda: configure_workers(AdminClient(BROKER)))
+    consumer = ShareConsumer(WORKER)
+    consumer.subscribe(["input"])
+    assert_refused(KafkaError.UNSUPPORTED_VERSION, lambda: wait_for("a refusal", lambda: consumer.poll(1)))
+    with suppress(KafkaException):
+        consumer.close()
+
+
+def share_groups():
+    admin = AdminClient(BROKER)
+    # Each node and vnode learns of the new version a moment after the cluster.
+    wait_for("the dead-letter topic", lambda: create_dead_letter_topic(admin))
+    configure_workers(admin)
+    threading.Thread(target=work, daemon=True).start()
+    written = set(acknowledged)
+    wait_for("the share group to get the earlier records", lambda: written <= worked)
+    with closing(Consumer(READER | {"group.id": "undertaker"})) as consumer:
+        consumer.assign([TopicPartition("dead", 0, 0)])
+        letter = consumer.poll(TIMEOUT_SECONDS)
+    assert letter is not None and letter.value() == b"0", "the rejected record has no dead letter"
+
+
 def finish():
     stopping.set()
     threads[0].join()
     wait_for("every record to be copied once", lambda: copied == acknowledged)
+    wait_for("the share group to get every record", lambda: worked == set(acknowledged))
 
 
 def fail(failure):
@@ -109,9 +199,16 @@ def fail(failure):
 
 
 threading.excepthook = fail
-threads = [threading.Thread(target=work, daemon=True) for work in (produce, copy, verify)]
+threads = [threading.Thread(target=target, daemon=True) for target in (produce, copy, verify)]
 for thread in threads:
     thread.start()
+checks = {
+    "progress": progress,
+    "pause": paused.set,
+    "no share groups": no_share_groups,
+    "share groups": share_groups,
+    "finish": finish,
+}
 for line in sys.stdin:
-    {"progress": progress, "pause": paused.set, "finish": finish}[line.strip()]()
+    checks[line.strip()]()
     print("ok", flush=True)

@@ -110,7 +110,8 @@ fn one_command_sets_up_a_secure_cluster_and_another_adds_a_node() {
         shell::outcome(command.env("MALACHI_USER", "shop").env("MALACHI_PASS", "correct-horse-battery"))
     };
     for (line, grant) in [("consume orders", "consume orders"), ("consume orders --group g", "group g")] {
-        assert!(as_shop(line).unwrap_err().contains("permission_denied"), "{line}");
+        let refusal = as_shop(line).unwrap_err();
+        assert!(refusal.contains("permission_denied"), "{line}: {refusal}");
         run(dir, &format!("acl grant shop {grant}")).unwrap();
         wait_for("the grant to apply", || as_shop(line).is_ok());
     }

@@ -28,10 +28,15 @@ fn rules_of(key: ApiKey) -> &'static [Denied] {
         K::JoinGroup | K::SyncGroup | K::Heartbeat | K::LeaveGroup | K::ConsumerGroupHeartbeat => {
             &[Group(Read)]
         }
+        K::ShareGroupHeartbeat | K::ShareFetch | K::ShareAcknowledge | K::AlterShareGroupOffsets => {
+            &[Group(Read)]
+        }
         K::OffsetCommit => &[Group(Read), Topic(Read)],
-        K::OffsetFetch => &[Group(Describe), Topic(Describe)],
-        K::FindCoordinator | K::DescribeGroups | K::ConsumerGroupDescribe => &[Group(Describe)],
-        K::DeleteGroups | K::OffsetDelete => &[Group(Delete)],
+        K::OffsetFetch | K::DescribeShareGroupOffsets => &[Group(Describe), Topic(Describe)],
+        K::FindCoordinator | K::DescribeGroups | K::ConsumerGroupDescribe | K::ShareGroupDescribe => {
+            &[Group(Describe)]
+        }
+        K::DeleteGroups | K::OffsetDelete | K::DeleteShareGroupOffsets => &[Group(Delete)],
         K::InitProducerId | K::EndTxn => &[Transaction(Write)],
         K::AddPartitionsToTxn => &[Transaction(Write), Topic(Write)],
         K::AddOffsetsToTxn | K::TxnOffsetCommit => &[Transaction(Write), Group(Read)],
@@ -195,6 +200,36 @@ fn send(client: &mut Client<TcpStream>, api: &Api, denied: Denied) -> String {
         }
         ApiKey::ConsumerGroupDescribe => {
             call(client, api, |request: &mut ConsumerGroupDescribeRequest| request.group_ids.push(group))
+        }
+        ApiKey::ShareGroupHeartbeat => {
+            call(client, api, |request: &mut ShareGroupHeartbeatRequest| request.group_id = group)
+        }
+        ApiKey::ShareGroupDescribe => {
+            call(client, api, |request: &mut ShareGroupDescribeRequest| request.group_ids.push(group))
+        }
+        ApiKey::ShareFetch => call(client, api, |request: &mut ShareFetchRequest| {
+            request.group_id = Some(group);
+            request.member_id = Some(string("m"));
+        }),
+        ApiKey::ShareAcknowledge => call(client, api, |request: &mut ShareAcknowledgeRequest| {
+            request.group_id = Some(group);
+            request.member_id = Some(string("m"));
+            request.share_session_epoch = 1;
+        }),
+        ApiKey::DescribeShareGroupOffsets => {
+            call(client, api, |request: &mut DescribeShareGroupOffsetsRequest| {
+                let asked = add(&mut request.groups);
+                asked.group_id = group;
+                let entry = add(asked.topics.get_or_insert_default());
+                entry.topic_name = topic;
+                add(&mut entry.partitions);
+            })
+        }
+        ApiKey::AlterShareGroupOffsets => {
+            call(client, api, |request: &mut AlterShareGroupOffsetsRequest| request.group_id = group)
+        }
+        ApiKey::DeleteShareGroupOffsets => {
+            call(client, api, |request: &mut DeleteShareGroupOffsetsRequest| request.group_id = group)
         }
         ApiKey::DeleteGroups => {
             call(client, api, |request: &mut DeleteGroupsRequest| request.groups_names.push(group))

@@ -36,6 +36,7 @@ const STOPPED: &[(Denied, &str)] = &[
     (Group(Read), "fetch subscribe open_stream commit leave_group"),
     (Group(Read), "create_group reset_group reset_partition skip_record evict_member"),
     (Group(Describe), "describe_group describe_kafka_group group_lag group_progress next_records explain"),
+    (Group(Describe), "describe_share_group"),
     (Topic(Describe), "list_group_states list_transactions describe_withheld"),
     (Transaction(Write), "abort_transaction"),
     (Group(Delete), "delete_group"),
