@@ -5,12 +5,13 @@ import os
 import re
 import socket
 import struct
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import jvm
-from part import PASSWORD, ROOT, USER, WORK, Service, call, wait_for
+from part import PASSWORD, ROOT, USER, WORK, Service, call, require, wait_for
 
 # The benchmark's list of jars, so that one file names Kafka's version.
 POM = ROOT / "bench/compare/java/pom.xml"
@@ -40,6 +41,15 @@ def malachi_binary() -> str:
         call([cargo, "build", "--locked", "--workspace", "--bins", "--examples"], ROOT)
         binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/malachi"
     return str(Path(binary).resolve())
+
+
+def example_binary() -> str:
+    """The binary that `BINARY` names, or else that of `make run`."""
+    if os.environ.get("BINARY"):
+        return malachi_binary()
+    print("Building Malachi ...")
+    require(subprocess.run(["cargo", "xtask", "build"], cwd=ROOT).returncode == 0, "the build failed")
+    return str(ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release/malachi")
 
 
 @contextlib.contextmanager
@@ -99,6 +109,7 @@ def format_kafka(data: str, settings: str, heap: str, *options: str) -> list:
         process.roles=broker,controller
         controller.listener.names=CONTROLLER
         group.min.session.timeout.ms={SESSION_MS_MIN}
+        group.share.min.record.lock.duration.ms=1000
         log.dirs=data
         num.partitions={PARTITIONS}
         offsets.topic.num.partitions={PARTITIONS}

@@ -14,6 +14,7 @@ from protocol import Connection
 
 BROKER = "kafka" if os.environ.get("BROKER") == "kafka" else "malachi"
 NODES = range(3)
+GROUP_RESOURCE = 32
 
 
 @dataclass(frozen=True)
@@ -94,3 +95,12 @@ def create_topic(bootstrap: str, topic: str, partitions: int, configs: dict | No
     with contextlib.closing(Connection(bootstrap.split(",")[0])) as connection:
         [result] = connection.call("CreateTopics", 4, {"Topics": [wanted], "timeoutMs": 120_000})["Topics"]
     require(result["ErrorCode"] == 0, f"creating {topic} failed: {result}")
+
+
+def configure_group(bootstrap: str, group: str, configs: dict) -> None:
+    """Sends IncrementalAlterConfigs to the first broker."""
+    entries = [{"Name": name, "Value": str(value)} for name, value in configs.items()]
+    resource = {"ResourceType": GROUP_RESOURCE, "ResourceName": group, "Configs": entries}
+    with contextlib.closing(Connection(bootstrap.split(",")[0])) as connection:
+        [result] = connection.call("IncrementalAlterConfigs", 1, {"Resources": [resource]})["Responses"]
+    require(result["ErrorCode"] == 0, f"configuring {group} failed: {result}")

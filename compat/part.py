@@ -21,9 +21,6 @@ INTERRUPTED = threading.Event()
 # An administrator that both brokers know, with PLAIN and both SCRAM mechanisms.
 USER, PASSWORD = "alice", "alice-secret"
 
-# Reasons for exceptions that several parts have.
-SHARE_GROUPS = "Needs share groups (KIP-932), which Malachi does not offer."
-
 
 @dataclass(frozen=True)
 class Run:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import cluster
 import kcat
-from part import Scenarios, Service, call, wait_for
+from part import WORK, Scenarios, Service, call, wait_for
 
 VERSION = "2.16.2"
 PRODUCER = Path(__file__).parent / "confluent_files/producer.py"
@@ -15,6 +15,14 @@ def install(directory: Path) -> None:
     if not (directory / "venv/bin/pip").exists():
         call([sys.executable, "-m", "venv", "venv"], directory)
     call([directory / "venv/bin/pip", "install", f"confluent-kafka=={VERSION}"])
+
+
+def interpreter() -> Path:
+    """A Python that has `confluent_kafka`, for other parts and the examples."""
+    directory = WORK / "confluent"
+    directory.mkdir(parents=True, exist_ok=True)
+    install(directory)
+    return directory / "venv/bin/python"
 
 
 def coordinator_dies(installed: Path, logs: Path) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import golang
 
-from part import PASSWORD, SHARE_GROUPS, USER, Part, Run
+from part import PASSWORD, USER, Part, Run
 
 PACKAGE, VERSION = "github.com/twmb/franz-go/pkg/kgo", "1.22.3"
 # These pass when `KGO_SEEDS` names a closed port, so they say nothing about a broker.
@@ -38,9 +38,8 @@ PART = Part(
     install=install,
     run=run,
     exceptions={
-        "TestShare*": SHARE_GROUPS,
-        "TestConsumeRegexShareSkipsInternal": SHARE_GROUPS,
         "TestConsumeRegex": OFFSETS_TOPIC,
+        "TestConsumeRegexShareSkipsInternal": OFFSETS_TOPIC,
         "Test848RegexBrokerResolves": OFFSETS_TOPIC,
     },
 )

@@ -38,23 +38,27 @@ EDITS = {
     b"if (i & 1)\n      consumers[i]->close();": b"consumers[i]->close();",
 }
 # Files whose subtests run one by one, so that one exception does not hide the others.
-SPLIT = ("0045", "0081", "0113", "0135", "0137")
+SPLIT = ("0045", "0081", "0113", "0135", "0137", "0172", "0179")
 # Subtests that are calls of one function, by their labels.
 LABELS = {"0061": ["without transactions", "with transactions"]}
 LEFT_OUT = (
-    "*share_consumer*",
     # These use librdkafka's mock broker, although the suite does not mark them as local.
     "*_mock",
     "0068_*",
 )
+# These have a group protocol of their own, so they run once.
+SHARE_GROUPS = ("*_share_consumer*",)
 WITH_LOGIN = ("0135_*",)
 WITHOUT_AUTO_CREATE = ("0045_*/*topic_remove*", "0045_*/*non_exist*", "0107_*", "0111_*")
+# These expect a poll to return only some of the partitions, as it does if they have different leaders.
+ON_THREE_NODES = ("0172_*mixed_ack_mode*", "0179_*with_explicit_ack", "0179_*with_implicit_ack")
 ALONE = (
     # These saturate the broker, or measure latency.
     "0038_*",
     "0041_*",
     "0044_*",
     "0127_*",
+    "0174_*",
     # Its metadata refresh, every 5 s, recreates its topics if other tests delay their deletion.
     "0033_*",
     # These change ACLs or users, which would disturb any test beside them.
@@ -163,6 +167,8 @@ def discover(tests: Path) -> Iterator[Test]:
             if matches(test, LEFT_OUT):
                 continue
             yield Test(test, selector, "classic")
+            if matches(test, SHARE_GROUPS):
+                continue
             if re.search(r"subscribe\w*\(|commit(ted|Sync|_queue)?\(|group_protocol|consume_msgs_easy", body):
                 yield Test(f"{test}[consumer]", selector, "consumer")
 
@@ -207,8 +213,12 @@ def run_test(run: Run, test: Test, broker: dict[str, str]) -> tuple[str, bool]:
 def run_suite(run: Run) -> Iterator[tuple[str, bool]]:
     tests = [test for test in discover(run.installed / "source/tests") if run.wants(test.name)]
     alone = [test for test in tests if matches(test.name, ALONE)]
+    spread = [test for test in tests if matches(test.name, ON_THREE_NODES)]
     # Later files take longer, so they start first.
-    yield from run_together(run, [test for test in reversed(tests) if test not in alone])
+    yield from run_together(run, [test for test in reversed(tests) if test not in alone + spread])
+    if spread:
+        with run.start(run.logs / "broker-spread.log", nodes=3) as broker:
+            yield from (run_test(run, test, broker) for test in spread)
     if alone:
         with run.start(run.logs / "broker-alone.log", super_user=False) as broker:
             yield from (run_test(run, test, broker) for test in alone)
@@ -232,11 +242,11 @@ def run_together(run: Run, tests: list[Test]) -> Iterator[tuple[str, bool]]:
 PART = Part(
     title="librdkafka 2.16.0",
     about="Its own suite, with both group protocols, one replica and a longer wait for new topics. "
-    "One test closes its consumers before it destroys them. "
-    "The tests of share groups are left out, as are those that need no broker. "
+    "One test closes its consumers before it destroys them, and three of share groups run on three nodes. "
+    "The tests that need no broker are left out. "
     "Those that need TLS, OIDC, reauthentication or, apart from 0098, RapidJSON skip themselves.",
     install=install,
     run=run_suite,
     exceptions=EXCEPTIONS,
-    slow=("0098_*",),
+    slow=("0098_*", "0174_*"),
 )

@@ -26,6 +26,7 @@ TOOLS = {
     "kafka-configs": "ConfigCommand",
     "kafka-console-consumer": "consumer.ConsoleConsumer",
     "kafka-console-producer": "ConsoleProducer",
+    "kafka-console-share-consumer": "consumer.ConsoleShareConsumer",
     "kafka-consumer-groups": "consumer.group.ConsumerGroupCommand",
     "kafka-delete-records": "DeleteRecordsCommand",
     "kafka-get-offsets": "GetOffsetShell",
@@ -35,6 +36,8 @@ TOOLS = {
     "kafka-metadata-quorum": "MetadataQuorumCommand",
     "kafka-producer-perf-test": "ProducerPerformance",
     "kafka-reassign-partitions": "reassign.ReassignPartitionsCommand",
+    "kafka-share-consumer-perf-test": "ShareConsumerPerformance",
+    "kafka-share-groups": "consumer.group.ShareGroupCommand",
     "kafka-topics": "TopicCommand",
     "kafka-transactions": "TransactionsCommand",
     "kafka-verifiable-producer": "VerifiableProducer",
@@ -138,8 +141,9 @@ class Session(contextlib.ExitStack):
 PART = Part(
     title="Kafka's tools 4.4.0",
     about="Our own sessions on three nodes, with the tools for topics, configs, quotas, groups, ACLs, "
-    "reassignments, elections, the quorum, transactions and records. Both brokers must match the same "
-    "expected output. Apart from configs and placement, Kafka's results date from the sessions on one node.",
+    "share groups, reassignments, elections, the quorum, transactions and records. Both brokers must match "
+    "the same expected output. Apart from configs, placement and share groups, Kafka's results date from the "
+    "sessions on one node.",
     install=lambda _: java(),
     run=run,
     starts_brokers=True,

@@ -1,6 +1,6 @@
 """Which of Kafka's tests run by default, and why some do not pass."""
 
-from part import SHARE_GROUPS
+SHARE_GROUPS = "Uses share groups, and has not been run since Malachi gained them."
 
 # About ten minutes, with something of every subject, and no test that is known to wait for a timeout.
 QUICK = (
@@ -92,8 +92,8 @@ CLASSES_LEFT_OUT = {
         MultipleListenersWithDefaultJaasContextTest SaslGssapiSslEndToEndAuthorizationTest
         SaslMultiMechanismConsumerTest SaslPlaintextConsumerTest SaslSslAdminIntegrationTest
         SaslSslConsumerTest UserQuotaTest""",
-    "Need delegation tokens, telemetry or share groups.": """
-        DelegationToken* ClientTelemetryTest Share*""",
+    "Need delegation tokens or telemetry.": "DelegationToken* ClientTelemetryTest",
+    "Test share groups, and have not been run since Malachi gained them.": "Share*",
     "Load a plugin into Kafka's process.": """
         AdminClientWithPoliciesIntegrationTest CreateTopicsRequestWithPolicyTest CustomQuotaCallbackTest
         DynamicBrokerReconfigurationTest EndToEndClusterIdTest GroupAuthorizerIntegrationTest
