@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "compat"))
 import brokers
 import connect
 import postgres
-from part import ROOT, WORK, Service, require, wait_for
+from part import WORK, Service, require, wait_for
 
 LOGS = WORK / "logs/debezium-example"
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -32,7 +32,7 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 def main() -> None:
     check_prerequisites()
-    malachi = brokers.malachi_binary() if os.environ.get("BINARY") else build()
+    malachi = brokers.example_binary()
     print("Installing Kafka Connect and Debezium (a download on the first run) ...")
     connect.install_debezium()
     shutil.rmtree(LOGS, ignore_errors=True)
@@ -74,12 +74,6 @@ def check_prerequisites() -> None:
     }
     missing = "".join(f"\n  {name}" for name, is_there in found.items() if not is_there)
     require(not missing, f"this example also needs:{missing}\nconda-forge's packages install without root.")
-
-
-def build() -> str:
-    print("Building Malachi ...")
-    require(subprocess.run(["cargo", "xtask", "build"], cwd=ROOT).returncode == 0, "the build failed")
-    return str(ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release/malachi")
 
 
 def show_changes(consume: list[str]) -> None:
