@@ -207,7 +207,8 @@ fn first_reply_assigns_every_partition_after_creating_the_row() {
     assert_eq!(client.list("Share"), ["g:share:Stable"]);
     assert!(client.list("classic").is_empty());
 
-    let (topic, group) = (Some("t".into()), Some("g".into()));
+    let topic = Some("t".into());
+    let group = Some("g".into());
     let native = client.broker.native(wire::Request::DescribeKafkaGroup { topic, group });
     let broker::Reply::Ok(wire::Payload::KafkaGroup(Some(native))) = native else { panic!("{native:?}") };
     assert_eq!(native.protocol, "share");
