@@ -38,6 +38,8 @@ pub(super) struct Work {
     pub(super) partition: u32,
     pub(super) target: Option<DeadLetterTarget>,
     source: TopicName,
+    /// The group's isolation level. An aborted record is dead if its locks have timed out before any node read it.
+    is_committed: bool,
     /// The vnode refuses to finish the runs if the span or the group's epoch has changed since.
     span: KeySpan,
     reset_epoch: ResetEpoch,
@@ -61,11 +63,13 @@ impl Work {
     pub(super) fn of(meta: &Catalog, topic: Live<'_>, key: &GroupKey, partition: u32) -> Option<Self> {
         let chain = topic.chain(partition)?;
         let runs: Vec<Run> = dead_runs(topic, &key.group, partition).take(RUNS_MAX).copied().collect();
+        let config = meta.share_config(&key.group);
         (!runs.is_empty()).then(|| Self {
             key: key.clone(),
             partition,
-            target: meta.share_config(&key.group).dead_letters,
+            target: config.dead_letters,
             source: topic.name.clone(),
+            is_committed: config.is_committed,
             span: chain.span(),
             reset_epoch: topic.reset_epoch(),
             runs,
@@ -235,8 +239,7 @@ async fn read(job: &Job, work: &Work, session: Session) -> Result<Read, Cause> {
         bytes_min: 1,
         bytes_max,
         accepts_zstd: true,
-        // A consumer may have been given a record whose transaction is open or aborted.
-        is_committed: false,
+        is_committed: work.is_committed,
     });
     if let Ok(fetch::Reply::Fetched(mut fetched)) = job.request(session.clone(), request).await
         && let Some(Ok(PartitionData { frames, next, .. })) = fetched.partitions.pop()

@@ -4,8 +4,8 @@
 //! takes one batch from each partition in turn. A partition that fails backs off, while the others go on.
 //!
 //! Invariants:
-//! - A dead record is finished only if its dead letter is durable, if the log no longer has it, or if a read barrier
-//!   has shown that its group has no dead-letter topic.
+//! - A dead record is finished only if its dead letter is durable, if its group cannot see it in the log, or if a read
+//!   barrier has shown that its group has no dead-letter topic.
 //! - A group has a [`Progress`] exactly while its job runs or its timer is set.
 
 mod attempt;

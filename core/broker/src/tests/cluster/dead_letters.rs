@@ -8,7 +8,7 @@ use ::kafka::batch::{Codec, Header, Records};
 use metadata::vnode::{DeadCause, PartitionOutcomes, Run, RunState, SetShareStarts, StoreOutcomes};
 use peer::Message;
 use types::acl::{Effect, Operation, PatternType, ResourceType, Rule};
-use types::settings::{CLEANUP_POLICY, DIRTY_RATIO_MIN, MESSAGE_BYTES};
+use types::settings::{CLEANUP_POLICY, DIRTY_RATIO_MIN, MESSAGE_BYTES, SHARE_ISOLATION};
 use types::{GroupName, TopicId};
 use wire::request::ConfigScope;
 
@@ -440,6 +440,24 @@ fn record_that_compaction_has_removed_gets_no_dead_letter() {
     it.reject(0..3);
     it.await_finished(0, 0..3);
     assert_eq!(it.offsets(), [1, 2]);
+}
+
+#[test]
+fn aborted_record_gets_a_dead_letter_only_if_its_group_reads_such_records() {
+    for (isolation, expected) in [("read_committed", [2].as_slice()), ("read_uncommitted", &[0, 2])] {
+        let mut it = Fixture::new(1, create_fixed("t", 1));
+        it.succeed(set(of_group("g"), SHARE_ISOLATION, isolation));
+        it.add_target(create("dlq"));
+        for (id, is_commit) in [("aborts", false), ("commits", true)] {
+            let client = transactions::Client::new(&mut it.cluster, id);
+            client.write(&mut it.cluster, "t", 0, id);
+            client.end(&mut it.cluster, is_commit).unwrap();
+            it.cluster.advance(SECOND);
+        }
+        it.store("g", 0, 0..4, RunState::Dead { deliveries: 5, cause: DeadCause::DeliveryLimit });
+        it.await_finished(0, 0..4);
+        assert_eq!(it.offsets(), expected);
+    }
 }
 
 #[test]
