@@ -90,10 +90,14 @@ impl Importer<'_> {
     pub(crate) async fn store_checkpoint(&self, checkpoint: Option<&Checkpoint>) -> Result<()> {
         let entries = self.entries_where(Entry::is_followed);
         let jobs = entries.iter().map(|entry| async move {
-            Box::pin(self.store_topic(entry, checkpoint)).await.or_else(|error| self.tolerate(error))
+            match Box::pin(self.store_topic(entry, checkpoint)).await.or_else(|error| self.tolerate(error)) {
+                Err(error) if concerns_only_one_group(&error) => Ok(Some(error)),
+                result => result.map(|()| None),
+            }
         });
-        concurrently(jobs).await?;
-        Box::pin(self.copy_acls()).await.or_else(|error| self.tolerate(error))
+        let refusal = concurrently(jobs).await?.into_iter().flatten().next();
+        Box::pin(self.copy_acls()).await.or_else(|error| self.tolerate(error))?;
+        refusal.map_or(Ok(()), Err)
     }
 
     async fn store_topic(&self, entry: &Entry, checkpoint: Option<&Checkpoint>) -> Result<()> {
@@ -189,7 +193,8 @@ impl Importer<'_> {
     }
 }
 
-/// Such a refusal lasts, so it must hold up neither the topic's other groups nor the deletion of its old records.
+/// Such a refusal lasts, so it must hold up neither the other groups, nor the ACLs, nor the deletion of old records.
 fn concerns_only_one_group(error: &Error) -> bool {
-    matches!(error.reason(), Some(Reason::TooManyGroups | Reason::InvalidGroup | Reason::Unsupported))
+    matches!(error, Error::GroupSettings(_))
+        || matches!(error.reason(), Some(Reason::TooManyGroups | Reason::InvalidGroup | Reason::Unsupported))
 }

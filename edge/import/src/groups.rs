@@ -13,11 +13,10 @@ use kafka::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest,
 };
 use types::collections::SharedSort;
-use types::settings::Changes;
 
 use crate::attach::describe_mirror;
 use crate::entries::Status;
-use crate::share_groups::{is_share_group, starts_of};
+use crate::share_groups::{ShareSettings, is_share_group, starts_of};
 use crate::source::check;
 use crate::topic::Topic;
 use crate::{Error, Importer, Mode, Result, cannot, concurrently};
@@ -34,7 +33,7 @@ pub(crate) struct GroupOffsets {
     /// Sorted by partition.
     pub(crate) offsets: Vec<ImportedOffset>,
     /// Set for a share group, whose `offsets` are its start offsets.
-    pub(crate) share_settings: Option<Rc<Changes>>,
+    pub(crate) share_settings: Option<Rc<ShareSettings>>,
 }
 
 impl Importer<'_> {
@@ -118,8 +117,12 @@ impl Importer<'_> {
             self.warn_of_missing_commits(&subject, topic, &offsets, is_share);
         }
         // First, so that the group never runs here without its dead-letter topic.
+        let mut configured = Ok(());
         if let Some(settings) = &read.share_settings {
-            Box::pin(self.store_share_settings(topic, &read.group, settings)).await?;
+            match Box::pin(self.store_share_settings(topic, &read.group, settings)).await {
+                Err(error @ Error::GroupSettings(_)) => configured = Err(error),
+                result => result?,
+            }
         }
         let key = (read.group.clone(), topic.name.clone());
         let mut hasher = DefaultHasher::new();
@@ -151,7 +154,7 @@ impl Importer<'_> {
             result.map_err(cannot("set the offsets of", &subject))?;
         }
         self.groups.borrow_mut().insert(key, hasher.finish());
-        Ok(())
+        configured
     }
 
     /// A consumer that had such a partition in Kafka forgets its place there when it restarts for the cut-over.

@@ -187,6 +187,9 @@ pub enum Error {
     /// The selection is empty, or conflicts with the target's content.
     #[error("{0}")]
     Refused(String),
+    /// A share group lacks a setting here that decides which records it gives up.
+    #[error("{0}")]
+    GroupSettings(String),
     /// The target would delete records soon after the topics are opened.
     #[error("no topic was opened, because {0}")]
     WouldExpire(String),

@@ -26,6 +26,22 @@ use crate::{Error, Importer, Mode, Result, cannot};
 const GROUP_CONFIG: i8 = 8;
 /// These decide when a record is given up, so the source's broker defaults are copied too, if they differ from ours.
 const INHERITED: [&str; 2] = [settings::SHARE_DELIVERY_LIMIT, settings::SHARE_LOCK_MS];
+/// Without one of these, a group could skip or discard a record that it would not in the source.
+const ESSENTIAL: [&str; 5] = [
+    settings::SHARE_OFFSET_RESET,
+    settings::SHARE_ISOLATION,
+    settings::SHARE_DELIVERY_LIMIT,
+    settings::DEAD_LETTER_TOPIC,
+    settings::DEAD_LETTER_COPY,
+];
+
+/// A share group's settings in the source.
+#[derive(Default)]
+pub(crate) struct ShareSettings {
+    changes: Rc<Changes>,
+    /// Why `changes` may lack one of [`ESSENTIAL`].
+    problem: Option<String>,
+}
 
 /// A classic group can have any protocol type, so that counts only if the list has no group types.
 pub(crate) fn is_share_group(group: &ListedGroup) -> bool {
@@ -53,16 +69,13 @@ impl Importer<'_> {
             return Ok(all);
         }
         let warn = |cause: String| self.warn(format!("a setting of {subject} is not copied: {cause}"));
-        let changes = Rc::new(match self.source.group_configs(name).await {
-            Ok(configs) => changes_of(&configs, warn),
-            Err(Error::Source(cause)) => {
-                self.warn(format!("the settings of {subject} are not copied: {cause}"));
-                Changes::new()
-            }
+        let found = Rc::new(match self.source.group_configs(name).await {
+            Ok(configs) => settings_of(&configs, warn),
+            Err(Error::Source(cause)) => ShareSettings { problem: Some(cause), ..ShareSettings::default() },
             Err(error) => return Err(error),
         });
         for read in &mut all {
-            read.share_settings = Some(Rc::clone(&changes));
+            read.share_settings = Some(Rc::clone(&found));
         }
         Ok(all)
     }
@@ -110,13 +123,28 @@ impl Importer<'_> {
         Ok(found.topics)
     }
 
-    /// Sends the settings to the target, unless they are unchanged or this is a dry run.
+    /// Sends the settings to the target. After [`Error::GroupSettings`], the caller should still store the starts:
+    /// without them, a forced promotion would skip the group's whole backlog.
     pub(crate) async fn store_share_settings(
         &self,
         topic: &Topic,
         group: &str,
-        changes: &Rc<Changes>,
+        found: &ShareSettings,
     ) -> Result<()> {
+        let problem = match self.store_changes(topic, group, &found.changes).await {
+            Ok(()) => found.problem.clone(),
+            Err(error) if error.is_temporary() => return Err(error),
+            Err(error) => Some(error.to_string()),
+        };
+        let Some(problem) = problem else { return Ok(()) };
+        Err(Error::GroupSettings(format!(
+            "share group {group:?} lacks its settings here, and could discard records: {problem} (remove that \
+             cause, or leave the group out with --exclude-groups)"
+        )))
+    }
+
+    /// Does nothing if they are unchanged or this is a dry run.
+    async fn store_changes(&self, topic: &Topic, group: &str, changes: &Rc<Changes>) -> Result<()> {
         if changes.is_empty() || self.share_settings.borrow().get(group) == Some(changes) {
             return Ok(());
         }
@@ -137,11 +165,8 @@ impl Importer<'_> {
         if result.as_ref().is_err_and(|error| error.reason() == Some(Reason::InvalidSetting)) {
             result = self.store_each_setting(topic, group, changes).await;
         }
-        match result.map_err(cannot("copy the settings of share group", format!("{group:?}"))) {
-            Ok(()) => _ = self.share_settings.borrow_mut().insert(group.to_owned(), Rc::clone(changes)),
-            Err(error) if error.is_temporary() => return Err(error),
-            Err(error) => self.warn(error.to_string()),
-        }
+        result.map_err(cannot("configure", format!("{group:?}")))?;
+        self.share_settings.borrow_mut().insert(group.to_owned(), Rc::clone(changes));
         Ok(())
     }
 
@@ -152,15 +177,19 @@ impl Importer<'_> {
         changes: &Changes,
     ) -> std::result::Result<(), client::Error> {
         let target = topic.at(&self.checkpoint_client);
+        let mut essential = Ok(());
         for (name, value) in changes {
             match target.configure_group(group, Changes::from([(name.clone(), value.clone())])).await {
                 Err(error) if error.reason() == Some(Reason::InvalidSetting) => {
                     self.warn(format!("this cluster refuses the {name} of share group {group:?}"));
+                    if ESSENTIAL.contains(&name.as_str()) {
+                        essential = Err(error);
+                    }
                 }
                 result => result?,
             }
         }
-        Ok(())
+        essential
     }
 }
 
@@ -191,8 +220,12 @@ fn valid_starts(
 }
 
 /// What makes a share group's settings here equal to the source's `configs`. Those that the source lacks stay.
-fn changes_of(configs: &[DescribeConfigsResourceResult], mut warn: impl FnMut(String)) -> Changes {
+fn settings_of(configs: &[DescribeConfigsResourceResult], mut warn: impl FnMut(String)) -> ShareSettings {
     let mut changes = Changes::new();
+    let mut problem = None;
+    if !configs.iter().any(|config| config.name.as_str() == settings::SHARE_DELIVERY_LIMIT) {
+        warn(format!("Kafka shows no {}, so compare that of its brokers", settings::SHARE_DELIVERY_LIMIT));
+    }
     for config in configs {
         let name = config.name.as_str();
         let value = config.value.as_deref().unwrap_or_default().trim();
@@ -205,11 +238,12 @@ fn changes_of(configs: &[DescribeConfigsResourceResult], mut warn: impl FnMut(St
         let wanted = is_set.then_some(value);
         match settings::check(Scope::Group, name, wanted) {
             Ok(()) => _ = changes.insert(name.to_owned(), wanted.map(str::to_owned)),
+            Err(error) if is_set && ESSENTIAL.contains(&name) => problem = Some(error.to_string()),
             Err(error) if is_set => warn(error.to_string()),
             Err(_) => {}
         }
     }
-    changes
+    ShareSettings { changes: Rc::new(changes), problem }
 }
 
 #[cfg(test)]
@@ -236,13 +270,21 @@ mod tests {
             config(settings::CONSUMER_SESSION_MS, "50000", GROUP_CONFIG),
         ];
         let mut warnings = Vec::new();
-        let changes = changes_of(&configs, |text| warnings.push(text));
+        let found = settings_of(&configs, |text| warnings.push(text));
         let expected = Changes::from([
             (settings::DEAD_LETTER_TOPIC.to_owned(), Some("dead".to_owned())),
             (settings::SHARE_DELIVERY_LIMIT.to_owned(), Some("9".to_owned())),
             (settings::SHARE_LOCK_MS.to_owned(), None),
         ]);
-        assert_eq!(changes, expected);
+        assert_eq!(*found.changes, expected);
+        assert_eq!(found.problem, None);
         assert_eq!(warnings.len(), 1, "{warnings:?}");
+    }
+
+    #[test]
+    fn invalid_value_that_decides_about_dead_records_is_more_than_a_warning() {
+        let configs = [config(settings::SHARE_DELIVERY_LIMIT, "100000", GROUP_CONFIG)];
+        let found = settings_of(&configs, |text| panic!("{text}"));
+        assert!(found.problem.is_some_and(|text| text.contains(settings::SHARE_DELIVERY_LIMIT)));
     }
 }

@@ -371,7 +371,7 @@ fn classify(error: Error) -> anyhow::Error {
             ..Code::IMPORT_SOURCE_FAILED
         },
         Error::Active(_) => Code::IMPORT_SOURCE_ACTIVE,
-        Error::Refused(_) => Code::IMPORT_REFUSED,
+        Error::Refused(_) | Error::GroupSettings(_) => Code::IMPORT_REFUSED,
         Error::WouldExpire(_) => Code::IMPORT_WOULD_EXPIRE,
         Error::ConsumersMaySkip(_) => return failure::error(client::Reason::ConsumersMaySkip, error),
     };

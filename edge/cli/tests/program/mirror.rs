@@ -327,6 +327,35 @@ async fn share_group_arrives_with_its_settings_and_never_ahead_of_the_records() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn import_does_not_finish_without_the_settings_of_a_share_group() {
+    let mut regions = Regions::new();
+    regions.source = regions.source.with("MALACHI_KAFKA_ANONYMOUS_USER", "importer");
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let source = &regions.source;
+    source.run("user create importer its-password").unwrap();
+    for resource in ["--topic *", "--group *", "--cluster"] {
+        source.run(&format!("acl add allow importer all {resource}")).unwrap();
+    }
+    source.run("acl add deny importer describe_configs --group jobs").unwrap();
+    let topic = create(&admin(source).await, "t", &[]).await;
+    append(&topic, 0..1, "a").await;
+    topic.set_share_starts("jobs", &[0]).await.unwrap();
+    source.run("config set --group jobs errors.deadletterqueue.topic.name=dead").unwrap();
+    for options in ["", "--finish"] {
+        assert_fails(regions.import(options), "import_refused", "could discard records");
+    }
+    assert!(regions.describe("t")["importing_from"].is_string());
+    // A forced promotion would not skip the backlog.
+    assert_eq!(
+        parse(regions.target.run("group describe t jobs --json"))["ranges"][0]["committed_offset"],
+        "0"
+    );
+    source.run("acl remove deny importer describe_configs --group jobs").unwrap();
+    assert_eq!(parse(regions.import("--finish"))["finished"], true);
+    assert!(regions.target.run("config get --group jobs").unwrap().contains("dead"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn refused_group_holds_up_neither_other_groups_nor_deletions() {
     let regions = Regions::new();
     let _brokers = [regions.source.start(), regions.target.start()];
