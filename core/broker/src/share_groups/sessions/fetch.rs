@@ -162,6 +162,7 @@ impl Fetch {
             for &number in failed {
                 result.failed.insert(Partition { topic: id, number }, error.unwrap_or(Error::Unavailable));
             }
+            result.asked.extend(topic.readable.iter().map(|readable| (id, *readable)));
             for grants in topic.grants.chunk_by(|a, b| a.partition == b.partition).filter(|_| error.is_none())
             {
                 let found = topic.readable.binary_search_by_key(&grants[0].partition, |it| it.partition);

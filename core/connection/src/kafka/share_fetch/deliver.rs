@@ -2,13 +2,17 @@
 //!
 //! A partition whose offsets cannot be read is left out for the rest of the request. They would be locked first each
 //! time, and keep the records of the other partitions from the client.
+//!
+//! A fetch that has too few bytes returns its offsets, and waits without locks. They would time out meanwhile, and
+//! keep the records from members that want them at once.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use interface::api::kafka::fetch::{self, Fetch, Idle, PartitionData, PartitionFetch};
 use interface::api::kafka::share::{
-    Acquire, Acquired, Error, Locked, Partition, Reply, Request, Settlement, Stretch, Wanted,
+    Acquire, Acquired, Error, Locked, Partition, Readable, Reply, Request, Settlement, Stretch, Wanted,
 };
 use interface::budget::Charge;
 use types::collections::{SortedMap, SortedSet};
@@ -40,6 +44,7 @@ pub(super) struct Delivery {
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
     pub(super) records_max: u32,
+    pub(super) bytes_min: usize,
     pub(super) bytes_max: usize,
     pub(super) deadline: Instant,
 }
@@ -64,6 +69,8 @@ struct Round {
     divisions: SortedMap<Partition, Division>,
     spans: SortedMap<Partition, KeySpan>,
     memory: Charge,
+    /// Whether its read has used up the consume quota.
+    is_throttled: bool,
 }
 
 impl<'a> Fetching<'a> {
@@ -92,10 +99,22 @@ impl<'a> Fetching<'a> {
             if acquired.locked.is_empty() {
                 break;
             }
-            let mut round = self.read(acquired).await;
+            let mut round = self.read(&acquired).await;
             if round.divisions.values().any(|division| !division.acquired.is_empty()) {
-                self.found = Some(round);
-                return;
+                let missing_bytes = self.missing_bytes(&acquired, &round);
+                if missing_bytes == 0 {
+                    self.found = Some(round);
+                    return;
+                }
+                round.divisions.values_mut().for_each(Division::give_back_all);
+                let conclusion = round.conclusion(session);
+                drop(round);
+                if self.cx.send(conclusion).await != Ok(Reply::Done)
+                    || !self.await_bytes(&acquired, missing_bytes).await
+                {
+                    self.limits.bytes_min = 0;
+                }
+                continue;
             }
             // Until a hole is committed, its offsets beyond the locks would be locked next.
             if self.cx.send(round.conclusion(session)).await != Ok(Reply::Done) {
@@ -119,8 +138,9 @@ impl<'a> Fetching<'a> {
         let Some(mut round) = self.found else { return deliveries };
         drop(self.cx.send(round.conclusion(session)));
         self.cx.hold(round.memory);
-        for (partition, Division { parts, acquired, count, .. }) in round.divisions {
+        for (partition, Division { batches, acquired, count, .. }) in round.divisions {
             let Some(last) = acquired.last() else { continue };
+            let parts = batches.into_iter().flat_map(|batch| batch.parts).collect();
             let topic = self.topics.get(partition).expect("only resolved partitions are wanted");
             let records = Bytes::from(kafka::batch::with_leader_epoch(parts, topic.leader_epoch).concat());
             session.on_delivered(partition, round.spans[&partition], last.end);
@@ -170,19 +190,46 @@ impl<'a> Fetching<'a> {
         acquired
     }
 
-    async fn read(&mut self, acquired: Acquired) -> Round {
-        let reads: Vec<Vec<PartitionFetch>> = acquired.locked.iter().map(|it| self.reads_of(it)).collect();
-        let request = Fetch {
-            partitions: reads.concat(),
-            idle: Idle::default(),
-            wait: READ_WAIT,
-            bytes_min: 1,
-            bytes_max: self.limits.bytes_max,
-            accepts_zstd: true,
-            is_committed: acquired.is_committed,
+    /// What a round with records lacks of `MinBytes`. That is 0 if a later one would get no more.
+    fn missing_bytes(&self, acquired: &Acquired, round: &Round) -> usize {
+        let stretches = acquired.locked.iter().flat_map(|locked| &locked.stretches);
+        let count: u64 = stretches.map(|it| it.end - it.start).sum();
+        // Then a limit has withheld the later offsets, or these are redeliveries.
+        let stops_early = |it: &Locked| it.stretches.last().is_some_and(|last| last.end < it.readable.end);
+        let is_full = count >= u64::from(self.limits.records_max)
+            || acquired.locked.iter().any(stops_early)
+            || round.divisions.values().any(Division::has_returns);
+        // A second read would wait for the quota, and the next request would use that up in the same way.
+        if is_full || round.is_throttled || self.cx.now() >= self.limits.deadline {
+            return 0;
+        }
+        let bytes = round.divisions.values().map(Division::bytes).sum();
+        self.limits.bytes_min.min(self.limits.bytes_max).saturating_sub(bytes)
+    }
+
+    /// Waits for `bytes` after the ends that `acquired` has seen. Returns whether any have come, and no error.
+    async fn await_bytes(&self, acquired: &Acquired, bytes: usize) -> bool {
+        let mut partitions = Vec::new();
+        for &(topic, readable) in &acquired.asked {
+            if self.wanted.contains(&Partition { topic, number: readable.partition }) {
+                partitions.push(self.read_of(topic, readable, readable.end..u64::MAX));
+            }
+        }
+        let starts: Vec<u64> = partitions.iter().map(|read| read.offset).collect();
+        let wait = self.limits.deadline.since(self.cx.now());
+        let request = Fetch { wait, bytes_min: bytes, ..self.fetch_of(acquired, partitions) };
+        let Ok(fetch::Reply::Fetched(fetched)) = self.cx.send(fetch::Request::Fetch(request)).await else {
+            return false;
         };
+        fetched.partitions.iter().all(Result::is_ok)
+            && fetched.partitions.iter().flatten().zip(starts).any(|(data, start)| data.next > start)
+    }
+
+    async fn read(&mut self, acquired: &Acquired) -> Round {
+        let reads: Vec<Vec<PartitionFetch>> = acquired.locked.iter().map(|it| self.reads_of(it)).collect();
+        let request = self.fetch_of(acquired, reads.concat());
         let mut round = Round::default();
-        let mut results = scan(self.cx, request, &mut round.memory).await.into_iter();
+        let mut results = scan(self.cx, request, &mut round).await.into_iter();
         for (locked, reads) in acquired.locked.iter().zip(reads) {
             let mut scans = Vec::new();
             let mut failure = None;
@@ -208,21 +255,37 @@ impl<'a> Fetching<'a> {
     fn reads_of(&self, locked: &Locked) -> Vec<PartitionFetch> {
         let mut reads = Vec::new();
         for near in locked.stretches.chunk_by(|a, b| b.start <= a.end.saturating_add(READ_GAP_MAX)) {
-            reads.push(PartitionFetch {
-                topic: locked.topic,
-                partition: locked.readable.partition,
-                offset: near[0].start,
-                until: near[near.len() - 1].end,
-                bytes_max: self.limits.bytes_max,
-                span: Some(locked.readable.span),
-                // The leader has confirmed the span, and this node has named the end.
-                continues: true,
-            });
+            reads.push(self.read_of(locked.topic, locked.readable, near[0].start..near[near.len() - 1].end));
         }
         if let Some(last) = reads.last_mut() {
             last.until = last.until.saturating_add(self.lookahead).min(locked.readable.end);
         }
         reads
+    }
+
+    fn read_of(&self, topic: TopicId, readable: Readable, offsets: Range<u64>) -> PartitionFetch {
+        PartitionFetch {
+            topic,
+            partition: readable.partition,
+            offset: offsets.start,
+            until: offsets.end,
+            bytes_max: self.limits.bytes_max,
+            span: Some(readable.span),
+            // The leader has confirmed the span, and this node has named the end.
+            continues: true,
+        }
+    }
+
+    fn fetch_of(&self, acquired: &Acquired, partitions: Vec<PartitionFetch>) -> Fetch {
+        Fetch {
+            partitions,
+            idle: Idle::default(),
+            wait: READ_WAIT,
+            bytes_min: 1,
+            bytes_max: self.limits.bytes_max,
+            accepts_zstd: true,
+            is_committed: acquired.is_committed,
+        }
     }
 }
 
@@ -241,13 +304,14 @@ impl Round {
     }
 }
 
-/// Returns a result for each read of `request`, and leaves the charge for their batches in `memory`.
-async fn scan(cx: &Call, request: Fetch, memory: &mut Charge) -> Vec<Result<Scan, fetch::Error>> {
+/// Returns a result for each read of `request`, and leaves what their batches cost in `round`.
+async fn scan(cx: &Call, request: Fetch, round: &mut Round) -> Vec<Result<Scan, fetch::Error>> {
     let starts: Vec<u64> = request.partitions.iter().map(|read| read.offset).collect();
     let Ok(fetch::Reply::Fetched(fetched)) = cx.send(fetch::Request::Fetch(request)).await else {
         return starts.iter().map(|_| Err(fetch::Error::Unavailable)).collect();
     };
-    *memory = fetched.memory;
+    round.memory = fetched.memory;
+    round.is_throttled = !fetched.throttle.is_zero();
     cx.throttle(fetched.throttle);
     let results = fetched.partitions;
     let bytes = results.iter().flatten().map(|data| data.frames.work_bytes(true)).sum();

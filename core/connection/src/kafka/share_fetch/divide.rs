@@ -14,6 +14,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use interface::api::kafka::share::{Action, Item, Stretch};
 use interface::payload::ServedBatch;
+use types::collections::SharedSort;
 
 /// What one read has found.
 pub(super) struct Scan {
@@ -24,8 +25,8 @@ pub(super) struct Scan {
 
 #[derive(Debug, Default)]
 pub(super) struct Division {
-    /// The batches that have acquired offsets, each once.
-    pub(super) parts: Vec<Bytes>,
+    /// Those that have acquired offsets, each once.
+    pub(super) batches: Vec<ServedBatch>,
     pub(super) acquired: Vec<Stretch>,
     /// The acquired records. It may be too high if their batches have gaps.
     pub(super) count: u32,
@@ -63,6 +64,24 @@ impl Division {
         self.unused.iter().any(|item| item.action == Action::Hole)
     }
 
+    pub(super) fn has_returns(&self) -> bool {
+        self.unused.iter().any(|item| item.action == Action::Return)
+    }
+
+    /// The size of its batches.
+    pub(super) fn bytes(&self) -> usize {
+        self.batches.iter().map(size_of_batch).sum()
+    }
+
+    /// Returns the acquired offsets too.
+    pub(super) fn give_back_all(&mut self) {
+        let acquired = std::mem::take(&mut self.acquired);
+        self.give_back(acquired);
+        self.unused.shared_sort_by_key(|item| item.start);
+        self.batches.clear();
+        self.count = 0;
+    }
+
     fn give_back(&mut self, stretches: Vec<Stretch>) {
         for Stretch { start, end, .. } in stretches {
             self.unused.push(Item { start, end, action: Action::Return });
@@ -72,7 +91,7 @@ impl Division {
     fn acquire(&mut self, stretches: Vec<Stretch>, batch: ServedBatch) {
         let offsets: u64 = stretches.iter().map(|it| it.end - it.start).sum();
         self.count = self.count.saturating_add(u32::try_from(offsets).unwrap_or(u32::MAX).min(batch.count));
-        self.parts.extend(batch.parts);
+        self.batches.push(batch);
         for stretch in stretches {
             match self.acquired.last_mut() {
                 Some(last) if last.end == stretch.start && last.deliveries == stretch.deliveries => {
@@ -82,6 +101,10 @@ impl Division {
             }
         }
     }
+}
+
+fn size_of_batch(batch: &ServedBatch) -> usize {
+    batch.parts.iter().map(Bytes::len).sum()
 }
 
 /// Sorted and disjoint. Two reads may have found the same batch.
@@ -158,6 +181,14 @@ mod tests {
     }
 
     #[test]
+    fn giving_back_all_keeps_the_holes_and_the_order() {
+        let mut division = divide(&[stretch(2..12, 1)], vec![scan(2..12, &[0..6, 9..12])]);
+        division.give_back_all();
+        let expected = [item(2..6, Action::Return), item(6..9, Action::Hole), item(9..12, Action::Return)];
+        assert_eq!(division.unused, expected);
+    }
+
+    #[test]
     fn offsets_between_two_reads_are_no_hole() {
         let division =
             divide(&[stretch(0..5, 1), stretch(50..55, 1)], vec![scan(0..2, &[]), scan(52..55, &[])]);
@@ -171,14 +202,14 @@ mod tests {
         let locked = [stretch(0..1, 2), stretch(5..6, 1)];
         let division = divide(&locked, vec![scan(0..1_000_010, &[1_000_000..1_000_010])]);
         assert_eq!(division.unused, [item(0..1_000_000, Action::Hole)]);
-        assert!(division.parts.is_empty());
+        assert!(division.batches.is_empty());
     }
 
     #[test]
     fn batch_that_two_reads_find_is_sent_once() {
         let locked = [stretch(1..2, 2), stretch(80..110, 1)];
         let division = divide(&locked, vec![scan(1..100, &[0..100]), scan(80..120, &[0..100, 100..120])]);
-        assert_eq!(division.parts, ["0", "100"]);
+        assert_eq!(Vec::from_iter(division.batches.iter().map(|batch| &batch.parts[0])), ["0", "100"]);
         assert_eq!(division.acquired, locked);
         assert!(division.unused.is_empty());
     }

@@ -18,7 +18,7 @@ mod topics;
 use std::time::Duration;
 
 use bytes::Bytes;
-use interface::api::kafka::share::{Member, Partition};
+use interface::api::kafka::share::{Member, Partition, Stretch};
 use kafka::messages::share_fetch_response::{AcquiredRecords, ShareFetchableTopicResponse};
 use kafka::messages::{
     GroupId, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse,
@@ -55,7 +55,7 @@ pub(super) async fn share_fetch(cx: &Call, request: ShareFetchRequest) -> ShareF
     let result = fetch(cx, &mut sessions, &request).await;
     cx.state(|state| state.share_sessions = sessions);
     match result {
-        Ok(outcome) => fetch_response(outcome),
+        Ok(outcome) => fetch_response(outcome, request.batch_size),
         Err(failure) => {
             // Clients open the session again without a pause.
             if failure.code == ErrorCode::ShareSessionLimitReached {
@@ -100,6 +100,7 @@ async fn fetch(cx: &Call, sessions: &mut Sessions, request: &ShareFetchRequest) 
     let ends = !fits || request.share_session_epoch == FINAL_EPOCH;
     let limits = Limits {
         records_max: if ends { 0 } else { request.max_records.try_into().unwrap_or(0) },
+        bytes_min: request.min_bytes.try_into().unwrap_or(0),
         bytes_max: request.max_bytes.try_into().unwrap_or(0),
         deadline: cx.now().plus(Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0))),
     };
@@ -212,10 +213,14 @@ fn listed_in_acknowledge(request: &ShareAcknowledgeRequest) -> Listed<'_> {
     listed
 }
 
-fn fetch_response(Outcome { lock_duration, verdicts, deliveries }: Outcome) -> ShareFetchResponse {
+fn fetch_response(
+    Outcome { lock_duration, verdicts, deliveries }: Outcome,
+    batch_size: i32,
+) -> ShareFetchResponse {
+    let stretch_max = u64::try_from(batch_size).ok().filter(|size| *size > 0).unwrap_or(u64::MAX);
     let mut topics: SortedMap<TopicId, Vec<share_fetch_response::PartitionData>> = SortedMap::new();
     for (partition, result) in deliveries {
-        let mut row = fetch_row(partition, result);
+        let mut row = fetch_row(partition, result, stretch_max);
         if let Some(Err(failure)) = verdicts.get(&partition) {
             row.acknowledge_error_code = failure.code.code();
             row.acknowledge_error_message = failure.text();
@@ -230,7 +235,12 @@ fn fetch_response(Outcome { lock_duration, verdicts, deliveries }: Outcome) -> S
         .with_responses(topics.collect())
 }
 
-fn fetch_row(partition: Partition, result: Result<Delivery, Failure>) -> share_fetch_response::PartitionData {
+/// No entry of its `AcquiredRecords` has more than `stretch_max` offsets.
+fn fetch_row(
+    partition: Partition,
+    result: Result<Delivery, Failure>,
+    stretch_max: u64,
+) -> share_fetch_response::PartitionData {
     let no_leader =
         share_fetch_response::LeaderIdAndEpoch::default().with_leader_id(-1).with_leader_epoch(-1);
     // librdkafka cannot parse null records.
@@ -240,13 +250,19 @@ fn fetch_row(partition: Partition, result: Result<Delivery, Failure>) -> share_f
         .with_records(Some(Bytes::new()));
     match result {
         Ok(Delivery { records, acquired }) => {
-            let acquired = acquired.into_iter().map(|stretch| {
-                AcquiredRecords::default()
-                    .with_first_offset(stretch.start.cast_signed())
-                    .with_last_offset((stretch.end - 1).cast_signed())
-                    .with_delivery_count(stretch.deliveries.try_into().unwrap_or(i16::MAX))
-            });
-            row.with_records(Some(records)).with_acquired_records(acquired.collect())
+            let mut entries = Vec::new();
+            for Stretch { mut start, end, deliveries } in acquired {
+                while start < end {
+                    let next = end.min(start.saturating_add(stretch_max));
+                    let entry = AcquiredRecords::default()
+                        .with_first_offset(start.cast_signed())
+                        .with_last_offset((next - 1).cast_signed())
+                        .with_delivery_count(deliveries.try_into().unwrap_or(i16::MAX));
+                    entries.push(entry);
+                    start = next;
+                }
+            }
+            row.with_records(Some(records)).with_acquired_records(entries)
         }
         Err(failure) => row.with_error_code(failure.code.code()).with_error_message(failure.text()),
     }

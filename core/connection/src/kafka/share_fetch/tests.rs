@@ -213,6 +213,71 @@ fn fetch_acquires_exactly_its_records_and_sends_only_their_batches() {
 }
 
 #[test]
+fn acquired_records_are_listed_by_the_batch_size() {
+    let mut it = Fixture::new();
+    let mut consumer = it.consumer("consumer");
+    let response = it.broker.call(consumer.connection, 2, consumer.fetch(100, &[]).with_batch_size(4));
+    assert_eq!(acquired(&first(response)), [(0, 3, 1), (4, 7, 1), (8, 9, 1)]);
+}
+
+#[test]
+fn fetch_waits_for_its_minimum_in_all_partitions_together() {
+    let mut it = Fixture::new();
+    let mut consumer = it.consumer("consumer");
+    let mut request = consumer.fetch(100, &[]).with_min_bytes(3000);
+    request.topics[0].partitions.push(FetchPartition::default().with_partition_index(1));
+    let ticket = it.broker.send(consumer.connection, 2, request);
+    let before = it.broker.now;
+    for partition in [0, 1] {
+        it.broker.advance(Duration::from_secs(1));
+        assert!(it.broker.try_receive(&ticket).is_none());
+        it.produce(partition, 10);
+    }
+    let rows = it.broker.receive(&ticket).responses.remove(0).partitions;
+    assert_eq!(Vec::from_iter(rows.iter().map(acquired)), [[(0, 19, 1)], [(0, 9, 1)]]);
+    assert!(it.broker.now.since(before) < Duration::from_secs(3));
+}
+
+#[test]
+fn fetch_below_its_minimum_holds_no_locks_and_gets_what_is_left_at_its_deadline() {
+    let mut it = Fixture::new();
+    let mut patient = it.consumer("consumer");
+    let mut hasty = it.consumer("consumer");
+    let before = it.broker.now;
+    let ticket = it.broker.send(patient.connection, 2, patient.fetch(100, &[]).with_min_bytes(i32::MAX));
+    it.broker.advance(Duration::from_secs(1));
+    assert_eq!(acquired(&it.fetch(&mut hasty, 4, &[])), [(0, 3, 1)]);
+    assert_eq!(acquired(&first(it.broker.receive(&ticket))), [(4, 9, 1)]);
+    assert_eq!(it.broker.now.since(before).as_secs(), 5);
+}
+
+#[test]
+fn full_fetch_does_not_wait_for_its_minimum() {
+    for (records, bytes, last) in [(10, 1 << 20, 9), (4, 1 << 20, 3), (100, 500, 2)] {
+        let mut it = Fixture::new();
+        let mut consumer = it.consumer("consumer");
+        let before = it.broker.now;
+        let request = consumer.fetch(records, &[]).with_max_bytes(bytes).with_min_bytes(i32::MAX);
+        assert_eq!(acquired(&first(it.broker.call(consumer.connection, 2, request))), [(0, last, 1)]);
+        assert!(it.broker.now.since(before) < Duration::from_millis(400));
+    }
+}
+
+#[test]
+fn fetch_that_has_used_up_its_quota_keeps_its_records() {
+    let mut it = Fixture::new();
+    it.broker.edit = |reply| {
+        let Some(reads::Reply::Fetched(fetched)) = reads::Request::reply(reply.clone()) else { return reply };
+        reads::Reply::Fetched(reads::Fetched { throttle: Duration::from_millis(1), ..fetched }).into()
+    };
+    let mut consumer = it.consumer("consumer");
+    let before = it.broker.now;
+    let request = consumer.fetch(100, &[]).with_min_bytes(i32::MAX);
+    assert_eq!(acquired(&first(it.broker.call(consumer.connection, 2, request))), [(0, 9, 1)]);
+    assert!(it.broker.now.since(before) < Duration::from_millis(400));
+}
+
+#[test]
 fn offsets_that_do_not_fit_keep_their_count() {
     let mut it = Fixture::new();
     let mut consumer = it.consumer("consumer");

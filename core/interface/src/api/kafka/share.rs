@@ -102,6 +102,8 @@ pub struct Acquired {
     /// Those of one topic are adjacent, and ascend.
     pub locked: Vec<Locked>,
     pub failed: SortedMap<Partition, Error>,
+    /// The partitions for which a leader was asked, also those without locks. Those of one topic are adjacent.
+    pub asked: Vec<(TopicId, Readable)>,
     /// The group's isolation level, by which the offsets must be read.
     pub is_committed: bool,
 }

@@ -31,6 +31,7 @@ pub(super) struct Draft {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Limits {
     pub(super) records: i32,
+    pub(super) bytes_min: i32,
     pub(super) bytes: i32,
     pub(super) wait_ms: i32,
 }
@@ -61,6 +62,7 @@ impl Draft {
             .with_member_id(Some(self.member))
             .with_share_session_epoch(self.epoch)
             .with_max_records(limits.records)
+            .with_min_bytes(limits.bytes_min)
             .with_max_bytes(limits.bytes)
             .with_max_wait_ms(limits.wait_ms)
             .with_topics(topics)

@@ -168,6 +168,7 @@ impl World {
     fn choose_share_limits(&mut self) -> Limits {
         Limits {
             records: if self.healing { 200 } else { self.pick(&[1, 5, 20, 200]) },
+            bytes_min: self.pick(&[0, 1, 1, 2000]),
             bytes: self.pick(&[1, 600, 1 << 20, 1 << 20]),
             wait_ms: self.pick(&[0, 100, 400]),
         }
