@@ -237,6 +237,31 @@ pub fn serve(stored: &Bytes, base_offset: i64, append_time: Option<i64>) -> Resu
     Ok([Bytes::copy_from_slice(&head), records])
 }
 
+/// A served batch with only the records at the offsets that `is_wanted` selects, in the form that compaction leaves.
+///
+/// `None` if it has no such record, or is malformed or compressed. The last of `parts` must have all its records, as
+/// with [`serve`] and [`Builder`].
+pub fn narrow(parts: &[Bytes], is_wanted: impl Fn(u64) -> bool) -> Option<[Bytes; 2]> {
+    let head: Vec<u8> = parts.iter().flatten().copied().take(HEADER_BYTES).collect();
+    let mut reader = Reader(&head);
+    let base_offset = reader.i64()?;
+    let records_bytes = usize::try_from(reader.i32()?).ok()?.checked_sub(STORED_HEADER_BYTES)?;
+    let header = Header::read(&mut reader).filter(|header| header.codec == Codec::None)?;
+    let last = parts.last()?;
+    let records = Records { header, bytes: last[last.len().checked_sub(records_bytes)?..].into() };
+    let mut deltas = Vec::new();
+    for record in records.iter() {
+        let delta = record.ok()?.offset_delta;
+        if is_wanted(base_offset.cast_unsigned() + u64::from(delta)) {
+            deltas.push(delta);
+        }
+    }
+    if deltas.is_empty() {
+        return None;
+    }
+    serve(&records.retain(&deltas).ok()?, base_offset, None).ok()
+}
+
 /// Gives served batches their leader epoch, which no checksum covers. Copies no records.
 ///
 /// # Panics

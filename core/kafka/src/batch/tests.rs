@@ -196,3 +196,20 @@ fn recompression_changes_nothing_but_the_codec() {
         }
     }
 }
+
+#[test]
+fn narrowed_batch_has_the_wanted_records_as_they_were() {
+    let records = [5, 9, 7, 8].map(|timestamp| Record::new(timestamp, Some(b"key"), Some(b"value")));
+    let stored = |codec| check(&client::batch(&records, codec, None)).unwrap().stored;
+    let read = |parts: &[Bytes]| client::fetched(&parts.concat()).unwrap().records;
+    for append_time in [None, Some(77)] {
+        let parts = serve(&stored(Codec::None), 100, append_time).unwrap();
+        let mut expected = read(&parts);
+        expected.retain(|record| record.offset % 2 == 0);
+        for whole in [parts.to_vec(), vec![parts.concat().into()]] {
+            assert_eq!(read(&narrow(&whole, |offset| offset % 2 == 0).unwrap()), expected);
+            assert_eq!(narrow(&whole, |offset| offset == 104), None);
+        }
+    }
+    assert_eq!(narrow(&serve(&stored(Codec::Gzip), 100, None).unwrap(), |_| true), None);
+}

@@ -103,7 +103,7 @@ impl<'a> Fetching<'a> {
             if round.divisions.values().any(|division| !division.acquired.is_empty()) {
                 let missing_bytes = self.missing_bytes(&acquired, &round);
                 if missing_bytes == 0 {
-                    self.found = Some(round);
+                    self.found = Some(round.narrowed(self.cx).await);
                     return;
                 }
                 round.divisions.values_mut().for_each(Division::give_back_all);
@@ -290,6 +290,19 @@ impl<'a> Fetching<'a> {
 }
 
 impl Round {
+    async fn narrowed(mut self, cx: &Call) -> Self {
+        let bytes = self.divisions.values().map(Division::bytes_to_narrow).sum();
+        if bytes > 0 {
+            let mut divisions = std::mem::take(&mut self.divisions);
+            let narrow = move || {
+                divisions.values_mut().for_each(Division::narrow);
+                divisions
+            };
+            self.divisions = cx.compute(bytes, narrow).await;
+        }
+        self
+    }
+
     fn conclusion(&mut self, session: &Session) -> Request {
         let mut unused: SortedMap<TopicId, Vec<Settlement>> = SortedMap::new();
         for (partition, division) in self.divisions.iter_mut().filter(|(_, it)| !it.unused.is_empty()) {

@@ -73,6 +73,23 @@ impl Division {
         self.batches.iter().map(size_of_batch).sum()
     }
 
+    /// The size of the batches that [`Self::narrow`] may have to walk.
+    pub(super) fn bytes_to_narrow(&self) -> usize {
+        self.batches.iter().filter(|batch| is_mostly_unwanted(batch, &self.acquired)).map(size_of_batch).sum()
+    }
+
+    /// Removes the records of other members from the batches that have mostly those. A member that takes single jobs
+    /// would otherwise receive and check the same batch once for each of its records.
+    pub(super) fn narrow(&mut self) {
+        let acquired = &self.acquired;
+        for batch in self.batches.iter_mut().filter(|batch| is_mostly_unwanted(batch, acquired)) {
+            let is_wanted = |offset| count_within(acquired, &(offset..offset + 1)) > 0;
+            if let Some(parts) = kafka::batch::narrow(&batch.parts, is_wanted) {
+                batch.parts = parts.into();
+            }
+        }
+    }
+
     /// Returns the acquired offsets too.
     pub(super) fn give_back_all(&mut self) {
         let acquired = std::mem::take(&mut self.acquired);
@@ -105,6 +122,17 @@ impl Division {
 
 fn size_of_batch(batch: &ServedBatch) -> usize {
     batch.parts.iter().map(Bytes::len).sum()
+}
+
+fn is_mostly_unwanted(batch: &ServedBatch, acquired: &[Stretch]) -> bool {
+    count_within(acquired, &batch.offsets) <= u64::from(batch.count / 2)
+}
+
+/// `stretches` must ascend.
+fn count_within(stretches: &[Stretch], offsets: &Range<u64>) -> u64 {
+    let later = &stretches[stretches.partition_point(|it| it.end <= offsets.start)..];
+    let overlapping = later.iter().take_while(|it| it.start < offsets.end);
+    overlapping.map(|it| it.end.min(offsets.end) - it.start.max(offsets.start)).sum()
 }
 
 /// Sorted and disjoint. Two reads may have found the same batch.

@@ -194,7 +194,7 @@ fn offsets(data: &PartitionData) -> Vec<i64> {
 }
 
 #[test]
-fn fetch_acquires_exactly_its_records_and_sends_only_their_batches() {
+fn fetch_acquires_exactly_its_records_and_sends_few_others() {
     for version in [1, 2] {
         let mut it = Fixture::new();
         let mut consumer = it.consumer("consumer");
@@ -203,11 +203,13 @@ fn fetch_acquires_exactly_its_records_and_sends_only_their_batches() {
         assert_eq!(response.acquisition_lock_timeout_ms, 30_000);
         let data = first(response);
         assert_eq!(acquired(&data), [(0, 3, 1)]);
-        assert_eq!(offsets(&data), [0, 1, 2, 3, 4, 5]);
+        assert_eq!(offsets(&data), [0, 1, 2, 3]);
         assert_eq!(it.acknowledge(&mut consumer, &[(0, 3, &[ACCEPT, RELEASE, ACCEPT, 3])]), None);
         let data = it.fetch(&mut consumer, 2, &[]);
         assert_eq!(acquired(&data), [(1, 1, 2), (4, 4, 1)]);
-        assert_eq!(offsets(&data), [0, 1, 2, 3, 4, 5]);
+        assert_eq!(offsets(&data), [1, 4]);
+        // A batch stays whole if the member gets most of it.
+        assert_eq!(offsets(&it.fetch(&mut consumer, 4, &[])), [5, 6, 7, 8, 9]);
         assert!(it.broker.now.since(before) < Duration::from_millis(400));
     }
 }
