@@ -71,8 +71,13 @@ class Servers:
 
 
 @contextlib.contextmanager
-def start(malachi: str | None, nodes: int, is_secure: bool, scratch: Path, logs: Path) -> Iterator[Servers]:
-    """Runs the binary `malachi`, or else Kafka. With `is_secure`, clients need TLS and SCRAM."""
+def start(
+    malachi: str | None, nodes: int, is_secure: bool, scratch: Path, logs: Path, times_core: bool = True
+) -> Iterator[Servers]:
+    """Runs the binary `malachi`, or else Kafka. With `is_secure`, clients need TLS and SCRAM.
+
+    With `times_core`, Malachi has a separate core thread even where its default is to have none.
+    """
     ports = brokers.ports_by_node(nodes, 4)
     pem = certificate(scratch) if is_secure else None
     with contextlib.ExitStack() as stack:
@@ -82,10 +87,13 @@ def start(malachi: str | None, nodes: int, is_secure: bool, scratch: Path, logs:
             data.mkdir()
             command = [malachi, "server"] if malachi else kafka_command(node, ports, pem, data)
             env = malachi_env(node, ports, pem) if malachi else {}
+            if not times_core:
+                env.pop("MALACHI_CONNECTION_THREADS", None)
             services.append(stack.enter_context(Service(command, logs / f"node{node}.log", data, env)))
         servers = Servers(services, brokers.addresses(ports, 0), login(pem, not malachi) if pem else [])
         wait_for("the brokers to start", servers.is_ready, brokers.START_SECONDS)
-        require(not malachi or servers.clocks()["core"] > 0, "cannot read the time of the core thread")
+        if malachi and times_core:
+            require(servers.clocks()["core"] > 0, "cannot read the time of the core thread")
         yield servers
 
 

@@ -64,7 +64,7 @@ def run_once(measure: str, arm: Arm) -> Figures:
     binary = brokers.malachi_binary() if arm.broker == "Malachi" else None
     with (
         tempfile.TemporaryDirectory(dir=WORK) as scratch,
-        servers.start(binary, 3, False, Path(scratch), logs) as nodes,
+        servers.start(binary, 3, False, Path(scratch), logs, times_core=False) as nodes,
         (logs / "clients.log").open("a") as log,
     ):
         arguments = [nodes.bootstrap, measure, arm.kind, str(RECORDS), str(SECONDS)]
