@@ -5,7 +5,8 @@
 //!   the uploads of rows that have replicas.
 //! - TIER-SAME: seeks, lag and retention do not depend on where a segment is. The usual rules cover reads.
 //! - TIER-RESTORE: a manifest restores a prefix of each key, and no position beyond it. Unless it marks a topic as
-//!   behind, it has all that was acknowledged before its round.
+//!   behind, it has all that was acknowledged before its round. An unavailable vnode costs it no topic that the
+//!   manifest before it has.
 //! - TIER-ATOMIC: a manifest restores each transaction with all its records and offsets, or with none. Topics
 //!   without backups are excepted.
 //! - TIER-OWNER: a cluster confirms only its own manifest, and none after a rival's until it has taken over.

@@ -127,6 +127,8 @@ fn namesakes() {
 fn backups() {
     let total = run("backups", 0..3);
     exceeds(&total, &[("manifests", 10), ("transactions_committed", 30)]);
+    // The ring changes between the cut and the end of a round in which a vnode does not answer.
+    run("backups", [179_899_696_901_616].into_iter());
 }
 
 #[test]

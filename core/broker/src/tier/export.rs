@@ -13,6 +13,7 @@ use metadata::vnode::{Command, UploadName, Vnode};
 use types::codec::Codec;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::keyspace::KeyHash;
+use types::ring::Ring;
 use types::{TopicId, VnodeId, WallTime};
 
 use super::ownership::{current, failure, intact};
@@ -376,12 +377,13 @@ fn with_previous(mut drafts: Vec<Draft>, topics: impl IntoIterator<Item = Topic>
 }
 
 /// Gives the vnodes that have not answered the previous backups of their topics. It selects those by name, because
-/// they may have been on other vnodes then.
+/// they may have been on other vnodes then. `rings` must be those of the cut: a topic that has moved to an answering vnode
+/// since then is not in that one's exports.
 pub(super) async fn carry_over(
     job: &JobContext,
     store: &JobStore,
     manifest: &mut Manifest,
-    mut vnodes: Vec<VnodeId>,
+    (mut vnodes, rings): (Vec<VnodeId>, Vec<Ring>),
     (previous, time): (&[Shard], WallTime),
 ) -> Result<()> {
     let answered = SortedSet::from_iter(manifest.shards.iter().filter_map(|shard| shard.vnode));
@@ -389,12 +391,10 @@ pub(super) async fn carry_over(
     if vnodes.is_empty() {
         return Ok(());
     }
-    let rings =
-        job.with(|ctx| ctx.meta.cluster().topology().map(|it| [it.ring.clone(), it.ring_after()])).await;
     let absent = vnodes.clone();
     let home = move |topic: &Topic| {
         let token = KeyHash::Xxh32.of(topic.export.topic().1.name.as_str().as_bytes());
-        rings.iter().flatten().filter_map(|ring| ring.route(token)).find(|it| absent.contains(it))
+        rings.iter().filter_map(|ring| ring.route(token)).find(|it| absent.contains(it))
     };
     let home_of = home.clone();
     let mut topics = SortedMap::<_, Vec<_>>::new();

@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use metadata::cluster::{Cluster, Command, LastSweep, Tier, TierChange, TierState};
 use metadata::vnode::{Remote, UploadName};
 use types::collections::{SortedMap, SortedSet};
+use types::ring::Ring;
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
 use super::export::{self, Attempt, Begin, Cut, CutOutcome, Export, Exported, Written};
@@ -176,7 +177,7 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
     let nonce = manifest.nonce;
 
     let vnodes = job.with(|ctx| ctx.meta.all_vnodes()).await;
-    let Census { leaders, mut problem, is_atomic, producer_bytes } =
+    let Census { leaders, mut problem, is_atomic, producer_bytes, rings } =
         cut(job, &tier, nonce, &vnodes, failures).await?;
     if let Some(problem) = problem.take_if(|_| is_strict) {
         return Err(failure(problem));
@@ -220,7 +221,7 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
         manifest.group_settings.insert(String::from_utf8_lossy(group.as_bytes()).into_owned(), own.clone());
     }
     let since = survey.intact.as_ref().map_or(manifest.time, |it| it.time);
-    export::carry_over(job, &store, &mut manifest, vnodes, (&request.previous, since)).await?;
+    export::carry_over(job, &store, &mut manifest, (vnodes, rings), (&request.previous, since)).await?;
     // A vnode that is missing may have had part of a transaction.
     let is_atomic = is_atomic && problem.is_none();
     if !is_atomic || manifest.totals().behind > 0 {
@@ -259,6 +260,8 @@ struct Census {
     is_atomic: bool,
     /// See [`Export::producer_bytes`].
     producer_bytes: u64,
+    /// The ring at the cut, before and after its pending change. By the end of the exports, it may have changed again.
+    rings: Vec<Ring>,
 }
 
 /// Fixes the group positions, and then the ends.
@@ -356,10 +359,16 @@ async fn begin(job: &JobContext, tier: &Tier, nonce: u128, vnodes: &[VnodeId]) -
     }
     // Every topic is on one of these vnodes now. Each of them notices if one leaves before its export.
     current(job).await?;
-    if job.with(|ctx| ctx.meta.all_vnodes()).await != vnodes {
+    let (now, rings) = job
+        .with(|ctx| {
+            let rings = ctx.meta.cluster().topology().map(|it| vec![it.ring.clone(), it.ring_after()]);
+            (ctx.meta.all_vnodes(), rings.unwrap_or_default())
+        })
+        .await;
+    if now != vnodes {
         return Err(failure("the ring changed during the round"));
     }
-    Ok(Census { leaders, problem, is_atomic: false, producer_bytes: 0 })
+    Ok(Census { leaders, problem, is_atomic: false, producer_bytes: 0, rings })
 }
 
 /// Returns a manifest without topics, and the shards whose objects it may share.

@@ -138,7 +138,11 @@ impl World {
         tiering.checker.has_arbitrary_commits = self.records.kafka.has_transactions();
         let restored = tiering.checker.on_manifest(&tiering.store, &new)?;
         self.summary.manifests += 1;
-        if new.origin == Origin::Round { self.audit_backup(&new, &restored) } else { Ok(()) }
+        if new.origin == Origin::Round {
+            self.audit_backup(&new, &restored)?;
+        }
+        self.tiering.backed_up_in.extend(restored.keys().map(|id| (*id, new.round)));
+        Ok(())
     }
 
     fn audit_backup(&mut self, new: &Manifest, restored: &SortedMap<TopicId, Restored>) -> Checked {
@@ -160,7 +164,9 @@ impl World {
         }
         for (id, required) in &due.records {
             let Some(topic) = restored.get(id) else {
-                lacks((!is_partial).then(|| format!("topic {id}")))?;
+                let previous = new.kept.keys().next_back();
+                let was_backed_up = previous.is_some() && self.tiering.backed_up_in.get(id) == previous;
+                lacks((!is_partial || was_backed_up).then(|| format!("topic {id}")))?;
                 continue;
             };
             let records = records_in(&topic.batches)?;

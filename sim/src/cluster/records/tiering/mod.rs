@@ -48,6 +48,8 @@ pub(in crate::cluster) struct Tiering {
     tier: Tier,
     /// What each round's manifest must have.
     due: SortedMap<u64, audit::Due>,
+    /// The round that last had each topic in its manifest.
+    backed_up_in: SortedMap<TopicId, u64>,
     /// The ids of the workload's topics, by index.
     topics: SortedMap<usize, TopicId>,
     /// Records that need no replicas.
@@ -134,6 +136,7 @@ impl Tiering {
             checker,
             tier,
             due,
+            backed_up_in: SortedMap::new(),
             topics,
             evicted,
             trashed_until: SortedMap::new(),
