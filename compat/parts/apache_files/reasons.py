@@ -1,6 +1,6 @@
 """Which of Kafka's tests run by default, and why some do not pass."""
 
-SHARE_GROUPS = "Uses share groups, and has not been run since Malachi gained them."
+SHARE_GROUPS = "Uses the preview of share groups in Kafka 4.0, whose requests Kafka 4.4 refuses too."
 
 # About ten minutes, with something of every subject, and no test that is known to wait for a timeout.
 QUICK = (
@@ -93,7 +93,7 @@ CLASSES_LEFT_OUT = {
         SaslMultiMechanismConsumerTest SaslPlaintextConsumerTest SaslSslAdminIntegrationTest
         SaslSslConsumerTest UserQuotaTest""",
     "Need delegation tokens or telemetry.": "DelegationToken* ClientTelemetryTest",
-    "Test share groups, and have not been run since Malachi gained them.": "Share*",
+    "Test the preview of share groups in Kafka 4.0, whose requests Kafka 4.4 refuses too.": "Share*",
     "Load a plugin into Kafka's process.": """
         AdminClientWithPoliciesIntegrationTest CreateTopicsRequestWithPolicyTest CustomQuotaCallbackTest
         DynamicBrokerReconfigurationTest EndToEndClusterIdTest GroupAuthorizerIntegrationTest
@@ -157,6 +157,7 @@ LEFT_OUT = {
     "*.AddPartitionsToTxnRequestServerTest.test*": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[5]": BETWEEN_BROKERS,
     "*.AddPartitionsToTxnRequestServerTest.*[6]": BETWEEN_BROKERS,
+    "*.testDynamicShareGroupConfigChange[*": "Reads the group coordinator in Kafka's process.",
     "*ShareGroup*": SHARE_GROUPS,
 }
 
