@@ -311,7 +311,8 @@ fn shutdown_ends_a_parked_fetch() {
     let mut it = Fixture::new(Cluster::with_nodes(1), create("t"));
     let fetches = it.park(1);
     it.cluster.nodes[0].step(Event::Shutdown);
-    assert_eq!(as_acquired(it.cluster.nodes[0].reply(fetches[0]).unwrap()), Acquired::default());
+    let acquired = as_acquired(it.cluster.nodes[0].reply(fetches[0]).unwrap());
+    assert!(acquired.locked.is_empty() && acquired.failed.is_empty(), "{acquired:?}");
 }
 
 #[test]
