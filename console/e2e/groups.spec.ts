@@ -1,3 +1,4 @@
+import type { Schema } from "@/api/client";
 import { catchUp, produce } from "./support/seed";
 import { button, capture, confirm, expect, expectAccessible, test } from "./support/test";
 
@@ -77,5 +78,35 @@ test("the overview leads from a blocked group to the transaction, which is abort
   await page.goto(`/topics/${topic}/records`);
   await expect(page.getByRole("row", { name: "customer-" })).toHaveCount(4);
   await expect(page.getByText("uncommitted")).toHaveCount(0);
+  await cluster.api("DELETE", `/topics/${topic}`);
+});
+
+test("a share group shows its locks and why its dead letters fail", async ({ page, cluster }) => {
+  const topic = "queued.jobs";
+  await cluster.api("POST", "/topics", { topic, partitions: 1 });
+  await catchUp(cluster, topic, "workers");
+  // kcat has no share consumer, so an ordinary group's answer gets the figures of one.
+  const share: Schema<"ShareGroup"> = {
+    locked_records: 100,
+    redeliveries: 7,
+    backing_off_records: 2,
+    dead_records: 3,
+    at_lock_limit: true,
+    oldest_lock: { member: "worker-1", partition: 0, offset: "42", held_ms: 5000 },
+    dead_letter_failure: "topic dlq.jobs does not exist",
+  };
+  const json = { ...(await cluster.api("GET", `/topics/${topic}/groups/workers`)), share };
+  await page.route(`**/api/v1/topics/${topic}/groups/workers`, (route) => route.fulfill({ json }));
+
+  await page.goto(`/topics/${topic}/groups`);
+  await page.getByRole("link", { name: "workers" }).click();
+  await expect(page.getByText("Share group", { exact: true })).toBeVisible();
+  await expect(page.getByText("at the limit on locks")).toBeVisible();
+  await expect(page.getByText("worker-1, partition 0, offset 42")).toBeVisible();
+  await expect(page.getByText("2 backing off")).toBeVisible();
+  await expect(page.getByText("3 dead records cannot be written")).toBeVisible();
+  await expect(page.getByText("dlq.jobs does not exist")).toBeVisible();
+  await expect(button(page, "Reset position")).toBeDisabled();
+  await expectAccessible(page);
   await cluster.api("DELETE", `/topics/${topic}`);
 });
