@@ -301,6 +301,8 @@ public final class Queues {
             try (var consumer = new KafkaShareConsumer<>(settings, text, text)) {
                 consumer.subscribe(List.of(load.topic));
                 while (awaitTurn()) process(consumer.poll(POLL));
+                // Closing would release the last poll's records to the other workers.
+                consumer.commitSync();
             }
         }
 
