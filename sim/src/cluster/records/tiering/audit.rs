@@ -164,7 +164,7 @@ impl World {
         }
         for (id, required) in &due.records {
             let Some(topic) = restored.get(id) else {
-                // Behind that many damaged manifests, a sweep may have deleted a backup's objects.
+                // A round reuses only a recent manifest: a sweep may have deleted an older one's objects.
                 let is_safe = |round: &&u64| new.round - **round <= Keep::default().last as u64;
                 let previous = new.kept.keys().next_back().filter(is_safe);
                 let was_backed_up = previous.is_some() && self.tiering.backed_up_in.get(id) == previous;
