@@ -22,8 +22,10 @@ impl Version {
     pub const FIRST: Self = Self(4);
     /// Adds share groups: their rows, their commands and their settings.
     pub const SHARE_GROUPS: Self = Self(5);
+    /// All rows and commands that release 0.6 adds.
+    pub const RELEASE_0_6: Self = Self(6);
     /// The highest version this build supports.
-    pub const BUILD: Self = Self::SHARE_GROUPS;
+    pub const BUILD: Self = Self::RELEASE_0_6;
 }
 
 /// A command as stored in the Raft log.
