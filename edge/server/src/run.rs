@@ -301,7 +301,7 @@ async fn serve_clients(
     stop: &mut ShutdownSignal,
     fatal_rx: &mut FatalReceiver,
 ) -> ServeOutcome {
-    let RunningCore { core, mut state, closed } = running;
+    let RunningCore { core, clock, mut state, closed } = running;
     let early_exit = |result| ServeOutcome { result, closed: None };
     let recovered = tokio::select! {
         recovered = wait_for(&mut state, |state| *state != State::Recovering) => recovered,
@@ -346,6 +346,7 @@ async fn serve_clients(
         balancers: tcp::proxy::Balancers::new(&config.identity.balancers, fd_limit::SHARES.clients),
         auth,
         core: core.clone(),
+        clock,
         metrics,
         budgets,
         decompress_permits,

@@ -4,7 +4,7 @@
 //! Empty ─add─▶ Open ─end, timeout, init─▶ Ending ─all markers durable─▶ Ended ─add─▶ Open
 //! ```
 //!
-//! Nothing depends on a connection, so another process can commit with a saved producer id and epoch.
+//! Nothing here depends on a connection, so another process can commit with a saved producer id and epoch.
 
 use std::sync::Arc;
 

@@ -11,6 +11,7 @@
 //! - Every transaction ends without its producer: an open one times out, and markers are retried for as long as
 //!   their topic exists.
 
+mod late_ends;
 mod markers;
 mod orphans;
 mod pause;
@@ -37,6 +38,7 @@ use crate::runtime::tags::transactions::{TransactionsCall, TransactionsProposal,
 use crate::runtime::tags::{Barrier, Proposal, Scope, Timer};
 use crate::runtime::{CallResult, InternalEvent, Runtime, VnodeResult};
 use crate::write::Writer;
+use late_ends::Deciders;
 use requests::{Response, TransactionWork};
 
 pub(crate) use requests::may_see;
@@ -79,6 +81,8 @@ struct Entry {
     store_at: Instant,
     /// When an open transaction times out.
     deadline: Instant,
+    /// Of the open transaction.
+    deciders: Deciders,
     /// Replies, each with the change that it waits for.
     held: Vec<(u64, Response)>,
     /// The requests that wait for the markers or for a backup's cut, oldest first.
@@ -193,6 +197,7 @@ impl Transactions {
         self.by_producer.extend(row.producer_ids().map(|producer| (producer, id.clone())));
         let entry = Entry {
             deadline: deadline(&ctx.rt, &row),
+            deciders: Deciders::new(ctx.rt.now),
             row,
             topic,
             has_expired: false,
@@ -250,6 +255,7 @@ impl Transactions {
             entry.changed += 1;
             if entry.row.number != number {
                 entry.deadline = deadline(&ctx.rt, &entry.row);
+                entry.deciders = Deciders::new(ctx.rt.now);
             }
             producers.for_each(|producer| drop(self.by_producer.remove(&producer)));
             self.by_producer.extend(entry.row.producer_ids().map(|producer| (producer, id.clone())));

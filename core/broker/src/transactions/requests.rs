@@ -14,7 +14,7 @@ use types::settings::TRANSACTION_TIMEOUT_MS;
 use types::{GroupName, Instant, NodeId, TopicName, VnodeId};
 
 use super::{AfterBarrier, NO_REQUEST, Transactions, wake};
-use crate::api::event::{CallId, RequestId};
+use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::api::kafka::transactions::{Change, Error, Op, Producer, Reply, Request, coordinator_topic};
 use crate::api::session::{Operation, Resource, Role, Session};
 use crate::auth;
@@ -24,7 +24,7 @@ use crate::deferred::Freshness;
 use crate::kafka::kinds::Kinds;
 use crate::kafka_groups::group_name;
 use crate::kafka_groups::leadership::{TopicOwner, WAITING_MAX};
-use crate::metadata::transaction_row::{Row, State};
+use crate::metadata::transaction_row::{Row, State, Step};
 use crate::probe::probe;
 use crate::runtime::tags::JobTag;
 
@@ -165,7 +165,7 @@ impl Transactions {
         let Some(epoch) = coordinated.epoch else { return coordinated.waiting.push(job) };
         let result = match &job.work {
             Work::Client(to, session, id, op) => {
-                self.execute(ctx, session, id, op).map(|it| Response::Client(*to, it))
+                self.execute(ctx, to.connection, session, id, op).map(|it| Response::Client(*to, it))
             }
             Work::Abort(tag, session, id, number) => {
                 self.abort(ctx, session, id, *number).map(|()| Response::Job(*tag, Ok(())))
@@ -220,6 +220,7 @@ impl Transactions {
     fn execute(
         &mut self,
         ctx: &mut Context,
+        connection: ConnectionId,
         session: &Session,
         id: &GroupName,
         op: &Op,
@@ -237,17 +238,24 @@ impl Transactions {
                 }
                 result
             }
-            Op::AddPartitions(by, topics) => self.update(ctx, id, |row, step| {
+            Op::AddPartitions(by, topics) => self.add(ctx, connection, id, |row, step| {
                 topics.iter().try_for_each(|(topic, name, partitions)| {
                     partitions
                         .iter()
                         .try_for_each(|it| row.add(step, *by, (*topic, name), &Part::Partition(*it)))
                 })
             }),
-            Op::AddGroup(by, group) => self.update(ctx, id, |row, step| row.add_group(step, *by, group)),
-            Op::End { producer, is_commit, raises_epoch } => {
-                let decides_commit = *is_commit && was_open && entry.row.producer == *producer;
-                if decides_commit && self.delay_commit(ctx, id) {
+            Op::AddGroup(by, group) => {
+                self.add(ctx, connection, id, |row, step| row.add_group(step, *by, group))
+            }
+            Op::End { producer, is_commit, raises_epoch, connected_at } => {
+                let decides = was_open && entry.row.producer == *producer;
+                // A parked request passes here again, because the next transaction may have begun meanwhile.
+                if decides && !raises_epoch && !entry.deciders.includes(connection, *connected_at) {
+                    probe!("transactions: an end may be late");
+                    return Err(Error::MayBeLate);
+                }
+                if decides && *is_commit && self.delay_commit(ctx, id) {
                     probe!("transactions: a commit waits for a backup's cut");
                     return Err(Error::Concurrent);
                 }
@@ -255,6 +263,22 @@ impl Transactions {
             }
         }?;
         Ok(Reply::Producer(self.ids[id].row.producer))
+    }
+
+    /// Runs an AddPartitionsToTxn or AddOffsetsToTxn, whose connection may then end the transaction.
+    fn add(
+        &mut self,
+        ctx: &mut Context,
+        connection: ConnectionId,
+        id: &GroupName,
+        work: impl FnOnce(&mut Row, &mut Step) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let changed_before = self.ids[id].changed;
+        self.update(ctx, id, work)?;
+        let entry = self.ids.get_mut(id).expect("it was just updated");
+        let is_repetition = entry.changed == changed_before;
+        entry.deciders.on_added(connection, is_repetition, ctx.rt.now);
+        Ok(())
     }
 
     fn create(

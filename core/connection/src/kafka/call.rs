@@ -73,6 +73,8 @@ pub(super) struct Call {
     /// Empty before the login.
     pub(super) user: Arc<str>,
     pub(super) listener: Listener,
+    /// When the connection was opened.
+    pub(super) connected_at: Instant,
     pub(super) settings: crate::Settings,
     pub(super) mailbox: Mailbox,
     pub(super) response_memory: Option<Account>,

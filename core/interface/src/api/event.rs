@@ -6,7 +6,7 @@ use types::{Incarnation, NodeId, WallTime};
 use crate::api::request::{Login, Request};
 use crate::api::session::Session;
 
-/// Identifies a client connection. Never reused within a process.
+/// Identifies a client connection. Never reused within a process, and higher for one that has logged in later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 

@@ -64,6 +64,8 @@ mod kafka_clients;
 mod kafka_producers;
 #[cfg(feature = "server")]
 mod large_records;
+#[cfg(feature = "server")]
+mod late_ends;
 mod live_settings;
 mod loadtest;
 #[cfg(feature = "server")]

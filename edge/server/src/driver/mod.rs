@@ -216,6 +216,7 @@ impl Disks {
 #[derive(Debug)]
 pub(crate) struct RunningCore {
     pub(crate) core: CoreHandle,
+    pub(crate) clock: Clock,
     pub(crate) state: watch::Receiver<State>,
     /// Resolves once the core has exited and its disks are closed.
     pub(crate) closed: oneshot::Receiver<()>,
@@ -256,6 +257,7 @@ pub(crate) fn start(
     // Keep a sender alive so that the queue stays open on a node without peers.
     let (peers_tx, peers) = queues.peers;
     let (state_tx, state) = watch::channel(State::Recovering);
+    let clock = deps.clock;
     let driver = Driver {
         reporter: Reporter::new(deps.readiness.clone(), deps.raft_dir.as_deref()),
         reported_space: [None; 2],
@@ -290,6 +292,7 @@ pub(crate) fn start(
     }
     Ok(RunningCore {
         core: CoreHandle { inputs: inputs_tx, next_connection_id: queues.next_connection_id },
+        clock,
         state,
         closed,
     })

@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     pub(crate) balancers: Balancers,
     pub(crate) auth: Arc<Auth>,
     pub(crate) core: CoreHandle,
+    /// The core's own, so that it can compare the times of Kafka connections with its own.
+    pub(crate) clock: crate::clock::Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) budgets: Arc<crate::budget::Budgets>,
     /// Limits concurrent decompression to one per connection thread.

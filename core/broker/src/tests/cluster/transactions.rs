@@ -27,12 +27,15 @@ fn topic() -> TopicName {
     TopicName::new(b"t").unwrap()
 }
 
+/// Later than anything that a coordinator has seen.
+const NEW_CONNECTION: Instant = Instant(u64::MAX);
+
 fn coordinator(cluster: &Cluster, id: &GroupName) -> usize {
     cluster.leader(cluster.nodes[0].node.ctx.meta.vnode_for_name(&api::coordinator_topic(id))).unwrap()
 }
 
 fn end(producer: Producer, is_commit: bool) -> Op {
-    Op::End { producer, is_commit, raises_epoch: true }
+    Op::End { producer, is_commit, raises_epoch: true, connected_at: NEW_CONNECTION }
 }
 
 fn result(reply: Reply) -> Result<Producer, Error> {
@@ -73,11 +76,20 @@ impl Client {
     }
 
     pub(super) fn end(&self, cluster: &mut Cluster, is_commit: bool) -> Result<Producer, Error> {
-        Self::call(cluster, &self.id, Op::End { producer: self.producer, is_commit, raises_epoch: false })
+        Self::call(
+            cluster,
+            &self.id,
+            Op::End { producer: self.producer, is_commit, raises_epoch: false, connected_at: NEW_CONNECTION },
+        )
     }
 
     pub(super) fn commit_request(&self) -> Request {
-        let commit = Op::End { producer: self.producer, is_commit: true, raises_epoch: false };
+        let commit = Op::End {
+            producer: self.producer,
+            is_commit: true,
+            raises_epoch: false,
+            connected_at: NEW_CONNECTION,
+        };
         api::Request::Coordinator(self.id.clone(), commit).into()
     }
 
@@ -307,4 +319,27 @@ fn id_belongs_to_its_first_user() {
         let fenced = GroupReply::Failed(GroupError::Transaction(Error::Fenced));
         assert_eq!(it.cluster.call_as(node, PRODUCES, forged), fenced.into());
     }
+}
+
+#[test]
+fn new_coordinator_takes_an_unnamed_end_only_from_a_connection_opened_since() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let client = Client::new(&mut cluster, "x");
+    client.write(&mut cluster, "t", 0, "v");
+    cluster.advance(Duration::from_secs(1));
+    let next = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
+    let before_move = cluster.nodes[next].now;
+    super::races::make_leader(&mut cluster, FIRST_VNODE, next);
+    cluster.advance(Duration::from_secs(1));
+
+    let commit = |connected_at| Op::End {
+        producer: client.producer,
+        is_commit: true,
+        raises_epoch: false,
+        connected_at,
+    };
+    assert_eq!(Client::call(&mut cluster, &client.id, commit(before_move)), Err(Error::MayBeLate));
+    let after_move = cluster.nodes[next].now;
+    assert_eq!(Client::call(&mut cluster, &client.id, commit(after_move)), Ok(client.producer));
 }

@@ -129,6 +129,10 @@ pub enum Close {
     Revoked,
     #[error("the token has expired, and the client did not log in again")]
     Expired,
+    #[error(
+        "an EndTxn came on a connection older than its transaction, so it may be a delayed one; a live client retries"
+    )]
+    LateEndTxn,
     #[error("cannot encode the response to {0:?} version {1}")]
     Unencodable(ApiKey, i16),
     /// See [`Connection::stop`].
@@ -137,7 +141,8 @@ pub enum Close {
 }
 
 impl<H: Host> Connection<H> {
-    /// `client_host` is the client's IP address, which group descriptions show.
+    /// `client_host` is the client's IP address, which group descriptions show. Here and in every other call, `now`
+    /// must be of the node's own clock, because the node compares the connection's age with that of its transactions.
     pub fn new(settings: Settings, client_host: Arc<str>, host: H, now: Instant) -> Self {
         Self {
             host,

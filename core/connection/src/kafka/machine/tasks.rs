@@ -78,6 +78,7 @@ impl<H: Host> Connection<H> {
             client_host: self.client_host.clone(),
             user: self.login.as_ref().map(|login| login.session.user.clone()).unwrap_or_default(),
             listener: self.settings.listener,
+            connected_at: self.opened_at,
             settings: self.settings.node,
             mailbox: self.mailbox.clone(),
             response_memory: self.host.response_memory(),
@@ -183,8 +184,10 @@ impl<H: Host> Connection<H> {
             self.host.audit_denial(&login.session.user, task.header.key, &task.denied_targets.join("; "));
         }
         merge(&mut self.unsent, task.reply_memory);
-        if let Body::Hangup(reason) = body {
-            return self.abort(Close::Stopped(reason));
+        match body {
+            Body::Hangup(reason) => return self.abort(Close::Stopped(reason)),
+            Body::LateEndTxn => return self.abort(Close::LateEndTxn),
+            Body::Message(_) | Body::Encoded { .. } => {}
         }
         if !task.is_silent {
             return self.respond(&task.header, body, task.received_at);

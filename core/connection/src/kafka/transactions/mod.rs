@@ -1,6 +1,8 @@
 //! The requests of transactional producers, and those that list and describe their transactions.
 
 #[cfg(test)]
+mod late_end_tests;
+#[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
 
@@ -129,11 +131,22 @@ pub(super) async fn add_offsets_to_txn(
     response.with_error_code(fields(change(cx, &request.transactional_id, op).await, cx.version >= 2).0)
 }
 
-pub(super) async fn end_txn(cx: &Call, request: EndTxnRequest) -> EndTxnResponse {
+/// Returns `None` if the request may be a delayed one for an earlier transaction. Its connection must then close,
+/// because after any error a live client would retry on the same one, or not at all.
+pub(super) async fn end_txn(cx: &Call, request: EndTxnRequest) -> Option<EndTxnResponse> {
     let producer = producer(request.producer_id, request.producer_epoch);
-    let op = Op::End { producer, is_commit: request.committed, raises_epoch: cx.version >= 5 };
-    let (error, id, epoch) = fields(change(cx, &request.transactional_id, op).await, cx.version >= 2);
-    EndTxnResponse::default().with_error_code(error).with_producer_id(id).with_producer_epoch(epoch)
+    let op = Op::End {
+        producer,
+        is_commit: request.committed,
+        raises_epoch: cx.version >= 5,
+        connected_at: cx.connected_at,
+    };
+    let result = change(cx, &request.transactional_id, op).await;
+    if result == Err(Error::MayBeLate) {
+        return None;
+    }
+    let (error, id, epoch) = fields(result, cx.version >= 2);
+    Some(EndTxnResponse::default().with_error_code(error).with_producer_id(id).with_producer_epoch(epoch))
 }
 
 pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
@@ -395,7 +408,7 @@ fn fields(result: Result<Producer, Error>, knows_fencing: bool) -> (i16, message
 pub(super) fn code(error: Error) -> ErrorCode {
     match error {
         Error::NotCoordinator => ErrorCode::NotCoordinator,
-        Error::Unavailable | Error::Full => ErrorCode::CoordinatorNotAvailable,
+        Error::Unavailable | Error::Full | Error::MayBeLate => ErrorCode::CoordinatorNotAvailable,
         Error::Concurrent => ErrorCode::ConcurrentTransactions,
         Error::Denied => ErrorCode::TransactionalIdAuthorizationFailed,
         Error::InvalidId => ErrorCode::InvalidRequest,

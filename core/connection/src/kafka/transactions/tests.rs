@@ -15,15 +15,15 @@ use crate::kafka::testing::Broker;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The producer of the id `x`, at epoch 0, and the topic `t` with two partitions.
-struct Fixture {
-    broker: Broker,
-    client: ConnectionId,
-    id: messages::ProducerId,
+pub(super) struct Fixture {
+    pub(super) broker: Broker,
+    pub(super) client: ConnectionId,
+    pub(super) id: messages::ProducerId,
     /// What its batches and offsets claim as their transactional id.
     named: messages::TransactionalId,
 }
 
-fn x() -> messages::TransactionalId {
+pub(super) fn x() -> messages::TransactionalId {
     string("x").into()
 }
 
@@ -36,7 +36,7 @@ fn init(timeout_ms: i32) -> InitProducerIdRequest {
 }
 
 impl Fixture {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let settings = wire::request::SettingChanges(Default::default());
         Self::with(wire::Request::CreateFixedTopic {
             topic: t(),
@@ -60,7 +60,7 @@ impl Fixture {
         Self { broker, client, id: first.producer_id, named: x() }
     }
 
-    fn add(&mut self, version: i16, partitions: &[i32]) -> Vec<Option<ErrorCode>> {
+    pub(super) fn add(&mut self, version: i16, partitions: &[i32]) -> Vec<Option<ErrorCode>> {
         let topic = AddPartitionsToTxnTopic::default()
             .with_name(string("t").into())
             .with_partitions(partitions.into());
@@ -101,7 +101,7 @@ impl Fixture {
         topic.partitions.iter().map(|it| (it.committed_offset, it.error_code)).collect()
     }
 
-    fn produce(&mut self, version: i16, epoch: i16) -> Option<ErrorCode> {
+    pub(super) fn produce(&mut self, version: i16, epoch: i16) -> Option<ErrorCode> {
         let producer = batch::Producer { id: self.id.0, epoch, base_sequence: 0 };
         let records = kafka::client::batch(
             &[batch::Record::new(0, None, Some(b"v"))],
@@ -156,7 +156,7 @@ impl Fixture {
         self.broker.native(wire::Request::DescribeSetup { topic: t() })
     }
 
-    fn describe(&mut self) -> TransactionState {
+    pub(super) fn describe(&mut self) -> TransactionState {
         let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![x()]);
         self.broker.call(self.client, 0, request).transaction_states.remove(0)
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 pub use peer::message::transaction::IdDigest;
 use types::collections::SortedSet;
 use types::keyspace::KeyHash;
-use types::{Codec, GroupName, ProducerEpoch, ProducerId, TopicId, TopicName, WallTime};
+use types::{Codec, GroupName, Instant, ProducerEpoch, ProducerId, TopicId, TopicName, WallTime};
 
 use super::offsets::Selection;
 use super::{Access, Needs};
@@ -69,6 +69,8 @@ pub enum Op {
         is_commit: bool,
         /// Set in transaction version 2.
         raises_epoch: bool,
+        /// When the request's connection was opened, by the node's clock.
+        connected_at: Instant,
     },
     Describe,
 }
@@ -123,6 +125,8 @@ pub enum Error {
     UnknownProducer,
     Fenced,
     InvalidState,
+    /// The EndTxn may be a delayed one for an earlier transaction. A retry on a new connection succeeds.
+    MayBeLate,
     UnknownPartition,
     /// The topic is sealed, or is an elastic one that the transaction cannot use.
     NotWritable,

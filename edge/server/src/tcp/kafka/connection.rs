@@ -41,7 +41,7 @@ pub(in crate::tcp) async fn run(
     shared: &Shared,
     mut stop: watch::Receiver<bool>,
 ) {
-    let clock = Clock::new();
+    let clock = shared.clock;
     let _open = shared.metrics.kafka.track_connection();
     let settings = Settings {
         node: shared.settings(),
@@ -272,6 +272,7 @@ impl Driver<'_> {
             Close::LoginRequired => "login_required",
             Close::LoginFailed(_) => "login_failed",
             Close::ProduceFailed(_) => "produce_failed",
+            Close::LateEndTxn => "late_end_txn",
             Close::Revoked => "revoked",
             Close::Expired => "token_expired",
             Close::Unencodable(..) => "internal_error",

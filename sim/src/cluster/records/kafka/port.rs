@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes};
 use connection::kafka::{Close, Connection, Login, Mechanisms, Settings, Step, Verdict};
 use connection::{ClientEvent, Unlimited};
 use kafka::client;
-use types::{ControlPlaneId, Instant, NodeId, limits};
+use types::{ControlPlaneId, NodeId, limits};
 
 use super::{Checked, unexpected};
 use crate::cluster::node::ADMIN;
@@ -148,7 +148,7 @@ impl World {
         let socket = Socket {
             client: Some(client),
             process: (to, node.boot_id),
-            connection: Connection::new(SETTINGS, "192.0.2.1".into(), Unlimited, Instant(self.clock.now)),
+            connection: Connection::new(SETTINGS, "192.0.2.1".into(), Unlimited, self.clock(to)),
             calls: VecDeque::new(),
             stalled_until: 0,
             hangs_up_at: u64::MAX,
@@ -199,7 +199,8 @@ impl World {
                 self.hang_up(id)?;
                 continue;
             };
-            if resumes_at <= now && socket.connection.deadline().is_some_and(|at| at.0 <= now) {
+            let node_now = self.clock(socket.process.0);
+            if resumes_at <= now && socket.connection.deadline().is_some_and(|at| at <= node_now) {
                 self.clock.schedule_in(0, SimEvent::KafkaServe(id));
             }
             let Some(call) = socket.calls.front() else { continue };
@@ -257,9 +258,9 @@ impl World {
 
     pub(in crate::cluster) fn serve_kafka(&mut self, id: ConnectionId) -> Checked {
         let Some(resumes_at) = self.resumes_at(id) else { return Ok(()) };
-        let now = Instant(self.clock.now);
         let node = self.socket(id).process.0;
-        if now.0 < resumes_at {
+        let now = self.clock(node);
+        if self.clock.now < resumes_at {
             self.clock.schedule_at(resumes_at, SimEvent::KafkaServe(id));
             return Ok(());
         }
@@ -294,7 +295,7 @@ impl World {
         }
         match exit {
             None => Ok(()),
-            Some(Close::Stopped(_)) => self.hang_up(id),
+            Some(Close::Stopped(_) | Close::LateEndTxn) => self.hang_up(id),
             Some(cause) => unexpected(&cause),
         }
     }
