@@ -13,6 +13,7 @@ mod census;
 mod clients;
 mod cluster;
 mod cluster_wide;
+mod credentials;
 mod drain;
 mod explain;
 mod flags;

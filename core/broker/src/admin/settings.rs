@@ -130,9 +130,7 @@ pub(super) fn configure(
 ) -> Outcome {
     let changes = with_dead_letter_user(parse(scope.kind(), changes)?, &session.user);
     // Only the name is stored, and a certificate without an account must not borrow that of its namesake.
-    if changes.contains_key(settings::DEAD_LETTER_USER)
-        && crate::auth::session_for(&ctx.meta, session.user.clone()).revision != session.revision
-    {
+    if changes.contains_key(settings::DEAD_LETTER_USER) && !crate::auth::can_act_by_name(ctx, session) {
         return Err(Reason::PermissionDenied);
     }
     if let ConfigScope::Topic(name) = scope {

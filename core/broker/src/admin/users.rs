@@ -13,7 +13,6 @@ use wire::{Payload, Reason, Str};
 use super::{Outcome, propose_cluster, ready, text};
 use crate::api::action::Action;
 use crate::api::event::RequestId;
-use crate::api::kafka::scram::{self, Mechanism};
 use crate::api::request::NewPassword;
 use crate::api::session::{Role, Session, parse_permissions};
 use crate::context::Context;
@@ -27,6 +26,7 @@ pub(super) fn set_password(
     change: NewPassword,
     hash: &str,
 ) -> Outcome {
+    super::credentials::check_storable(&ctx.meta, hash)?;
     let (user, permissions, role) = match change {
         NewPassword::Create { username, permissions } => (username, permissions, None),
         NewPassword::CreateWithRole { username, permissions, role } => (username, permissions, role),
@@ -54,28 +54,6 @@ pub(super) fn renew_session(ctx: &mut Context, id: RequestId, session: Session) 
     ctx.emit(InternalEvent::SessionRenewed(id.connection, session.clone()));
     ctx.rt.out.push(Action::SessionRenewed { connection: id.connection, session });
     ready(Payload::Empty)
-}
-
-pub(super) fn on_scram_request(ctx: &mut Context, id: RequestId, request: scram::Request) -> Outcome {
-    let names = match request {
-        scram::Request::Describe(names) => names,
-        scram::Request::Alter { user, .. } if !UserName::is_creatable(&user) => {
-            return Err(Reason::InvalidUsername);
-        }
-        scram::Request::Alter { user, changes } => {
-            let command = Command::SetVerifiers { user, changes, at: ctx.rt.wall };
-            return propose_cluster(ctx, id, &command, ClusterChange::User);
-        }
-    };
-    let users =
-        ctx.meta.cluster().users().filter(|(name, _)| names.is_empty() || names.contains(name.as_str()));
-    let described = users.filter_map(|(name, user)| {
-        let iterations =
-            |it: Mechanism| it.verifier(user.hash.as_str())?.split(['$', ':']).nth(1)?.parse().ok();
-        let found: Vec<_> = Mechanism::ALL.into_iter().filter_map(|it| Some((it, iterations(it)?))).collect();
-        (!found.is_empty()).then(|| (name.as_str().to_owned(), found))
-    });
-    ready(scram::Reply(described.collect()))
 }
 
 pub(super) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {

@@ -1,6 +1,6 @@
 //! A session's user, and the questions to the authorizer that many handlers share.
 
-use metadata::cluster::User;
+use metadata::cluster::{User, UserRevision};
 
 use super::authorizer::{authorize, monitors};
 use crate::api::session::{Operation, Resource, Role, Session, UserInfo};
@@ -45,9 +45,12 @@ pub(crate) fn lists_group(ctx: &Context, session: &Session, group: &[u8]) -> boo
         || super::is_granted(ctx, session, Operation::Describe, Resource::Cluster)
 }
 
-/// The session's current permissions and role, or `None` if it was revoked.
+/// The session's current permissions and role, or `None` if it was revoked or its credential was replaced. A token
+/// logs in again at each HTTP request, so it does not outlast its password as an open connection may.
 pub(crate) fn user_info(meta: &Catalog, session: &Session) -> Option<UserInfo> {
-    Some(describe_user(session.user.clone(), session_user(meta, session)?))
+    let user = session_user(meta, session)?;
+    let is_current = session.revision == Session::NO_ACCOUNT || session.revision == user.revision.0;
+    is_current.then(|| describe_user(session.user.clone(), user))
 }
 
 pub(crate) fn describe_user(name: std::sync::Arc<str>, user: &User) -> UserInfo {
@@ -60,6 +63,5 @@ pub(super) fn session_user<'a>(meta: &'a Catalog, session: &Session) -> Option<&
     if session.revision == Session::NO_ACCOUNT {
         return Some(User::without_rights());
     }
-    let user = meta.cluster().user(&session.user)?;
-    (user.revision.0 == session.revision).then_some(user)
+    meta.cluster().user_of_session(&session.user, UserRevision(session.revision))
 }

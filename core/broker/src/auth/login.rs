@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metadata::cluster::{self, Address, Attempt, Command, UserName};
+use metadata::cluster::{self, Address, Attempt, Command, UserName, UserRevision};
 use types::Instant;
 use wire::Reason;
 
@@ -164,7 +164,10 @@ fn record_success(
     }
     // The password changed while the server was verifying it.
     if session.revision != revision {
-        return Err(Reason::InvalidCredentials);
+        // Kafka's API may have set the same one with a new salt, or another mechanism's, so the client must retry.
+        let was_replaced =
+            ctx.meta.cluster().user_of_session(&session.user, UserRevision(revision)).is_some();
+        return Err(if was_replaced { Reason::StalePermissions } else { Reason::InvalidCredentials });
     }
     let has_failures = Address::new(address.as_bytes())
         .is_some_and(|address| ctx.meta.cluster().lockout(&session.user, &address).is_some());
@@ -193,6 +196,12 @@ pub(crate) fn session_for(meta: &Catalog, user: Arc<str>) -> Session {
         None => Session::NO_ACCOUNT,
     };
     Session::new(user, revision)
+}
+
+/// Whether [`session_for`] gives the session's name no more than the session itself has.
+pub(crate) fn can_act_by_name(ctx: &Context, session: &Session) -> bool {
+    let by_name = session_for(&ctx.meta, session.user.clone());
+    (by_name.revision == Session::NO_ACCOUNT) == (session.revision == Session::NO_ACCOUNT)
 }
 
 /// The lockouts in force, sorted by user and address.

@@ -33,7 +33,7 @@ pub(crate) use authorizer::{
 };
 pub(crate) use check::check_access;
 pub(crate) use declared::permits;
-pub(crate) use login::{locked_users, session_for};
+pub(crate) use login::{can_act_by_name, locked_users, session_for};
 
 const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 

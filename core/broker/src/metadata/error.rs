@@ -111,7 +111,8 @@ fn refusal_reason(refusal: cluster::Refusal) -> Reason {
     use cluster::Refusal;
     match refusal {
         Refusal::InvalidUserName => Reason::InvalidUsername,
-        Refusal::UserExists => Reason::UserExists,
+        Refusal::UserExists | Refusal::SignOnAccount => Reason::UserExists,
+        Refusal::DerivedVerifier => Reason::Unsupported,
         Refusal::NoSuchUser => Reason::UserNotFound,
         Refusal::InvalidPattern | Refusal::TooManyGrants => Reason::InvalidAcl,
         // The operator has to delete some first.

@@ -157,7 +157,7 @@ impl Node {
         self.ctx.meta.cluster().user(name).map(|user| (user.hash.shared(), user.permissions))
     }
 
-    /// The session's current permissions and role, or `None` if it was revoked.
+    /// The session's current permissions and role, or `None` if it was revoked or its credential was replaced.
     pub fn user_info(&self, session: &Session) -> Option<UserInfo> {
         auth::user_info(&self.ctx.meta, session)
     }

@@ -35,6 +35,19 @@ const DESCRIBED_TWICE: Refusal = (
 );
 const ALTERED_TWICE: Refusal =
     (ErrorCode::DuplicateResource, "A user credential cannot be altered twice in the same request");
+// Not `ResourceNotFound`, which tools take for a successful deletion.
+const DERIVED: Refusal = (
+    ErrorCode::PolicyViolation,
+    "This credential comes from a password that Malachi's own tools set. Use `malachi user passwd` or \
+     `malachi user delete`",
+);
+const SIGN_ON_ACCOUNT: Refusal =
+    (ErrorCode::PolicyViolation, "Single sign-on created this account, so it can have no password");
+const NOT_FINALIZED: Refusal = (
+    ErrorCode::UnsupportedVersion,
+    "This user has a password that Malachi's own tools set. Use `malachi user passwd`, or first run \
+     `malachi upgrade finalize`",
+);
 const UNKNOWN_MECHANISM: Refusal = (ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
 
 pub(super) async fn describe_user_scram_credentials(
@@ -155,6 +168,9 @@ fn refusal(reason: Reason) -> Refusal {
             "Describing credentials needs Describe on the cluster, and altering them Alter",
         ),
         Reason::UserNotFound => NOTHING_TO_DELETE,
+        Reason::Unsupported => DERIVED,
+        Reason::UserExists => SIGN_ON_ACCOUNT,
+        Reason::UpgradePending => NOT_FINALIZED,
         Reason::InvalidUsername => unacceptable("The user name is not valid"),
         _ => (ErrorCode::RequestTimedOut, reason.as_str()),
     }
@@ -221,12 +237,74 @@ mod tests {
         assert_eq!(describe(broker, admin, &["ann", "bob", "ann"]), "0, ann 92 [], bob 91 []");
         assert_eq!(describe(broker, producer, &["ann", "bob"]), "31, ann 31 [], bob 31 []");
         assert_eq!(broker.node.stored_user("ann").unwrap().1, broker::Permissions::default());
+    }
 
-        for (iterations, revokes) in [(4096, false), (4096, false), (0, true)] {
-            assert_eq!(change(broker, admin, "producer", &[(2, iterations)]), None);
-            assert_eq!(broker.is_closed(producer), revokes);
+    /// As `malachi user create` stores it with `MALACHI_KAFKA_SCRAM`.
+    const WITH_DERIVED: &str = "$hash;SCRAM-SHA-256$4096:a$b:c;SCRAM-SHA-512$4096:a$b:c";
+
+    fn derive_verifiers(config: &mut broker::Config) {
+        for user in &mut config.seed_users {
+            user.hash = WITH_DERIVED.into();
         }
-        assert_eq!(broker.node.lookup_password_hash("producer"), Some("$hash"));
+    }
+
+    #[test]
+    fn derived_verifiers_are_neither_listed_nor_deleted() {
+        let broker = &mut Broker::with(derive_verifiers);
+        let admin = broker.connect("admin");
+        assert_eq!(change(broker, admin, "ann", &[(2, 4096)]), None);
+        assert_eq!(describe(broker, admin, &[]), "0, ann 0 [(2, 4096)]");
+        assert_eq!(describe(broker, admin, &["admin"]), "0, admin 91 []");
+        assert_eq!(change(broker, admin, "admin", &[(2, 0)]), Some(ErrorCode::PolicyViolation));
+        assert_eq!(broker.node.lookup_password_hash("admin"), Some(WITH_DERIVED));
+    }
+
+    #[test]
+    fn only_a_replaced_credential_leaves_connections_open() {
+        let broker = &mut Broker::with(derive_verifiers);
+        let [admin, with_password] = ["admin", "producer"].map(|user| broker.connect(user));
+        assert_eq!(change(broker, admin, "producer", &[(2, 4096)]), None);
+        assert!(broker.is_closed(with_password));
+        assert_eq!(describe(broker, admin, &[]), "0, producer 0 [(2, 4096)]");
+
+        let with_credential = broker.connect("producer");
+        let session = broker.session("producer");
+        assert_eq!(change(broker, admin, "producer", &[(2, 8192)]), None);
+        let request = kafka::messages::InitProducerIdRequest::default().with_transactional_id(None);
+        assert_eq!(broker.call(with_credential, 1, request).error_code, 0, "it keeps its permissions");
+        assert_eq!(broker.node.user_info(&session), None, "a token ends");
+        let login = broker::Login::Succeeded {
+            username: "producer".into(),
+            address: "192.0.2.1".into(),
+            revision: session.revision,
+        };
+        let overtaken = broker.ask(|id| broker::Event::Login { id, login });
+        assert_eq!(overtaken, broker::Reply::Failed(Reason::StalePermissions));
+
+        assert_eq!(change(broker, admin, "producer", &[(2, 0)]), None);
+        assert!(broker.is_closed(with_credential));
+    }
+
+    #[test]
+    fn user_with_a_password_is_refused_until_the_cluster_is_finalized() {
+        let broker = &mut Broker::with(|config| {
+            derive_verifiers(config);
+            config.seed_users[3].hash = "$sso$id".into();
+            config.machine_version_pin = Some(broker::MachineVersion::SHARE_GROUPS);
+        });
+        let admin = broker.connect("admin");
+        assert_eq!(change(broker, admin, "producer", &[(2, 4096)]), Some(ErrorCode::UnsupportedVersion));
+        assert_eq!(change(broker, admin, "producer", &[(2, 0)]), Some(ErrorCode::PolicyViolation));
+        assert_eq!(change(broker, admin, "nobody", &[(2, 4096)]), Some(ErrorCode::PolicyViolation));
+        assert_eq!(change(broker, admin, "ann", &[(2, 4096)]), None);
+        assert_eq!(describe(broker, admin, &[]), "0, ann 0 [(2, 4096)]");
+        assert!(broker.node.lookup_password_hash("ann").unwrap().starts_with("$none;"));
+
+        let session = broker.session("admin");
+        let change = NewPassword::Create { username: "bob".into(), permissions: Default::default() };
+        let request = broker::Request::SetPassword { change, hash: "$scram".into() };
+        let restored = broker.ask(|id| broker::Event::Request { id, session, request });
+        assert_eq!(restored, broker::Reply::Failed(Reason::UpgradePending));
     }
 
     #[test]

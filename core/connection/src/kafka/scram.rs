@@ -17,7 +17,7 @@ const SALT_BYTES_MAX: usize = 128;
 
 /// What is stored in place of a password. It does not suffice to log in.
 pub struct Verifier {
-    mechanism: Mechanism,
+    pub mechanism: Mechanism,
     pub iterations: u32,
     pub salt: Vec<u8>,
     stored_key: Vec<u8>,
@@ -28,7 +28,7 @@ impl Verifier {
     /// `salted_password` is the output of PBKDF2. Returns `None` if a value is empty or out of bounds.
     #[must_use]
     pub fn new(mechanism: Mechanism, iterations: u32, salt: &[u8], salted_password: &[u8]) -> Option<Self> {
-        let stored_key = hash(mechanism, &hmac(mechanism, salted_password, b"Client Key"));
+        let stored_key = stored_key(mechanism, salted_password);
         let server_key = hmac(mechanism, salted_password, b"Server Key");
         let verifier = Self { mechanism, iterations, salt: salt.to_vec(), stored_key, server_key };
         (verifier.is_valid() && !salted_password.is_empty()).then_some(verifier)
@@ -55,6 +55,12 @@ impl Verifier {
             server_key: BASE64.decode(server).ok()?,
         };
         verifier.is_valid().then_some(verifier)
+    }
+
+    /// Whether it was made from this output of PBKDF2.
+    #[must_use]
+    pub fn matches(&self, salted_password: &[u8]) -> bool {
+        stored_key(self.mechanism, salted_password).ct_eq(&self.stored_key).into()
     }
 
     fn is_valid(&self) -> bool {
@@ -144,6 +150,10 @@ impl Challenged {
         bool::from(hash(mechanism, &client_key).ct_eq(stored_key))
             .then(|| format!("v={}", BASE64.encode(hmac(mechanism, server_key, transcript.as_bytes()))))
     }
+}
+
+fn stored_key(mechanism: Mechanism, salted_password: &[u8]) -> Vec<u8> {
+    hash(mechanism, &hmac(mechanism, salted_password, b"Client Key"))
 }
 
 fn hash(mechanism: Mechanism, data: &[u8]) -> Vec<u8> {

@@ -14,7 +14,8 @@ use wire::{Reason, Str};
 #[derive(Clone, Debug, PartialEq, Eq, types::Codec)]
 pub struct Session {
     pub user: Arc<str>,
-    /// Revision of the user's credentials at login. The session becomes invalid when that revision changes.
+    /// Revision of the user's credentials at login. A later one ends the session, unless Kafka's API has only
+    /// replaced a credential that it made.
     pub revision: u64,
     /// Where the request came from, which the hosts of ACL rules are compared with.
     pub address: Option<IpAddr>,
@@ -56,7 +57,7 @@ pub struct Subject {
 
 impl Subject {
     /// An account that single sign-on created has this and the subject's id in place of a password hash.
-    pub const HASH_PREFIX: &'static str = "$sso$";
+    pub const HASH_PREFIX: &'static str = metadata::cluster::scram::SIGN_ON_PREFIX;
 }
 
 /// A user name that may not log in from one address.

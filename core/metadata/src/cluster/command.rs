@@ -56,6 +56,10 @@ pub enum Command {
         role: Option<Role>,
         at: WallTime,
     } = 22,
+    /// Sets or deletes a user's SCRAM credentials for Kafka's API, and creates a missing user without permissions.
+    /// Setting one ends a password that our own tools set, with its verifiers and sessions. Deleting one also ends
+    /// the sessions. Refused as `NoSuchUser` if one to delete is missing, as `DerivedVerifier` or as `SignOnAccount`.
+    SetCredentials { user: Bytes, changes: super::scram::Changes, at: WallTime } = 23,
     /// Adds an ACL grant. Idempotent.
     Grant(Grant) = 16,
     /// Removes an ACL grant. Idempotent.
@@ -110,7 +114,8 @@ pub enum Command {
     /// Replaces a node's Kafka addresses. Proposed by that node.
     SetKafkaAddresses { node: NodeId, incarnation: Incarnation, addresses: KafkaAddresses } = 85,
     /// Changes a user's SCRAM verifiers, and creates a missing user without permissions. Replacing or deleting
-    /// one assigns a new revision. Refused as `NoSuchUser` if one to delete is missing.
+    /// one assigns a new revision. Refused as `NoSuchUser` if one to delete is missing. It leaves the user's
+    /// password valid, so `SetCredentials` replaces it from machine version 6 on.
     SetVerifiers { user: Bytes, changes: super::scram::Changes, at: WallTime } = 86,
     /// Creates the initial ring.
     SeedRing {
@@ -191,6 +196,7 @@ impl Command {
     pub fn version(&self) -> Version {
         match self {
             Self::Noop { version } => *version,
+            Self::SetCredentials { .. } => Version::RELEASE_0_6,
             Self::Configure { changes, .. } if types::settings::changes_need_share_groups(changes) => {
                 Version::SHARE_GROUPS
             }
@@ -209,6 +215,7 @@ impl Command {
                 Kind::DeleteUser
                     | Kind::ChangePassword
                     | Kind::SetVerifiers
+                    | Kind::SetCredentials
                     | Kind::SetPermissions
                     | Kind::SetRole
                     | Kind::SetRoleAt

@@ -161,6 +161,7 @@ impl Cluster {
             Command::ChangePassword { user, hash, at } => self.change_password(&user, hash, at),
             Command::SetPermissions { user, permissions, at } => self.set_permissions(&user, permissions, at),
             Command::SetVerifiers { user, changes, at } => self.set_verifiers(user, &changes, at),
+            Command::SetCredentials { user, changes, at } => self.set_credentials(user, &changes, at),
             Command::SetRole { user, role, at } => self.set_role(&user, None, role, at),
             Command::SetRoleAt { user, revision, role, at } => self.set_role(&user, Some(revision), role, at),
             Command::Grant(grant) => self.rules.add(grant.rules()?.into_iter().collect()),

@@ -23,7 +23,7 @@ pub enum Reply {
         /// Sessions with a lower revision are invalid.
         revision: UserRevision,
     },
-    /// The user's permissions or role were updated.
+    /// The user was updated, and their sessions stay valid.
     UserChanged,
     Granted,
     Revoked,
@@ -98,6 +98,12 @@ pub enum Refusal {
     UserExists,
     #[error("user_not_found")]
     NoSuchUser,
+    /// The SCRAM verifier comes from the user's password, so deleting it alone would leave that valid.
+    #[error("derived_verifier")]
+    DerivedVerifier,
+    /// Single sign-on created the account, so it can have no credential.
+    #[error("sign_on_account")]
+    SignOnAccount,
     /// The user limit has been reached.
     #[error("too_many_users")]
     TooManyUsers,

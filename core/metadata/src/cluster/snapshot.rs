@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! users    = next revision:u64  count:u32 row*        sorted by name
+//!            [count:u32 (name  first revision:u64)*]  only if some user has sessions of earlier revisions
 //! rules    = count:u32 row*                           sorted by their fields in order
 //! lockouts = count:u32 row*                           sorted by user, address
 //! policies = count:u32 row*  count:u32 retired*       sorted by name
@@ -91,6 +92,9 @@ fn users(reader: &mut Reader) -> Result<users::Users, Error> {
     let table: users::Users = reader.read()?;
     if table.iter().any(|(_, user)| user.revision >= table.next_revision) {
         return Err(Error::Inconsistent("user revision has not been issued"));
+    }
+    if table.sessions_from.keys().any(|name| table.get(name.as_str()).is_none()) {
+        return Err(Error::Inconsistent("sessions of a user who does not exist"));
     }
     Ok(table)
 }

@@ -2,6 +2,9 @@
 //!
 //! A revision identifies one password of one user. Revisions come from a global counter, so a recreated user
 //! has a higher revision than any session of the deleted one.
+//!
+//! A login needs the current revision. An open connection may have an older one, if Kafka's API has only replaced
+//! its own credentials since.
 
 use std::fmt;
 use std::ops::Bound;
@@ -186,6 +189,9 @@ pub(super) struct Users {
     pub(super) next_revision: UserRevision,
     #[codec(len = ..=limits::USERS_MAX)]
     by_name: SortedMap<UserName, User>,
+    /// For the users with valid sessions of earlier revisions, the first of those. Empty before machine version 6.
+    #[codec(len = ..=limits::USERS_MAX, trailing)]
+    pub(super) sessions_from: SortedMap<UserName, UserRevision>,
 }
 
 impl Users {
@@ -209,6 +215,23 @@ impl Users {
 
     pub(super) fn insert(&mut self, name: UserName, user: User) {
         self.by_name.insert(name, user);
+    }
+
+    /// Gives the user a new revision, and leaves the existing sessions valid.
+    pub(super) fn keep_sessions(&mut self, name: &UserName) -> Result<UserRevision, Refusal> {
+        let current = self.get(name.as_str()).ok_or(Refusal::NoSuchUser)?.revision;
+        let first = self.sessions_from.get(name).copied().unwrap_or(current);
+        let revision = self.revoke_sessions(name)?;
+        self.sessions_from.insert(name.clone(), first);
+        Ok(revision)
+    }
+
+    /// Gives the user a new revision, which no existing session has.
+    pub(super) fn revoke_sessions(&mut self, name: &UserName) -> Result<UserRevision, Refusal> {
+        let revision = self.next_revision;
+        self.by_name.get_mut(name).ok_or(Refusal::NoSuchUser)?.revision = revision;
+        self.sessions_from.remove(name);
+        Ok(self.allocate_revision())
     }
 
     fn allocate_revision(&mut self) -> UserRevision {
@@ -244,6 +267,14 @@ impl Cluster {
         self.deleted_users.created_at.contains_key(name)
     }
 
+    /// The user, if a session that began at `revision` is still valid.
+    #[must_use]
+    pub fn user_of_session(&self, name: &str, revision: UserRevision) -> Option<&User> {
+        let user = self.users.get(name)?;
+        let first = self.users.sessions_from.get(name).copied().unwrap_or(user.revision);
+        (first..=user.revision).contains(&revision).then_some(user)
+    }
+
     pub(super) fn create_user(&mut self, create: CreateUser) -> Result<Reply, Refusal> {
         let name = UserName::new(&create.user).map_err(|_| Refusal::InvalidUserName)?;
         if self.users.get(name.as_str()).is_some() {
@@ -268,6 +299,7 @@ impl Cluster {
             if let Some(row) = self.users.by_name.remove(name) {
                 self.deleted_users.insert(name.clone(), row.created_at);
             }
+            self.users.sessions_from.remove(name);
             self.rules.remove_user(name.as_str());
             self.lockouts.clear(name, None);
         }
@@ -281,8 +313,7 @@ impl Cluster {
         at: WallTime,
     ) -> Result<Reply, Refusal> {
         let name = UserName::new(user).map_err(|_| Refusal::NoSuchUser)?;
-        self.existing(&name)?;
-        let revision = self.users.allocate_revision();
+        let revision = self.users.revoke_sessions(&name)?;
         let user = self.existing(&name)?;
         // Verifiers keep their salt, so they show whether the same password is set again.
         let verifier = Mechanism::Sha512.verifier(hash.as_str());
@@ -290,7 +321,8 @@ impl Cluster {
         if !is_repeated && without_verifiers(user.hash.as_str()) != without_verifiers(hash.as_str()) {
             user.previous_hash = Some(user.hash.clone());
         }
-        (user.hash, user.revision, user.updated_at) = (hash, revision, at);
+        user.hash = hash;
+        user.updated_at = at;
         Ok(Reply::PasswordChanged { user: name, revision })
     }
 

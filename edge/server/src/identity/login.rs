@@ -12,12 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use broker::api::kafka::scram::credentials;
 use broker::{Credentials, Event, Login, Reply, Session};
 use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout_at};
 use wire::Reason;
 
+use super::password::PASSWORD_BYTES_MAX;
+use super::scram::is_credential_of;
 use super::sources::History;
 use super::verified::Fingerprint;
 use super::{Auth, RateLimiter, is_valid_username};
@@ -256,6 +259,7 @@ impl PasswordCheck {
             Match::Current
         } else if verified.contains(once_valid)
             || passwords.verify(self.previous_hash.as_deref(), &self.password)
+            || self.is_earlier_credential()
         {
             Match::Previous
         } else {
@@ -264,6 +268,14 @@ impl PasswordCheck {
         verified.insert(once_valid);
         verified.insert(self.fingerprint(kind));
         Some(kind)
+    }
+
+    /// Kafka's API changes one mechanism at a time, so the previous password may be in either of them.
+    fn is_earlier_credential(&self) -> bool {
+        let hashes = self.hash.iter().chain(&self.previous_hash);
+        let mut earlier = hashes.flat_map(|hash| credentials(hash));
+        self.password.len() <= PASSWORD_BYTES_MAX
+            && earlier.any(|credential| is_credential_of(credential, &self.password))
     }
 
     async fn record_failure(&self) -> LoginError {

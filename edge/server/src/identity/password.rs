@@ -5,10 +5,13 @@
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
-use broker::api::kafka::scram::{Mechanism, NO_PASSWORD, SEPARATOR, without_verifiers};
+use broker::api::kafka::scram::{
+    LAST_CREDENTIAL, Mechanism, NO_PASSWORD, SEPARATOR, credential_for_passwords, without_verifiers,
+};
 use connection::kafka::scram::Verifier;
 use types::limits;
 
+use super::scram::is_credential_of;
 use crate::config::{Environment, Values};
 
 /// Maximum password length. Bounds the part of the hashing cost that grows with the input.
@@ -106,8 +109,8 @@ impl PasswordPolicy {
         Ok(hash.to_string() + &verifiers.map_err(|_| Error::NoRandomness)?)
     }
 
-    /// Whether `password` matches `hash`. A missing or malformed hash takes just as long, so timing reveals
-    /// nothing.
+    /// Whether `password` matches `hash`, or the credential that Kafka's API has set last in its place. Every check
+    /// runs Argon2, so that a missing or malformed hash takes just as long and no guess is cheap.
     pub(crate) fn verify(&self, hash: Option<&str>, password: &[u8]) -> bool {
         // An empty or oversized password can never match, but is hashed anyway.
         let (password, has_valid_length) = match password.get(..PASSWORD_BYTES_MAX) {
@@ -121,7 +124,9 @@ impl PasswordPolicy {
                 let mut tag = [0; TAG_BYTES];
                 let hashed = self.hasher().hash_password_into(password, &[0; SALT_BYTES], &mut tag);
                 std::hint::black_box((hashed.is_ok(), tag));
-                false
+                let credential = hash.and_then(credential_for_passwords);
+                credential.is_some_and(|credential| is_credential_of(credential, password))
+                    && has_valid_length
             }
         }
     }
@@ -147,7 +152,9 @@ pub fn importable_hash(hash: &[u8]) -> Option<&str> {
     let is_usable =
         hash.splitn(1 + Mechanism::ALL.len(), SEPARATOR).enumerate().all(|(index, part)| match index {
             _ if part.len() > limits::PASSWORD_HASH_BYTES_MAX => false,
-            0 => part == NO_PASSWORD || is_subject(part) || is_complete_argon2(part),
+            0 => {
+                part == NO_PASSWORD || part == LAST_CREDENTIAL || is_subject(part) || is_complete_argon2(part)
+            }
             _ => Verifier::parse(part).is_some(),
         });
     is_usable.then_some(hash)
@@ -193,6 +200,24 @@ pub(super) mod tests {
             importable_hash(hash.as_bytes()).is_some() && importable_hash(scram_only.as_bytes()).is_some()
         );
         assert_eq!(importable_hash(hash.replace("$4096:", "$1:").as_bytes()), None);
+    }
+
+    #[test]
+    fn sent_password_is_checked_against_the_last_credential() {
+        let credential = |mechanism: Mechanism, password: &str| {
+            let verifiers = super::super::scram::verifiers(password.as_bytes(), None).unwrap();
+            mechanism.verifier(&verifiers).unwrap().to_owned()
+        };
+        for [first, last] in [[Mechanism::Sha256, Mechanism::Sha512], [Mechanism::Sha512, Mechanism::Sha256]]
+        {
+            let hash = format!("{LAST_CREDENTIAL};{};{}", credential(first, "old"), credential(last, "new"));
+            assert!(LIGHT.verify(Some(&hash), b"new"));
+            assert!(!LIGHT.verify(Some(&hash), b"old"));
+            assert!(importable_hash(hash.as_bytes()).is_some(), "a backup must restore it");
+        }
+        let empty = format!("{LAST_CREDENTIAL};{}", credential(Mechanism::Sha256, ""));
+        assert!(!LIGHT.verify(Some(&empty), b""));
+        assert!(!LIGHT.verify(Some(LAST_CREDENTIAL), b"new"));
     }
 
     #[test]

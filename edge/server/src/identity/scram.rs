@@ -36,10 +36,6 @@ const DEFAULT_ITERATIONS: NonZeroU32 = NonZeroU32::new(*ITERATIONS.start()).expe
 pub(super) fn verifiers(password: &[u8], replaced: Option<&str>) -> Result<String, getrandom::Error> {
     let mut text = String::new();
     for mechanism in Mechanism::ALL {
-        let (algorithm, mut salted) = match mechanism {
-            Mechanism::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, vec![0; 32]),
-            Mechanism::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, vec![0; 64]),
-        };
         let kept = stored_verifier(mechanism, replaced).filter(|old| old.salt.len() >= SALT_BYTES);
         let iterations =
             kept.as_ref().and_then(|old| NonZeroU32::new(old.iterations)).unwrap_or(DEFAULT_ITERATIONS);
@@ -47,11 +43,27 @@ pub(super) fn verifiers(password: &[u8], replaced: Option<&str>) -> Result<Strin
             Some(old) => old.salt,
             None => random::<SALT_BYTES>()?.to_vec(),
         };
-        pbkdf2::derive(algorithm, iterations, &salt, password, &mut salted);
+        let salted = salt_password(mechanism, iterations, &salt, password);
         text.push(SEPARATOR);
         text.push_str(&verifier(mechanism, iterations, &salt, &salted).to_text());
     }
     Ok(text)
+}
+
+/// Whether `credential`, in its stored form, was made from `password`. CPU-intensive.
+pub(super) fn is_credential_of(credential: &str, password: &[u8]) -> bool {
+    let Some(verifier) = Verifier::parse(credential) else { return false };
+    let Some(iterations) = NonZeroU32::new(verifier.iterations) else { return false };
+    verifier.matches(&salt_password(verifier.mechanism, iterations, &verifier.salt, password))
+}
+
+fn salt_password(mechanism: Mechanism, iterations: NonZeroU32, salt: &[u8], password: &[u8]) -> Vec<u8> {
+    let (algorithm, mut salted) = match mechanism {
+        Mechanism::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, vec![0; 32]),
+        Mechanism::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, vec![0; 64]),
+    };
+    pbkdf2::derive(algorithm, iterations, salt, password, &mut salted);
+    salted
 }
 
 fn verifier(mechanism: Mechanism, iterations: NonZeroU32, salt: &[u8], salted_password: &[u8]) -> Verifier {

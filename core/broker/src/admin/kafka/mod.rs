@@ -43,7 +43,7 @@ impl Admin {
     ) -> Outcome {
         let request = match request {
             AnyRequest::Admin(request) => request,
-            AnyRequest::Scram(request) => return super::users::on_scram_request(ctx, id, request),
+            AnyRequest::Scram(request) => return super::credentials::on_request(ctx, id, request),
             AnyRequest::Import(request) => return self.import(ctx, id, session, request),
             _ => return Err(Reason::UnknownApiKey),
         };

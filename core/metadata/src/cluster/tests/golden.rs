@@ -150,6 +150,20 @@ fn kafka_commands_match_golden_file() {
     assert_golden("cluster/golden/commands-kafka.hex", kafka_commands().iter().map(Command::encode));
 }
 
+fn credential_commands() -> Vec<Command> {
+    use crate::cluster::scram::{Changes, Mechanism};
+    let verifiers = [(Mechanism::Sha256, Some("v".into())), (Mechanism::Sha512, None)].into();
+    vec![Command::SetCredentials { user: "ann".into(), changes: Changes { verifiers }, at: WallTime(7) }]
+}
+
+#[test]
+fn credential_commands_match_golden_file() {
+    assert_golden(
+        "cluster/golden/commands-credentials.hex",
+        credential_commands().iter().map(Command::encode),
+    );
+}
+
 fn other_commands() -> Vec<Command> {
     use crate::cluster::{DeclaredValue, Scope, TierChange};
     let settings = [("name".into(), DeclaredValue { text: "value".into(), safety: 3 })].into();
@@ -171,7 +185,7 @@ fn other_commands_match_golden_file() {
 
 #[test]
 fn every_kind_of_command_has_golden_bytes() {
-    let pinned = [commands(), kafka_commands(), other_commands()].concat();
+    let pinned = [commands(), kafka_commands(), credential_commands(), other_commands()].concat();
     for kind in crate::cluster::command::Kind::ALL {
         assert!(pinned.iter().any(|command| command.kind() == kind), "add {kind:?} to `other_commands`");
     }

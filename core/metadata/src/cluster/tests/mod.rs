@@ -5,6 +5,7 @@
 mod brokers;
 mod control;
 mod control_model;
+mod credentials;
 mod golden;
 mod lockouts;
 mod model;

@@ -75,7 +75,7 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// Returns the final message for this password, and the salt.
-    fn start_scram(&mut self, user: &str, password: &str) -> (String, String) {
+    pub(super) fn start_scram(&mut self, user: &str, password: &str) -> (String, String) {
         let challenge = self.offer("SCRAM-SHA-512", format!("n,,n={user},r=abc")).unwrap().auth_bytes;
         let challenge = str::from_utf8(&challenge).unwrap();
         let [nonce, salt, count] = [0, 1, 2].map(|index| &challenge.split(',').nth(index).unwrap()[2..]);
