@@ -272,6 +272,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_raft_groups_unspread{job="malachi",instance="a"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 19m, alertname: MalachiVotersNotSpread }
+      - eval_time: 21m
+        alertname: MalachiVotersNotSpread
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi }
+            exp_annotations:
+              summary: Losing one zone would stop a Raft group
+              runbook: docs/operators/alerts.md#malachivotersnotspread
+
+  - interval: 1m
+    input_series:
       - series: malachi_storage_integrity_failures_total{job="malachi",instance="a",reason="bad_crc"}
         values: _x10 1x60
       - series: malachi_uptime_seconds{job="malachi",instance="a"}

@@ -140,6 +140,14 @@ groups:
           summary: "Replicas span too few failure domains"
           runbook: docs/operators/alerts.md#malachitoofewfailuredomains
 
+      - alert: MalachiVotersNotSpread
+        expr: sum by (job) (malachi_raft_groups_unspread) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Losing one zone would stop a Raft group"
+          runbook: docs/operators/alerts.md#malachivotersnotspread
+
       - alert: MalachiReplicaCorrupt
         expr: |
           increase(malachi_storage_integrity_failures_total[15m]) > 0

@@ -13,3 +13,4 @@ pub mod rebalance;
 pub mod repair;
 pub mod reshard;
 pub mod rules;
+pub mod voters;

@@ -8,10 +8,11 @@ use wire::response::Explanation;
 /// The fact of a node's explanation that holds its [`NodeReport`] as JSON. `explain` does not display it.
 pub const FACT: &str = "checkup";
 
-/// The items of the production checklist, in display order. The first three need no report from each node.
-pub const CHECKS: [&str; 16] = [
+/// The items of the production checklist, in display order. The first four need no report from each node.
+pub const CHECKS: [&str; 17] = [
     "cluster",
     "vnodes",
+    "zones",
     "tier",
     "mode",
     "passwords",

@@ -73,7 +73,8 @@ impl Cluster {
         // A cluster that is still bootstrapping has no ring.
         let ring = if status.vnodes == 0 { RingPage::default() } else { source.ring().await? };
         let sick = describe_sick(source, status).await;
-        let warnings = warnings(source, status).await;
+        let mut warnings = warnings(source, status).await;
+        warnings.extend(crate::zones::warnings(status, &ring));
         let names = NodeNames::from_status(status);
         let (degraded, degraded_groups, raft_groups) =
             raft_health::describe_degraded(raft_health::all_groups(&status.group, &ring), &names);
@@ -179,6 +180,7 @@ impl From<&ClusterNode> for Node {
     fn from(node: &ClusterNode) -> Self {
         let mut attributes: BTreeMap<_, _> =
             node.attributes.iter().map(|(key, value)| (lossy(key), lossy(value))).collect();
+        attributes.remove(ClusterNode::ZONE_ATTRIBUTE);
         let kafka = attributes.remove(ClusterNode::KAFKA_ATTRIBUTE).and_then(|value| {
             let mut words = value.split(' ');
             Some(KafkaBroker {

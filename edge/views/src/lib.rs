@@ -63,6 +63,7 @@ pub mod transaction;
 pub mod trash;
 pub mod upgrade;
 pub mod user_transfer;
+pub mod zones;
 
 pub use page::{Missing, Page, SortedPage};
 pub use source::Source;

@@ -20,6 +20,13 @@ impl<'a> GroupHealth<'a> {
         Self { name: format!("vnode {}", vnode.vnode), desired: &vnode.members, state: &vnode.group }
     }
 
+    /// The group's voters, or its desired members if none are known.
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
+        let voters = self.state.members.iter().filter(|member| member.voter);
+        let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+        if voters.is_empty() { self.desired.to_vec() } else { voters }
+    }
+
     /// Lists each member's problem or pending membership change. Empty if the group is healthy.
     pub(crate) fn problems(&self, names: &NodeNames) -> Vec<String> {
         let Self { desired, state, .. } = self;

@@ -55,11 +55,7 @@ async fn of_forced_removal(source: &mut impl Source, status: &ClusterStatus, nod
 /// Dropping a voter is itself a Raft entry, so the majority is counted from all current voters.
 fn group_risk(group: &GroupHealth<'_>, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> Option<String> {
     let members = &group.state.members;
-    let mut voters: Vec<NodeId> =
-        members.iter().filter(|member| member.voter).map(|member| member.node).collect();
-    if voters.is_empty() {
-        voters = group.desired.to_vec();
-    }
+    let voters = group.voters();
     let has_failed =
         |member: &&RaftMemberInfo| matches!(member.state, RaftMemberState::Stopped | RaftMemberState::Lost);
     let works = |id: NodeId| is_up(id) && members.iter().filter(has_failed).all(|member| member.node != id);

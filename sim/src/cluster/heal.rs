@@ -127,7 +127,7 @@ impl World {
         if topology.pending.is_some() {
             return Some("a ring change is in progress".to_owned());
         }
-        let blocker = self.group_blocker(CLUSTER_GROUP, None, cluster_group_size(registered.len()));
+        let blocker = self.group_blocker(CLUSTER_GROUP, None, cluster_group_size(state, |_| true));
         let check_vnode = |(vnode, placed): (&VnodeId, &Vec<NodeId>)| {
             let target = self.setup.vnode_replicas.min(registered.len());
             self.group_blocker(*vnode, Some(placed.iter().copied().collect()), target)
@@ -267,11 +267,23 @@ impl World {
     }
 }
 
-/// The size of the cluster Raft group in a cluster of `nodes` nodes.
-pub(super) fn cluster_group_size(nodes: usize) -> usize {
-    match nodes {
-        0..=2 => nodes,
-        3 | 4 => 3,
-        _ => 5,
+/// The size of the cluster Raft group, which is three if the zones can spread three voters but not five. Only the
+/// active nodes count, and for the five only those that are present.
+pub(super) fn cluster_group_size(
+    state: &metadata::cluster::Cluster,
+    is_present: impl Fn(NodeId) -> bool,
+) -> usize {
+    let has_zones = state.nodes().any(|(_, node)| node.attributes.contains_key("zone"));
+    let key = if has_zones { "zone" } else { "rack" };
+    let mut present_by_zone: SortedMap<Option<&str>, usize> = SortedMap::new();
+    let mut active = 0;
+    for (id, node) in state.nodes().filter(|(_, node)| node.state == NodeState::Active) {
+        let zone = node.attributes.get(key).map(|zone| &**zone);
+        *present_by_zone.entry(zone).or_default() += usize::from(is_present(id));
+        active += 1;
     }
+    let seats: usize = present_by_zone.values().map(|count| (*count).min(2)).sum();
+    let follows_zones =
+        state.version() >= metadata::machine::Version::RELEASE_0_6 && present_by_zone.len() >= 3;
+    if active < 5 || (follows_zones && seats < 5) { active.min(3) } else { 5 }
 }

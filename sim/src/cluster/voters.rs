@@ -5,7 +5,6 @@
 
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
-use metadata::cluster::NodeState;
 use raft::{MemberRole, Role};
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, Term, VnodeId};
@@ -179,11 +178,11 @@ impl World {
     /// Returns a group's target voter count according to a node's metadata, or `None` if the group is being
     /// removed.
     fn target_voters(&self, id: NodeId, group: VnodeId) -> Option<usize> {
-        let state = self.nodes.get(&id)?.process.as_ref()?.node.cluster_metadata();
+        let leader = &self.nodes.get(&id)?.process.as_ref()?.node;
+        let state = leader.cluster_metadata();
         if group == CLUSTER_GROUP {
-            // Count only active nodes. A node that is still joining may or may not become a member.
-            let active = state.nodes().filter(|(_, node)| node.state == NodeState::Active).count();
-            return Some(cluster_group_size(active));
+            // The leader may have given up on a node to which it has no connection.
+            return Some(cluster_group_size(state, |node| node == id || leader.is_connected(node)));
         }
         state.topology()?.placements.get(&group).map(Vec::len)
     }

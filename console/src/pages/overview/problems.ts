@@ -166,6 +166,16 @@ function* ofRaftGroups(cluster: Schema<"Cluster">): Generator<Problem> {
 
 function* ofCluster(cluster: Schema<"Cluster">, warnings: string[]): Generator<Problem> {
   for (const detail of warnings) {
+    if (detail.startsWith("losing ")) {
+      yield {
+        tone: "warn",
+        title: "One zone holds too many voters",
+        detail,
+        next: "the cluster spreads them by itself. If this stays, run `malachi doctor`",
+        to: "/cluster",
+      };
+      continue;
+    }
     yield {
       tone: "warn",
       title: "This node reports a problem",

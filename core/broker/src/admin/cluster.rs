@@ -17,7 +17,7 @@ use super::drain::remaining_nodes;
 use super::{Outcome, count, page, propose_cluster, ready, refusal, text};
 use crate::api::event::RequestId;
 use crate::context::Context;
-use crate::metadata::{CLUSTER, Catalog, cluster_error_reason, cluster_gauges};
+use crate::metadata::{CLUSTER, Catalog, cluster_error_reason, cluster_gauges, placement_rules};
 use crate::runtime::ProposalError;
 use crate::runtime::liveness::Health;
 use crate::runtime::tags::admin::{ClusterChange, PendingNodeChange};
@@ -39,6 +39,8 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
         let value = format!("{} {}", state.broker_id(id)?, addresses.join(" "));
         (!addresses.is_empty()).then(|| (text(ClusterNode::KAFKA_ATTRIBUTE), text(&value)))
     };
+    let zones = placement_rules::group_domains(meta).unwrap_or_default();
+    let zone = |id| Some((text(ClusterNode::ZONE_ATTRIBUTE), zones.of(id)?));
     let node = |(id, node): (NodeId, &cluster::Node)| ClusterNode {
         node: id,
         name: text(node.name.as_str()),
@@ -62,6 +64,7 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
             .attributes
             .iter()
             .map(|(key, value)| (text(key), text(value)))
+            .chain(zone(id))
             .chain(kafka(id))
             .collect(),
     };

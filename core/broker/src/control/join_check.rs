@@ -168,7 +168,8 @@ impl JoinCheck {
             return Some(format!("still has the removed node {removed} as a voter"));
         }
         let size = if id == CLUSTER {
-            cluster_group_size(nodes::node_view(&ctx.rt, &ctx.meta).members.len())
+            let view = nodes::node_view(&ctx.rt, &ctx.meta);
+            cluster_group_size(&ctx.meta, voters, &view).min(view.members.len())
         } else {
             config.vnode_replicas
         };

@@ -6,17 +6,18 @@
 
 use std::time::Duration;
 
+use metadata::machine::Version;
 use placement::domains::Domains;
-use placement::rank::Item;
+use placement::rank::{Item, rank};
 use placement::rebalance::{self, Step as MembershipStep};
-use placement::repair;
+use placement::{repair, voters};
 use raft::{Change, Group, MemberRole};
-use types::collections::SortedSet;
+use types::collections::{SharedSort, SortedSet};
 use types::{Instant, NodeId, VnodeId};
 
 use crate::context::Context;
 use crate::metadata::nodes::{self, NodeView};
-use crate::metadata::{CLUSTER, is_lagging, placement_rules};
+use crate::metadata::{CLUSTER, Catalog, is_lagging, placement_rules};
 use crate::runtime::liveness::Health;
 
 /// A gap this long between passes means that the process was paused. Its liveness view is then treated as
@@ -58,13 +59,30 @@ fn desired_raft_members(ctx: &Context, id: VnodeId) -> Vec<NodeId> {
     topology.and_then(|topology| topology.placements.get(&id)).cloned().unwrap_or_default()
 }
 
+/// Repairs come first. A group that needs none, and has finished its last change, moves one vote to another zone.
 fn desired_cluster_group_members(ctx: &Context) -> Vec<NodeId> {
     let Some(group) = ctx.raft.group(CLUSTER) else { return Vec::new() };
-    let current: Vec<NodeId> = group.members().iter().map(|(member, _)| member.node).collect();
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
-    // Fewer than three members survive no failure, so a drain leads there only with consent.
-    let rf = cluster_group_size(view.members.len().max(view.cluster_size.min(nodes::FAULT_TOLERANT_MIN)));
-    repair_members(Item::Cluster, &current, &view, rf, placement_rules::group_domains(&ctx.meta).as_ref())
+    let membership = raft_membership(ctx, group);
+    let mut current: Vec<NodeId> = membership.voters.iter().copied().collect();
+    let size = cluster_group_size(&ctx.meta, &current, &view);
+    // A surplus is taken from the end, so this spares an election and keeps the voters that work.
+    current.shared_sort_by_key(|node| (*node != ctx.rt.config.node, !view.eligible.contains(node)));
+    // A learner that died before its promotion must not keep another node from taking its place.
+    let is_full = current.len() >= size;
+    current.extend(membership.learners.iter().filter(|node| !(is_full && ctx.rt.liveness.is_dead(**node))));
+    let zones = placement_rules::group_domains(&ctx.meta).unwrap_or_default();
+    let repaired = repair_members(Item::Cluster, &current, &view, size, Some(&zones));
+    if repaired != current || !membership.learners.is_empty() {
+        return repaired;
+    }
+    let candidates = rank(Item::Cluster, &steady_nodes(ctx, &view));
+    voters::swap(&current, &candidates, &zones).map_or(repaired, |swap| swap.apply_to(&current))
+}
+
+/// The nodes to which a vote may move for the sake of the zones.
+pub(super) fn steady_nodes(ctx: &Context, view: &NodeView) -> Vec<NodeId> {
+    view.eligible.iter().copied().filter(|node| ctx.rt.liveness.is_steady(*node, ctx.rt.now)).collect()
 }
 
 fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
@@ -145,14 +163,26 @@ pub(super) fn transfer_leaderships(ctx: &mut Context) -> bool {
     !transfers.is_empty()
 }
 
-/// At most five members, so that commits stay fast, and three rather than four, since a fourth adds no fault
-/// tolerance.
-pub(super) fn cluster_group_size(node_count: usize) -> usize {
-    match node_count {
-        few @ 0..=2 => few,
-        3 | 4 => 3,
-        _ => 5,
+/// The number of voters that the cluster Raft group should have, given its `current` ones. It is never four, since a
+/// fourth adds no fault tolerance.
+pub(super) fn cluster_group_size(meta: &Catalog, current: &[NodeId], view: &NodeView) -> usize {
+    // Fewer than three members survive no failure, so a drain leads there only with consent.
+    let node_count = view.members.len().max(view.cluster_size.min(nodes::FAULT_TOLERANT_MIN));
+    if node_count < voters::LARGE_GROUP {
+        return node_count.min(voters::SMALL_GROUP);
     }
+    // A leader of release 0.5 would grow the group again, and a joining node of that release would wait for it.
+    if meta.cluster().version() < Version::RELEASE_0_6 {
+        return voters::LARGE_GROUP;
+    }
+    let list = |nodes: &SortedSet<NodeId>| nodes.iter().copied().collect::<Vec<_>>();
+    let nodes = voters::Nodes {
+        voters: current,
+        members: &list(&view.members),
+        healthy: &list(&view.eligible),
+        lost: &list(&view.lost),
+    };
+    voters::group_size(nodes, &placement_rules::group_domains(meta).unwrap_or_default())
 }
 
 /// Keeps the current members and adds eligible nodes up to `rf`.
@@ -173,8 +203,8 @@ pub(super) fn repair_members(
     let kept = rf.saturating_sub(present.len() + replacements).min(dead.len());
     let staying = present.iter().chain(&dead[..kept]).copied();
     let alive: SortedSet<NodeId> = staying.chain(eligible.iter().copied()).collect();
-    let mut repaired = repair::repaired_set(item, current, &alive, rf, domains);
-    repaired.truncate(rf.max(1));
+    let repaired = repair::repaired_set(item, current, &alive, rf, domains);
+    let mut repaired = voters::trim(&repaired, rf.max(1), domains.unwrap_or(&Domains::default()));
     let departing =
         current.iter().filter(|node| draining.contains(node) && !repaired.contains(node)).copied();
     let kept: Vec<NodeId> = departing.take(rf.min(*cluster_size).saturating_sub(repaired.len())).collect();

@@ -1,7 +1,8 @@
 //! Decides which nodes host each vnode, on the lease holder.
 //!
 //! A vnode keeps its members while they belong to the cluster, gains members while it is under-replicated,
-//! and loses those that are draining. Any other move requires a rebalance, on request or automatically.
+//! and loses those that are draining. It gives up a member in a zone that holds half of them or more, as soon as a node
+//! in another zone is steady. Any other move requires a rebalance, on request or automatically, which never undoes that.
 //!
 //! The plan is a function of the metadata and node liveness and is recomputed before each move, so repeating
 //! the request resumes an interrupted rebalance. `members` carries out each move without reducing the number
@@ -18,6 +19,7 @@ use placement::place::{self, Options};
 use placement::rank::{Item, rank};
 use placement::rebalance::{self, Change, Stabilization};
 use placement::rules::Rules;
+use placement::voters;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{FenceToken, Instant, NodeId, VnodeId};
 
@@ -51,8 +53,9 @@ impl VnodePlacer {
             *self = Self { in_flight: self.in_flight, ..Self::default() };
         }
         let Some(fence) = fence.filter(|_| !self.in_flight) else { return };
-        // Repair takes priority over rebalancing.
-        let next = next_placement(ctx).or_else(|| self.next_rebalance_move(ctx));
+        // Repair takes priority over the zones, and they over rebalancing.
+        let next =
+            next_placement(ctx).or_else(|| next_zone_move(ctx)).or_else(|| self.next_rebalance_move(ctx));
         let Some((vnode, nodes)) = next.or_else(|| next_leader_move(ctx)) else { return };
         let expected = ctx.meta.cluster().topology().map_or(0, |topology| topology.version);
         let change = ChangeRing { expected, fence, action: RingAction::SetPlacement { vnode, nodes } };
@@ -105,6 +108,30 @@ fn next_placement(ctx: &Context) -> Option<(VnodeId, Vec<NodeId>)> {
     })
 }
 
+/// The next vnode that can move one member to a zone with fewer of them, with its new members.
+fn next_zone_move(ctx: &Context) -> Option<(VnodeId, Vec<NodeId>)> {
+    let topology = ctx.meta.cluster().topology().filter(|topology| topology.pending.is_none())?;
+    let rules = placement_rules::vnode_rules(&ctx.meta);
+    let zones = rules.domains.as_ref()?;
+    let view = nodes::node_view(&ctx.rt, &ctx.meta);
+    let steady = members::steady_nodes(ctx, &view);
+    let mut loads: SortedMap<NodeId, usize> = SortedMap::new();
+    for node in topology.placements.values().flatten() {
+        *loads.entry(*node).or_default() += 1;
+    }
+    let by_preference = |mut nodes: Vec<NodeId>| {
+        nodes.shared_sort_by_key(|node| {
+            (!view.eligible.contains(node), rules.cost(&[*node]), loads.get(node).copied())
+        });
+        nodes
+    };
+    let candidates = by_preference(steady.into_iter().filter(|node| rules.allows(*node)).collect());
+    topology.placements.iter().find_map(|(vnode, current)| {
+        let swap = voters::swap(&by_preference(current.clone()), &candidates, zones)?;
+        Some((*vnode, swap.apply_to(current)))
+    })
+}
+
 /// A transfer makes the vnode's groups find their coordinator again, so it waits until the members are final.
 fn next_leader_move(ctx: &Context) -> Option<(VnodeId, Vec<NodeId>)> {
     let topology = ctx.meta.cluster().topology()?;
@@ -142,7 +169,30 @@ pub(super) fn choose_vnode_members(
         |node: &NodeId| current.contains(node) || loads.get(node).is_none_or(|load| *load < cap);
     let eligible = view.eligible.iter().copied().filter(has_capacity).collect();
     let within_cap = repair(&NodeView { eligible, ..view.clone() });
-    if within_cap.len() < unconstrained.len() { unconstrained } else { within_cap }
+    let is_worse = within_cap.len() < unconstrained.len()
+        || zone_excess(&rules, &within_cap) > zone_excess(&rules, &unconstrained);
+    if is_worse { unconstrained } else { within_cap }
+}
+
+fn zone_excess(rules: &Rules, members: &[NodeId]) -> usize {
+    rules.domains.as_ref().map_or(0, |zones| voters::excess(members, zones))
+}
+
+/// Spreads `members` as far as the allowed `candidates` permit. Zones matter more than load and soft constraints.
+fn spread_over_zones(
+    rules: &Rules,
+    item: Item,
+    mut members: Vec<NodeId>,
+    candidates: &SortedSet<NodeId>,
+) -> Vec<NodeId> {
+    let Some(zones) = &rules.domains else { return members };
+    let allowed: Vec<NodeId> = candidates.iter().copied().filter(|node| rules.allows(*node)).collect();
+    let mut ranked = rank(item, &allowed);
+    ranked.shared_sort_by_key(|node| rules.penalty(*node));
+    while let Some(swap) = voters::swap(&members, &ranked, zones) {
+        members = swap.apply_to(&members);
+    }
+    members
 }
 
 /// The moves from the current placement to the ideal one. Empty if no placement is possible.
@@ -162,11 +212,17 @@ pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
         {
             nodes = better;
         }
-        nodes
+        spread_over_zones(&rules, item, nodes, &candidates)
     };
-    let desired: Vec<(VnodeId, Vec<NodeId>)> =
+    let mut desired: Vec<(VnodeId, Vec<NodeId>)> =
         topology.ring.iter().map(|(vnode, _)| vnode).zip(placed.into_iter().map(meet_rules)).collect();
     let current: &SortedMap<VnodeId, Vec<NodeId>> = &topology.placements;
+    // While a zone is down, its members are no candidates. Only a hard rule may take their votes away.
+    desired.retain(|(vnode, nodes)| {
+        current.get(vnode).is_none_or(|members| {
+            zone_excess(&rules, nodes) <= zone_excess(&rules, members) || rules.cost(members).excluded > 0
+        })
+    });
     let plan = rebalance::plan(current, &desired, rf);
     let with_nodes = |change: Change| {
         let (_, nodes) = desired.iter().find(|(vnode, _)| *vnode == change.vnode)?;

@@ -32,7 +32,7 @@ pub(crate) fn broker_at(
 
 /// The node's zone, which Kafka calls its rack.
 pub(crate) fn rack(meta: &Catalog, node: NodeId) -> Option<&str> {
-    let key = meta.settings().placement.spread_by.as_deref().unwrap_or("rack");
+    let key = meta.spread_by().unwrap_or("rack");
     meta.cluster().node(node)?.attributes.get(key).map(|value| &**value)
 }
 

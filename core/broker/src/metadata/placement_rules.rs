@@ -11,6 +11,7 @@ use metadata::cluster::{Node, NodeState};
 use placement::domains::Domains;
 use placement::rank::{Item, rank};
 use placement::rules::{MaxSkew, Rules};
+use placement::voters;
 use types::selector::Selector;
 use types::settings::{Binding, Defaults, REPLICAS, Settings, TopicConfig};
 use types::{NodeId, RangeId, SegmentId, TopicId, VnodeId, quorum};
@@ -165,14 +166,30 @@ pub(crate) fn vnode_violations(meta: &Catalog, raft: &RaftGroups) -> usize {
     led.filter(|vnode| rules.cost(&members(*vnode)).is_violation()).count()
 }
 
+/// Counts the Raft groups that this node leads in which one zone holds half or more of the voters. With fewer than
+/// three zones that cannot be helped, and none is counted.
+pub(crate) fn unspread_groups(meta: &Catalog, raft: &RaftGroups) -> usize {
+    let Some(zones) = group_domains(meta) else { return 0 };
+    let nodes: Vec<NodeId> = meta.cluster().nodes().map(|(id, _)| id).collect();
+    if !voters::can_spread(voters::SMALL_GROUP, &nodes, &zones) {
+        return 0;
+    }
+    let is_unspread = |group: &&raft::Group| {
+        let nodes: Vec<NodeId> = group.members().voters().map(|member| member.node).collect();
+        voters::excess(&nodes, &zones) > 0
+    };
+    raft.led_groups().filter_map(|id| raft.group(id)).filter(is_unspread).count()
+}
+
 /// The failure domains for Raft members, or `None` if spreading is off.
 pub(crate) fn group_domains(meta: &Catalog) -> Option<Domains> {
-    let Placement { spread_by, topology, .. } = &meta.settings().placement;
+    let topology = &meta.settings().placement.topology;
+    let spread_by = meta.spread_by();
     if topology.is_empty() {
-        return Some(domains_by(meta, spread_by.as_deref()?));
+        return Some(domains_by(meta, spread_by?));
     }
     let assignments = meta.cluster().nodes().filter_map(|(id, node)| {
-        let advertised = || node.attributes.get(spread_by.as_deref()?).map(|value| &**value);
+        let advertised = || node.attributes.get(spread_by?).map(|value| &**value);
         let value = topology.get(node.name.as_str()).map(|value| &**value).or_else(advertised)?;
         Some((id, Bytes::copy_from_slice(value.as_bytes())))
     });

@@ -23,6 +23,7 @@ pub(crate) fn cluster_gauges(rt: &Runtime, meta: &Catalog, raft: &RaftGroups) ->
         machine_version: meta.cluster().version().0,
         machine_version_max: rt.config.build.version().0,
         left_behind: meta.left_behind().is_some(),
+        unspread: super::placement_rules::unspread_groups(meta, raft),
         ..ClusterGauges::default()
     };
     for (_, group) in raft.host.groups() {

@@ -26,6 +26,8 @@ use crate::api::event::PeerEvent;
 const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 /// A live peer reconnects within 100 ms to a node whose other connections work.
 const ABSENT_AFTER: Duration = Duration::from_secs(1);
+/// How long a node must have been healthy before a vote moves to it, so that one that flaps attracts none.
+const STEADY_AFTER: Duration = Duration::from_secs(10);
 
 /// A peer's health as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +46,8 @@ pub(crate) enum Health {
 struct PeerState {
     is_up: bool,
     disconnected_at: Option<Instant>,
+    /// When the peer last connected, or the failure detector last changed its opinion.
+    changed_at: Instant,
     /// When the peer withdrew or fell silent. It may still answer the failure detector.
     excluded_at: Option<Instant>,
     /// The failure detector's latest report and when it arrived.
@@ -80,6 +84,7 @@ impl Liveness {
                 if let Some(peer) = self.peer_mut(node) {
                     peer.is_up = true;
                     peer.excluded_at = None;
+                    peer.changed_at = now;
                 }
             }
             PeerEvent::Down => {
@@ -92,6 +97,9 @@ impl Liveness {
                 if let Some(peer) = self.peer_mut(node)
                     && peer.report.is_none_or(|(earlier, ..)| earlier <= *incarnation)
                 {
+                    if peer.report.is_none_or(|(_, earlier, _)| earlier != *status) {
+                        peer.changed_at = now;
+                    }
                     peer.report = Some((*incarnation, *status, now));
                 }
             }
@@ -199,6 +207,12 @@ impl Liveness {
     /// Whether `node` can be given new work: it is connected and not suspected.
     pub(crate) fn is_usable(&self, node: NodeId) -> bool {
         self.is_up(node) && self.health(node) == Health::Alive
+    }
+
+    /// Whether `node` has been usable without a break for [`STEADY_AFTER`], and its disk is not slow.
+    pub(crate) fn is_steady(&self, node: NodeId, now: Instant) -> bool {
+        let has_changed = self.peers.get(&node).is_some_and(|peer| now.since(peer.changed_at) < STEADY_AFTER);
+        self.is_usable(node) && !self.is_slow(node) && !has_changed
     }
 
     /// Implements the table in the module documentation.

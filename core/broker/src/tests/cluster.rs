@@ -79,6 +79,7 @@ mod torn_tail;
 mod transactions;
 mod trash;
 mod upgrade;
+mod voter_zones;
 mod wake_ups;
 mod write_guards;
 mod write_order;

@@ -244,7 +244,7 @@ pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bo
 pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
     let assignment = assignments::in_force(&ctx.meta, segment.range);
     if assignment.is_none() && !ctx.meta.config(segment.range.topic).has_constraints {
-        return false;
+        return can_span_more_zones(ctx, segment, replicas);
     }
     let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
     let is_better = |set: Vec<NodeId>| match assignment {
@@ -258,4 +258,21 @@ pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId
     !rules.accepts(replicas)
         || replicas.len() > placement_rules::replication_factor(&ctx.meta, segment.range)
         || choose_replicas(ctx, segment).is_some_and(is_better)
+}
+
+/// Whether a new segment would use more zones than this one, which may have opened while a zone was away. A quiet
+/// range would otherwise keep its majority in one zone for as long as its segment stays open.
+fn can_span_more_zones(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
+    let config = ctx.meta.config(segment.range.topic);
+    let Some(key) = config.spread_by.value.as_deref() else { return false };
+    let zone_of = |node: &NodeId| ctx.meta.cluster().node(*node)?.attributes.get(key);
+    let zone_count =
+        |set: &[NodeId]| set.iter().map(zone_of).collect::<types::collections::SortedSet<_>>().len();
+    if zone_count(replicas) == replicas.len() {
+        return false;
+    }
+    let is_settled = |node: &NodeId| replicas.contains(node) || ctx.rt.liveness.is_steady(*node, ctx.rt.now);
+    choose_replicas(ctx, segment).is_some_and(|set| {
+        set.len() >= replicas.len() && zone_count(&set) > zone_count(replicas) && set.iter().all(is_settled)
+    })
 }

@@ -103,6 +103,8 @@ pub struct ClusterGauges {
     pub groups: usize,
     /// Raft groups that this node leads.
     pub led: usize,
+    /// Those of them in which one zone holds half or more of the voters, if the cluster has three zones or more.
+    pub unspread: usize,
     /// Raft groups with no known leader.
     pub leaderless: usize,
     /// Entries committed but not yet applied locally, summed over all groups.

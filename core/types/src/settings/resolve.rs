@@ -42,6 +42,8 @@ pub struct Defaults {
     pub live: Settings,
     /// What the nodes were started with.
     pub environment: Settings,
+    /// Defaults that follow from the cluster's metadata, and replace those of the table.
+    pub inferred: Settings,
 }
 
 /// A topic's policy.
@@ -303,7 +305,7 @@ impl Defaults {
                 .get(name)
                 .filter(|value| *value != default)
                 .map(|value| Source::Environment.of(value)),
-            Some(Source::Default.of(default)),
+            Some(Source::Default.of(self.inferred.get(name).unwrap_or(default))),
         ]
     }
 

@@ -71,6 +71,8 @@ impl ClusterNode {
     /// A node with a Kafka listener ends its attributes with this one, which older clients can decode. The
     /// value is the broker id and each listener's address, separated by spaces.
     pub const KAFKA_ATTRIBUTE: &'static str = "=kafka";
+    /// The zone by which the Raft groups' voters are spread, whichever attribute or setting it comes from.
+    pub const ZONE_ATTRIBUTE: &'static str = "=zone";
 }
 
 /// A node's membership state.

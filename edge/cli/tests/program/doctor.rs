@@ -16,7 +16,7 @@ fn run(fixture: &Fixture, arguments: &str) -> (i32, String) {
 
 /// Repeats a command until it exits with `status` and prints all of `parts`. Runs of spaces count as one.
 #[track_caller]
-fn expect(fixture: &Fixture, arguments: &str, status: i32, parts: &[&str]) -> String {
+pub(crate) fn expect(fixture: &Fixture, arguments: &str, status: i32, parts: &[&str]) -> String {
     let mut last = (0, String::new());
     let is_met = wait_until(|| {
         last = run(fixture, arguments);

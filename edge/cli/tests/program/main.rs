@@ -69,6 +69,8 @@ mod late_ends;
 mod live_settings;
 mod loadtest;
 #[cfg(feature = "server")]
+mod lost_zone;
+#[cfg(feature = "server")]
 mod mirror;
 #[cfg(feature = "server")]
 mod name_reuse;

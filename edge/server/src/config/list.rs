@@ -351,7 +351,7 @@ const CLUSTER: &[Setting] = &[
     advanced("VNODE_REPLICATION_FACTOR", up_to(limits::RAFT_MEMBERS_MAX), "3", "Members of each vnode's Raft group, at most one per node.").alias("LOG_VNODE_REPLICATION_FACTOR"),
     basic("REPLACE_AFTER_MS", MILLIS_FROM_1, "5m", "Time a node must be dead before its replicas are rebuilt on other nodes. Set it longer than a restart takes.").alias("LOG_REPLACE_AFTER_MS"),
     basic("NODE_ATTRIBUTES", Pairs, "", "This node's placement attributes as `key=value` pairs, such as `rack=r1`.").alias("LOG_ATTRIBUTES"),
-    basic("SPREAD_BY", Text, "", "Attribute that defines failure domains, such as `rack`. Raft members and segment replicas are spread over as many domains as possible. A topic's policy may override it.").alias("LOG_SPREAD_BY"),
+    basic("SPREAD_BY", Text, "", "Attribute that defines failure domains. Unset, it is `zone` or `rack`, whichever more nodes have, once half of them do. Raft members and segment replicas are spread over as many domains as possible. A topic's policy may override it.").alias("LOG_SPREAD_BY"),
     advanced("MIN_DOMAINS", COUNT, "", "Minimum number of failure domains that a segment's replicas must span. Without a spread attribute, each node is a domain.").alias("LOG_MIN_DOMAINS"),
     advanced("PLACEMENT_POLICY", Choice(&["hard", "soft"]), "soft", "With `hard`, a new segment that cannot meet the minimum of domains or the skew limit of the cluster or its policy is rejected and producers get `insufficient_domains`. Repairs are never blocked.").alias("LOG_PLACEMENT_POLICY"),
     advanced("NODE_DOMAINS", Pairs, "", "Failure domain of each node as `node=value` pairs, for placing Raft members. Overrides the nodes' own attributes.").alias("LOG_TOPOLOGY"),

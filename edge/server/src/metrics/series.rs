@@ -177,6 +177,7 @@ const CLUSTER: &[Series] = &[
     ("malachi_raft_groups", "Raft groups with a replica on this node", |s| count(s.gauges.cluster.groups)),
     ("malachi_raft_groups_led", "Raft groups that this node leads", |s| count(s.gauges.cluster.led)),
     ("malachi_raft_groups_leaderless", "Raft groups on this node with no known leader", |s| count(s.gauges.cluster.leaderless)),
+    ("malachi_raft_groups_unspread", "Raft groups led by this node in which one zone holds half or more of the voters; 0 with fewer than three zones", |s| count(s.gauges.cluster.unspread)),
     ("malachi_raft_applied_lag", "Raft entries committed but not yet applied on this node, summed over all Raft groups", |s| s.gauges.cluster.applied_lag),
     ("malachi_raft_learners", "Learners (non-voting members) in the Raft groups this node leads", |s| count(s.gauges.cluster.learners)),
     ("malachi_raft_members_unreachable", "Unreachable members in the Raft groups this node leads", |s| count(s.gauges.cluster.unreachable)),

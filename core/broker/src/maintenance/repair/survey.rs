@@ -44,6 +44,13 @@ enum Stage {
     Collecting(SortedSet<(bool, SegmentId)>),
 }
 
+/// A topic's placement rules, with the number of eligible nodes that they allow, and of those nodes' zones.
+struct TopicRules {
+    rules: placement::rules::Rules,
+    allowed: usize,
+    zones: usize,
+}
+
 impl Survey {
     /// Does nothing while the previous survey is unfinished.
     pub(super) fn start(&mut self, ctx: &mut Context, queue: &mut RepairQueue) {
@@ -93,10 +100,12 @@ impl Survey {
             }
             let topic = id.range.topic;
             let set = &entry.replicas;
-            let (rules, allowed) = rules_by_topic.entry(topic).or_insert_with(|| {
+            let TopicRules { rules, allowed, zones } = rules_by_topic.entry(topic).or_insert_with(|| {
                 let rules = placement_rules::segment_rules(meta, topic);
-                let allowed = view.eligible.iter().filter(|node| rules.allows(**node)).count();
-                (rules, allowed)
+                let nodes: Vec<_> =
+                    view.eligible.iter().copied().filter(|node| rules.allows(*node)).collect();
+                let zones = rules.domains.as_ref().map_or(0, |domains| domains.count(&nodes));
+                TopicRules { rules, allowed: nodes.len(), zones }
             });
             let factor = placement_rules::replication_factor(meta, id.range);
             let staying = set.iter().filter(|node| view.keeps(**node)).count();
@@ -112,8 +121,11 @@ impl Survey {
                     return can_move && !assignment.is_met_by(entry);
                 }
                 let config = meta.config(topic);
+                // A segment from a time without one of the zones looks healthy, and nothing else would revisit it.
+                let lacks_zone =
+                    rules.domains.as_ref().is_some_and(|domains| domains.count(set) < set.len().min(*zones));
                 config.replicas.is_chosen() && set.len() > factor
-                    || config.has_constraints
+                    || (config.has_constraints || lacks_zone)
                         && rules.improve(Item::Segment(id), set, &view.eligible).is_some()
             };
             !entry.is_active() && (is_under_replicated || !queue.is_healthy(id, set) || is_misplaced())

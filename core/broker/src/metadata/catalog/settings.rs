@@ -117,7 +117,8 @@ impl NodeSettings {
             environment = environment.with(name, cluster.effective_setting(self.node, name, &own.text));
         }
         let broker = cluster.broker_settings(self.node).cloned().unwrap_or_default();
-        let defaults = Defaults { broker, live: cluster.live_settings().clone(), environment };
+        let defaults =
+            Defaults { broker, live: cluster.live_settings().clone(), environment, ..Defaults::default() };
         let level = defaults.get(settings::LOG_LEVEL).live();
         if level != self.defaults.get(settings::LOG_LEVEL).live() {
             rt.log(LogEvent::LogLevelChanged(level.map(str::to_owned)));
@@ -138,7 +139,8 @@ impl NodeSettings {
             rt.out.push(Action::SetQuotas(cluster.quotas().clone()));
         }
         self.quotas = cluster.quotas().clone();
-        self.defaults = defaults;
+        // Added last, because an inferred default overrides nothing that the node was started with.
+        self.defaults = Defaults { inferred: inferred_defaults(cluster), ..defaults };
         self.forget_resolved();
         #[cfg(test)]
         self.reload(&rt.config);
@@ -179,6 +181,21 @@ impl NodeSettings {
     }
 }
 
+/// The attribute `zone`, or else `rack`, spreads replicas once no node of release 0.5 can disagree.
+///
+/// Half of the nodes must have it, and `rack` stays while more have that. Nodes without the attribute share one domain,
+/// so the first node to be labelled would otherwise receive a replica of every segment.
+fn inferred_defaults(cluster: &Cluster) -> Settings {
+    let nodes_with =
+        |key: &str| cluster.nodes().filter(|(_, node)| node.attributes.contains_key(key)).count();
+    let key = if nodes_with("zone") >= nodes_with("rack") { "zone" } else { "rack" };
+    let is_common = nodes_with(key) >= cluster.nodes().count().div_ceil(2).max(1);
+    if !is_common || cluster.version() < Version::RELEASE_0_6 {
+        return Settings::default();
+    }
+    Settings::default().with(settings::SPREAD_BY, key)
+}
+
 /// Tests edit the configuration of running nodes.
 #[cfg(test)]
 impl NodeSettings {
@@ -210,6 +227,12 @@ impl Catalog {
     /// The values of the cluster.
     pub(crate) fn defaults(&self) -> &Defaults {
         &self.settings().defaults
+    }
+
+    /// The node attribute that names a zone, or `None` if nothing is spread. The node's configuration lacks the
+    /// default, so read it here.
+    pub(crate) fn spread_by(&self) -> Option<&str> {
+        Some(self.defaults().get(settings::SPREAD_BY).value).filter(|key| !key.is_empty())
     }
 
     pub(crate) fn layers<'a>(&'a self, topic: &'a Topic) -> Layers<'a> {

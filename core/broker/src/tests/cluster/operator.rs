@@ -84,7 +84,7 @@ fn single_node_reports_itself_and_cannot_be_removed() {
     let node = &report.nodes[0];
     assert_eq!((node.node, &node.name[..], node.state), (id(0), &b"n0"[..], NodeState::Active));
     assert_eq!((node.connected, node.vnodes, report.more), (true, 4, false));
-    assert_eq!(node.attributes, [(Bytes::from("rack"), Bytes::from("r1"))]);
+    assert_eq!(node.attributes, ["rack", "=zone"].map(|key| (Bytes::from(key), Bytes::from("r1"))));
 
     let vnodes = as_ring(broker.call(ring(0, 0))).vnodes;
     let hash_slots: u64 = vnodes.iter().map(|vnode| vnode.hash_slots).sum();

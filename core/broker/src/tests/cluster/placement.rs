@@ -300,12 +300,12 @@ fn automatic_rebalance_waits_for_a_stable_plan() {
         config.rebalance = Some(Rebalance { interval: Duration::from_secs(20), stabilization: 2 });
     });
     racked.cluster.advance(Duration::from_secs(10));
-    racked.join("b");
+    racked.join("a");
     racked.wait_until_ready();
     racked.cluster.advance(Duration::from_secs(15));
     let before = racked.voters().unwrap();
     let plan = racked.rebalance(true);
-    assert!(plan.move_count > 0, "a node joined in a new rack");
+    assert!(plan.move_count > 0, "a node joined");
     for _ in 0..1200 {
         if racked.voters().is_some_and(|now| now != before) && racked.rebalance(true).move_count == 0 {
             return;

@@ -21,7 +21,7 @@ const TOPICS_NAMED_MAX: usize = 5;
 const SCHEMAS_TOPIC: &str = "_schemas";
 
 /// Each topic's name and effective policy.
-type Topics = anyhow::Result<Vec<(String, TopicPolicy)>>;
+pub(super) type Topics = anyhow::Result<Vec<(String, TopicPolicy)>>;
 
 pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Examined]) -> Vec<Finding> {
     let topics = topics(client, status).await;
@@ -31,6 +31,7 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
     let addresses = registered.map(|node| (node.name, node.kafka.map(|it| it.addresses).unwrap_or_default()));
     findings.extend(super::kafka::check(&addresses.collect::<Vec<_>>()));
     findings.extend(vnodes(status));
+    findings.extend(super::zones::check(client, status, &topics).await);
     let tier_status = client.tier_status().await.map(TierStatus::from);
     let has_location = tier_status.as_ref().is_ok_and(|status| status.location.is_some());
     findings.extend(tier(tier_status, &topics));
@@ -105,7 +106,7 @@ async fn topics(client: &Client, status: &ClusterStatus) -> Topics {
 }
 
 /// Starts a check of all topics, which is unknown if they could not be read.
-fn topic_check(name: &'static str, topics: &Topics) -> Check {
+pub(super) fn topic_check(name: &'static str, topics: &Topics) -> Check {
     let mut check = Check::new(name);
     if let Err(error) = topics {
         check.add(
@@ -118,9 +119,12 @@ fn topic_check(name: &'static str, topics: &Topics) -> Check {
 }
 
 /// Names the first topics that match, if any does.
-fn matching(topics: &Topics, matches: impl Fn(&TopicPolicy) -> bool) -> Option<String> {
-    let mut names =
-        topics.iter().flatten().filter(|(_, policy)| matches(policy)).map(|(name, _)| name.as_str());
+pub(super) fn matching(topics: &Topics, matches: impl Fn(&TopicPolicy) -> bool) -> Option<String> {
+    name_first(topics.iter().flatten().filter(|(_, policy)| matches(policy)).map(|(name, _)| name.as_str()))
+}
+
+/// Lists the first names and counts the others. `None` if there are none.
+pub(super) fn name_first<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<String> {
     let named = names.by_ref().take(TOPICS_NAMED_MAX).collect::<Vec<_>>().join(", ");
     match names.count() {
         0 => (!named.is_empty()).then_some(named),
@@ -136,7 +140,12 @@ async fn raft_groups(client: &Client, status: &ClusterStatus) -> Vec<Finding> {
     }
     match Cluster::gather(&mut Remote(client), status, None).await {
         Ok(cluster) => {
-            cluster.degraded.into_iter().chain(cluster.warnings).for_each(|text| check.add(Warn, text, fix))
+            // The zones have a check of their own.
+            let warnings =
+                cluster.warnings.into_iter().filter(|text| !text.starts_with(views::zones::LOSS_PREFIX));
+            for text in cluster.degraded.into_iter().chain(warnings) {
+                check.add(Warn, text, fix);
+            }
         }
         Err(error) => check.add(Unknown, format!("cannot read the Raft groups: {error}"), fix),
     }
@@ -158,7 +167,7 @@ async fn upgrade(client: &Client) -> Vec<Finding> {
     Check::single("cluster", status, detail, "see `malachi upgrade status`")
 }
 
-fn active_nodes(status: &ClusterStatus) -> u64 {
+pub(super) fn active_nodes(status: &ClusterStatus) -> u64 {
     status.nodes.iter().filter(|node| node.state == NodeState::Active).count() as u64
 }
 

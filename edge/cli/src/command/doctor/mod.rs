@@ -5,6 +5,7 @@
 mod cluster;
 mod kafka;
 mod nodes;
+mod zones;
 
 use std::process::ExitCode;
 

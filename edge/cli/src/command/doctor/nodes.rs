@@ -59,7 +59,7 @@ async fn ask(client: &Client, node: &ClusterNode, names: &NodeNames) -> Examined
     };
     let mut findings = health(node, &explanation, names);
     let Some(report) = NodeReport::of(&explanation) else {
-        findings.extend(unknown(&CHECKS[3..], "the node did not answer", "bring the node back"));
+        findings.extend(unknown(&CHECKS[4..], "the node did not answer", "bring the node back"));
         return Examined { name, findings, ..Examined::default() };
     };
     findings.extend(report.findings);
@@ -72,8 +72,8 @@ async fn ask(client: &Client, node: &ClusterNode, names: &NodeNames) -> Examined
 }
 
 fn unknown(checks: &[&'static str], detail: &str, fix: &str) -> Vec<Finding> {
-    // The node table has the Kafka addresses, and most clusters have no schema registry.
-    let checks = checks.iter().filter(|check| !["kafka", "schemas"].contains(*check));
+    // The node table has the Kafka addresses and the zones, and most clusters have no schema registry.
+    let checks = checks.iter().filter(|check| !["kafka", "zones", "schemas"].contains(*check));
     checks.flat_map(|check| Check::single(check, Unknown, detail, fix)).collect()
 }
 

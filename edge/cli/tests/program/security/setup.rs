@@ -45,8 +45,8 @@ fn start(dir: &Path, node: &str) -> Broker {
 fn expect_healthy(dir: &Path, nodes: usize) {
     let mut last = Ok(String::new());
     let passes = wait_until(|| {
-        // The skipped checks judge the test machine, or need a bucket.
-        last = run(dir, "doctor --strict --skip disk,fsync,limits,tier");
+        // The skipped checks judge the test machine, or need a bucket or a third rack.
+        last = run(dir, "doctor --strict --skip disk,fsync,limits,tier,zones");
         last.as_ref().is_ok_and(|report| report.contains(&format!("{nodes} active nodes")))
     });
     assert!(passes, "{last:?}\n{:?}", command(dir, "doctor").output());
