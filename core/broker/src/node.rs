@@ -251,10 +251,7 @@ impl Node {
                 ctx.rt.clock = Some(status);
                 ctx.emit(InternalEvent::ClockChecked);
             }
-            Event::Request { id, session, request } if self.intake.passes(ctx, &session, &request) => {
-                self.on_client_request(id, &session, request)
-            }
-            Event::Request { id, session, request } => self.admit(Inbound::Client(id, session, request)),
+            Event::Request { id, session, request } => self.on_request_received(id, session, request),
             Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
             Event::Disconnected(connection) => ctx.emit(InternalEvent::ClientDisconnected(connection)),
@@ -342,6 +339,16 @@ impl Node {
     }
 
     /// The intake has just checked the request's needs.
+    fn on_request_received(&mut self, id: RequestId, mut session: Session, request: Request) {
+        session.may_send_other_name =
+            self.ctx.meta.cluster().version() >= ::metadata::machine::Version::RELEASE_0_6;
+        if self.intake.passes(&mut self.ctx, &session, &request) {
+            self.on_client_request(id, &session, request);
+        } else {
+            self.admit(Inbound::Client(id, session, request));
+        }
+    }
+
     fn on_client_request(&mut self, id: RequestId, session: &Session, request: Request) {
         use wire::Request as Wire;
         let ctx = &mut self.ctx;

@@ -508,6 +508,7 @@ fn start_core(
     node.group_hand_over_timeout = maintenance.group_hand_over_timeout.max(node.group_session_timeout);
     node.acl_strict = config.identity.acl_strict;
     node.group_acl_strict = config.identity.group_acl_strict;
+    node.certificates_have_two_names = config.identity.external.certificates_have_two_names();
     node.permissions_age_max = config.identity.permissions_age_max;
     let lockout = config.identity.lockout;
     node.lockout.attempts_max = lockout.attempts_max;

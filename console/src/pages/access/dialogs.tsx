@@ -155,8 +155,9 @@ export function DeleteUser({ user: { username }, onClose }: Props) {
       onConfirm={remove.mutate}
       onClose={onClose}
     >
-      The user's password, role and ACLs will be lost, and its producers and consumers are disconnected.
-      Records and group positions stay. A default user is created again when a node starts.
+      The user's password, role and allow rules will be lost, and its producers and consumers are
+      disconnected. Records and group positions stay. Client certificates with this name are refused while the
+      cluster remembers the deletion. Only a deny rule is permanent.
     </Confirm>
   );
 }

@@ -129,7 +129,7 @@ pub(super) fn configure(
     dry_run: bool,
 ) -> Outcome {
     let changes = with_dead_letter_user(parse(scope.kind(), changes)?, &session.user);
-    // Only the name is stored, and a certificate without an account must not borrow that of its namesake.
+    // Only the name is stored.
     if changes.contains_key(settings::DEAD_LETTER_USER) && !crate::auth::can_act_by_name(ctx, session) {
         return Err(Reason::PermissionDenied);
     }

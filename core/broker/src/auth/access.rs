@@ -60,8 +60,21 @@ pub(crate) fn describe_user(name: std::sync::Arc<str>, user: &User) -> UserInfo 
 
 /// The current user record, or `None` if the session was revoked.
 pub(super) fn session_user<'a>(meta: &'a Catalog, session: &Session) -> Option<&'a User> {
+    if is_stopped_by_deletion(meta, session) {
+        return None;
+    }
     if session.revision == Session::NO_ACCOUNT {
         return Some(User::without_rights());
     }
     meta.cluster().user_of_session(&session.user, UserRevision(session.revision))
+}
+
+/// Whether the session may no longer do anything.
+pub(crate) fn is_revoked(meta: &Catalog, session: &Session) -> bool {
+    session_user(meta, session).is_none()
+}
+
+/// Whether the session has a certificate, one of whose names belonged to an account that was deleted.
+pub(super) fn is_stopped_by_deletion(meta: &Catalog, session: &Session) -> bool {
+    session.certificate.is_some() && session.names().any(|name| meta.cluster().is_user_deleted(name))
 }

@@ -1,14 +1,14 @@
 //! Decides whether a session may perform an operation on a resource, for every protocol. The first that applies wins:
 //!
 //! 1. A revoked session may do nothing, and one with the `admin` permission everything.
-//! 2. A deny rule forbids.
+//! 2. A deny rule forbids, also one under the other name of the session's certificate.
 //! 3. An allow rule, a global permission or a role permits.
 //! 4. Any account may use and describe an open group or transactional id. Its coordinator has further checks.
 //!
 //! Every decision reads the current metadata.
 
 use metadata::cluster::Matches;
-use types::acl::{GrantKind, Operations, ResourceType};
+use types::acl::{GrantKind, Operations, ResourceType, Rule};
 use wire::access::Basis;
 
 use super::access::session_user;
@@ -98,12 +98,20 @@ pub(crate) fn authorize_every_topic(ctx: &Context, session: &Session, operation:
 /// A name for each set of topics that the session's rules treat alike. No topic has the name that stands for a
 /// prefix, so only the rules that cover the whole prefix match it.
 fn sample_topics(meta: &Catalog, session: &Session) -> impl Iterator<Item = String> {
-    let patterns = meta.cluster().rules().patterns_of(&session.user, ResourceType::Topic);
-    let names = patterns.map(|rule| match rule.prefix() {
+    let names = topic_patterns(meta, session).into_iter().map(|rule| match rule.prefix() {
         Some(prefix) => format!("{prefix}\0"),
         None => rule.name.to_string(),
     });
     std::iter::once(String::new()).chain(names)
+}
+
+/// A rule for each pattern that can decide about the session's access to a topic. A pattern may repeat.
+pub(crate) fn topic_patterns<'a>(meta: &'a Catalog, session: &Session) -> Vec<&'a Rule> {
+    let mut patterns = Vec::new();
+    for name in session.names() {
+        patterns.extend(meta.cluster().rules().patterns_of(name, ResourceType::Topic));
+    }
+    patterns
 }
 
 /// What Kafka's responses report as the authorized operations.
@@ -163,6 +171,9 @@ impl Rights {
         }
         let table = ctx.meta.cluster().rules();
         rights.rules = table.matches(&session.user, session.address, resource);
+        if let Some(other_name) = session.other_name() {
+            rights.rules.denied.insert(table.matches(other_name, session.address, resource).denied);
+        }
         rights.role = user.role;
         if !ctx.rt.config.acl_strict {
             rights.permissions = user.permissions;

@@ -1,12 +1,17 @@
 //! Answers "may this user do that?". The authorizer decides, for a session as that user would have it. This module
 //! only finds the rule behind the decision.
 
+use std::sync::Arc;
+
 use types::acl::{Effect, WILDCARD};
 use wire::Reason;
 use wire::access::{Basis, Decision, Question};
 
+use super::access::is_revoked;
 use super::authorizer::decide;
 use super::declared::permits;
+use super::names::{other_name, session_for};
+use crate::api::certificate::Certificate;
 use crate::api::needs::Access;
 use crate::api::session::{Operation, Resource, Session, UserName};
 use crate::context::Context;
@@ -14,18 +19,49 @@ use crate::context::Context;
 pub(crate) fn check_access(ctx: &Context, question: &Question) -> Result<Decision, Reason> {
     let resource = question.resource().map_err(|_| Reason::InvalidAcl)?;
     let user = UserName::new(question.user.as_bytes()).map_err(|_| Reason::InvalidUsername)?;
-    let account = ctx.meta.cluster().user(user.as_str());
-    let revision = account.map_or(Session::NO_ACCOUNT, |account| account.revision.0);
-    let session = Session { address: question.address, ..Session::new(user.as_str().into(), revision) };
+    let session = Session { address: question.address, ..session_for(ctx, user.shared()) };
+    if let Some(deleted) = session.names().find(|name| ctx.meta.cluster().is_user_deleted(name))
+        && is_revoked(&ctx.meta, &session)
+    {
+        let note = format!("The account {deleted} was deleted, which also stops certificates of that name.");
+        return Ok(Decision { basis: Basis::NoRule, rule: None, notes: vec![note] });
+    }
 
     let mut decision = explain_request(ctx, &session, question.operation, resource);
-    if account.is_none() {
+    if session.revision == Session::NO_ACCOUNT {
         let note = "There is no such account, so only rules apply, as they do to a certificate of that name.";
         decision.notes.push(note.to_owned());
     } else if decision.basis == Basis::NoRule {
         decision.notes.extend(why_a_rule_is_needed(ctx, resource));
     }
+    if let Some(other_name) = session.other_name() {
+        let note =
+            format!("This answer is for a certificate, which the deny rules of {other_name} also bind.");
+        decision.notes.push(note);
+    } else if decision.basis.allows() {
+        decision.notes.extend(denied_subject(ctx, &session, question.operation, resource));
+    }
     Ok(decision)
+}
+
+/// Any number of subjects can have the user's name as their common name, and their rules do not bind its password.
+/// So they cannot decide the answer, but the operator must learn of them.
+fn denied_subject(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> Option<String> {
+    let users = ctx.meta.cluster().rules().users(resource.kind());
+    let mut subjects = users.filter(|user| other_name(ctx, user).as_deref() == Some(&*session.user));
+    let rule = subjects.find_map(|subject| {
+        let certificate = Some(Arc::new(Certificate { other_name: Some(subject.into()) }));
+        let decision = explain_request(ctx, &Session { certificate, ..session.clone() }, operation, resource);
+        decision.rule.filter(|_| decision.basis == Basis::DenyRule)
+    })?;
+    Some(format!(
+        "A certificate with this common name is denied on every port if its subject matches: {rule}."
+    ))
 }
 
 /// Creating and deleting a topic also depend on other rules than those for that operation on the topic.
@@ -58,7 +94,13 @@ fn explain(ctx: &Context, session: &Session, operation: Operation, resource: Res
         return decision;
     }
     let deciding_effect = if basis.allows() { Effect::Allow } else { Effect::Deny };
-    for (rule, applies) in ctx.meta.cluster().rules().covering(&session.user, session.address, resource) {
+    let table = ctx.meta.cluster().rules();
+    let mut covering = table.covering(&session.user, session.address, resource);
+    if let Some(other_name) = session.other_name() {
+        let of_other_name = table.covering(other_name, session.address, resource);
+        covering.extend(of_other_name.into_iter().filter(|(rule, _)| rule.effect == Effect::Deny));
+    }
+    for (rule, applies) in covering {
         if !rule.operations().contains(operation) {
             continue;
         }

@@ -17,8 +17,10 @@ use metadata::cluster::{self, Address, Attempt, Command, UserName, UserRevision}
 use types::Instant;
 use wire::Reason;
 
+use super::access::is_stopped_by_deletion;
 use super::sign_on;
 use crate::api::action::LogEvent;
+use crate::api::certificate::{AccountUse, CertificateLogin};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::reply::{Credentials, Reply};
 use crate::api::request::Login;
@@ -90,10 +92,15 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
             let session = session_of(&ctx.meta, &username);
             admit_proven(ctx, id, session, is_fresh);
         }
-        Login::Principal { name, may_be_local } => {
-            let account = session_of(&ctx.meta, &name).ok().filter(|_| may_be_local);
-            let bare = user_name(&name).map(|user| Session::new(user, Session::NO_ACCOUNT));
-            admit_proven(ctx, id, account.or(bare).ok_or(Reason::InvalidCredentials), is_fresh);
+        Login::Certificate(login) => {
+            let session = session_of_certificate(&ctx.meta, *login);
+            admit_proven(ctx, id, session, is_fresh);
+        }
+        Login::Anonymous => {
+            let session = session_of(&ctx.meta, Session::ANONYMOUS.as_bytes());
+            let session =
+                session.unwrap_or_else(|_| Session::new(Session::ANONYMOUS.into(), Session::NO_ACCOUNT));
+            admit_proven(ctx, id, Ok(session), is_fresh);
         }
         Login::Resumed { username, revision } => {
             let session =
@@ -106,6 +113,20 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
                 ctx.reply(id, Reply::Failed(reason));
             }
         }
+    }
+}
+
+fn session_of_certificate(meta: &Catalog, login: CertificateLogin) -> Result<Session, Reason> {
+    let user = user_name(&login.name).ok_or(Reason::InvalidCredentials)?;
+    let account = meta.cluster().user(&user).filter(|_| login.account != AccountUse::Ignored);
+    let revision = account.map_or(Session::NO_ACCOUNT, |account| account.revision.0);
+    let session = Session { certificate: Some(Arc::new(login.certificate)), ..Session::new(user, revision) };
+    if is_stopped_by_deletion(meta, &session) {
+        Err(Reason::UserNotFound)
+    } else if account.is_none() && login.account == AccountUse::Required {
+        Err(Reason::InvalidCredentials)
+    } else {
+        Ok(session)
     }
 }
 
@@ -185,23 +206,6 @@ pub(super) fn session_of(meta: &Catalog, username: &[u8]) -> Result<Session, Rea
     let user = user_name(username).ok_or(Reason::InvalidCredentials)?;
     let revision = meta.cluster().user(&user).ok_or(Reason::InvalidCredentials)?.revision.0;
     Ok(Session::new(user, revision))
-}
-
-/// The session in which the node acts for `user`. That of a deleted user is revoked. A name that has never had an
-/// account is a principal such as `ANONYMOUS`, to which only ACL rules give permissions.
-pub(crate) fn session_for(meta: &Catalog, user: Arc<str>) -> Session {
-    let revision = match meta.cluster().user(&user) {
-        Some(account) => account.revision.0,
-        None if user.is_empty() || meta.cluster().is_user_deleted(&user) => 0,
-        None => Session::NO_ACCOUNT,
-    };
-    Session::new(user, revision)
-}
-
-/// Whether [`session_for`] gives the session's name no more than the session itself has.
-pub(crate) fn can_act_by_name(ctx: &Context, session: &Session) -> bool {
-    let by_name = session_for(&ctx.meta, session.user.clone());
-    (by_name.revision == Session::NO_ACCOUNT) == (session.revision == Session::NO_ACCOUNT)
 }
 
 /// The lockouts in force, sorted by user and address.

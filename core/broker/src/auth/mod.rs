@@ -8,6 +8,7 @@ mod authorizer;
 mod check;
 mod declared;
 mod login;
+mod names;
 mod seed;
 mod sign_on;
 
@@ -25,15 +26,17 @@ use crate::runtime::tags::{ClusterProposal, Timer};
 use crate::runtime::{ClusterResult, InternalEvent};
 
 pub(crate) use access::{
-    can_access_topic, can_consume, can_describe_group, describe_user, has_role, lists_group, monitors_group,
-    shown_topic_name, user_info,
+    can_access_topic, can_consume, can_describe_group, describe_user, has_role, is_revoked, lists_group,
+    monitors_group, shown_topic_name, user_info,
 };
 pub(crate) use authorizer::{
     authorize, authorize_any_topic, authorize_every_topic, is_denied, is_granted, monitors, operations,
+    topic_patterns,
 };
 pub(crate) use check::check_access;
 pub(crate) use declared::permits;
-pub(crate) use login::{can_act_by_name, locked_users, session_for};
+pub(crate) use login::locked_users;
+pub(crate) use names::{can_act_by_name, session_for};
 
 const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -169,7 +169,12 @@ impl Node {
 
     /// Whether a deny rule may hide something from the session, so that it cannot share lists with other viewers.
     pub fn has_deny_rules(&self, session: &Session) -> bool {
-        self.ctx.meta.cluster().rules().has_deny_rules(&session.user)
+        session.names().any(|name| self.ctx.meta.cluster().rules().has_deny_rules(name))
+    }
+
+    /// Whether the session may no longer do anything, so that its connection should close.
+    pub fn is_revoked(&self, session: &Session) -> bool {
+        auth::is_revoked(&self.ctx.meta, session)
     }
 
     /// The lockouts in force, sorted by user and address.

@@ -4,6 +4,7 @@ mod auto_split;
 mod barriers;
 mod bounded_steps;
 mod budget;
+mod certificates;
 mod clocks;
 mod cluster;
 mod commit;

@@ -63,21 +63,3 @@ fn a_user_recreated_during_a_login_does_not_get_its_role() {
     assert_eq!(stored_role(&broker), None);
     assert!(has_password(&broker));
 }
-
-#[test]
-fn principal_has_no_rights_but_those_of_an_account_that_it_may_use() {
-    use crate::api::session::{Operation, Resource};
-    let mut broker = TestBroker::with(|_| {});
-    let admin = user_with(Permissions { admin: true, ..NO_PERMISSIONS });
-    for (name, may_be_local, expected) in
-        [(&*admin, true, true), (&*admin, false, false), ("CN=a b,O=c", true, false)]
-    {
-        let reply = broker.login(Login::Principal { name: name.to_owned().into(), may_be_local });
-        let Reply::Authenticated(session) = reply else { panic!("{name}: {reply:?}") };
-        assert!(broker.node.user_info(&session).is_some(), "{name} counts as revoked");
-        for resource in [Resource::Topic(b"t"), Resource::Group(b"open")] {
-            let is_allowed = crate::auth::authorize(&broker.node.ctx, &session, Operation::Read, resource);
-            assert_eq!(is_allowed, expected, "{name} {may_be_local} {resource}");
-        }
-    }
-}

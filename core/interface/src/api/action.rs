@@ -41,7 +41,8 @@ pub enum Action {
     /// Replace a connection's session after its user changed their own password. Emitted before the reply and
     /// before [`SessionsRevoked`](Action::SessionsRevoked), so this connection stays open.
     SessionRenewed { connection: ConnectionId, session: Session },
-    /// Close every connection of `user` whose session is older than `revision`.
+    /// Close every connection of `user` whose session is older than `revision`. If the user was deleted, also close
+    /// those whose certificate has that name, for which `Node::is_revoked` now holds.
     SessionsRevoked {
         user: Arc<str>,
         /// The lowest revision that remains valid.

@@ -132,6 +132,8 @@ pub struct Config {
     pub acl_strict: bool,
     /// Whether every consumer group needs a `group` grant, and not only those that a grant reserves.
     pub group_acl_strict: bool,
+    /// Whether certificates log in, by their subject on the Kafka ports and by their common name on the others.
+    pub certificates_have_two_names: bool,
     /// A node that has not confirmed its users and grants for this long refuses logins.
     pub permissions_age_max: Duration,
     /// When failed logins lock an account.
@@ -286,6 +288,7 @@ impl Config {
             seed_users: Vec::new(),
             acl_strict: false,
             group_acl_strict: false,
+            certificates_have_two_names: false,
             kafka: super::kafka::Config::default(),
             tier: super::tier::TierConfig::default(),
             permissions_age_max: Duration::from_secs(30),

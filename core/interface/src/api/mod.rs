@@ -3,6 +3,7 @@
 pub mod action;
 pub mod append;
 pub mod build;
+pub mod certificate;
 pub mod config;
 pub mod dispatch;
 pub mod event;

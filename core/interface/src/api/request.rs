@@ -264,8 +264,11 @@ pub enum Login {
     /// Reports an identity that was proved without a password, and replies like `Succeeded`. Lockouts are
     /// neither checked nor cleared, because they protect only the password.
     Proven { username: Bytes },
-    /// Like `Proven`, for a name that needs no account. It uses an account of that name only if it `may_be_local`.
-    Principal { name: Bytes, may_be_local: bool },
+    /// Like `Proven`, for a client certificate. Fails with `UserNotFound` if an account that had one of its names
+    /// was deleted.
+    Certificate(Box<crate::api::certificate::CertificateLogin>),
+    /// Like `Proven`, for [`Session::ANONYMOUS`](crate::Session::ANONYMOUS), which needs no account.
+    Anonymous,
     /// Like `Proven`, for the token of an earlier login at this revision of the user.
     Resumed { username: Bytes, revision: u64 },
     /// Reports a single sign-on, and replies like `Succeeded` once the subject's account has its role. Fails

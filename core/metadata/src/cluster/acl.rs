@@ -87,10 +87,18 @@ impl Rules {
     /// Whether any rule denies something to the user, on whichever host.
     #[must_use]
     pub fn has_deny_rules(&self, user: &str) -> bool {
-        let denies = |user: &str| {
-            self.candidates(&Filter::of_user(user), None).any(|rule| rule.effect == Effect::Deny)
-        };
-        denies(user) || denies(WILDCARD)
+        self.has_own_deny_rules(user) || self.has_own_deny_rules(WILDCARD)
+    }
+
+    /// Like [`Rules::has_deny_rules`], but without those of `User:*`.
+    #[must_use]
+    pub fn has_own_deny_rules(&self, user: &str) -> bool {
+        self.candidates(&Filter::of_user(user), None).any(|rule| rule.effect == Effect::Deny)
+    }
+
+    /// The users whom some rule for this type of resource names.
+    pub fn users(&self, resource: ResourceType) -> impl Iterator<Item = &str> {
+        self.by_resource.get(&resource).into_iter().flat_map(|by_user| by_user.keys().map(String::as_str))
     }
 
     /// One rule for each pattern of the user, and of `User:*`.

@@ -273,9 +273,20 @@ async fn import(args: Import) -> anyhow::Result<()> {
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
+    // Deleting a user does not need the permission to list them, so this may fail.
+    let users = client.users().await;
+    let name = Some(args.name.as_bytes());
+    let is_unknown = users.is_ok_and(|users| users.iter().all(|user| user.username.as_deref() != name));
     client.delete_user(&args.name).await?;
-    Ok(print::line(&format_args!("deleted user {:?}", args.name))?)
+    print::line(&format_args!("deleted user {:?}", args.name))?;
+    print::note(if is_unknown { &NO_ACCOUNT_NOTE } else { &CERTIFICATES_NOTE });
+    Ok(())
 }
+
+const CERTIFICATES_NOTE: &str = "Client certificates with this name are refused on every port, but only while the \
+    cluster remembers the deletion. Only a deny rule is permanent: see `malachi acl add --help`.";
+const NO_ACCOUNT_NOTE: &str = "There was no such account, so this stops no client certificate of that name. Only a \
+    deny rule does that permanently: see `malachi acl add --help`.";
 
 async fn role(args: Role) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;

@@ -551,7 +551,8 @@ impl Driver {
             }
             Action::SessionRenewed { connection, session } => {
                 if let Some(client) = self.connections.get_mut(&connection) {
-                    client.session = Some(session.clone());
+                    // The renewed session lacks the certificate.
+                    client.session.get_or_insert_with(|| session.clone()).revision = session.revision;
                 }
                 self.deliver(connection, ClientEvent::SessionRenewed(session));
             }
@@ -629,13 +630,17 @@ impl Driver {
         }
     }
 
-    /// Revokes the user's sessions older than `revision`. This is rare enough to scan every connection.
+    /// Revokes the user's sessions older than `revision`, and the certificates that its deletion stops. This is rare
+    /// enough to scan every connection.
     fn revoke(&mut self, user: &str, revision: u64) {
         self.deps.auth.sessions.revoke(user, revision);
-        let is_revoked = |session: &Option<Session>| {
-            session.as_ref().is_some_and(|s| &*s.user == user && s.revision < revision)
+        let is_revoked = |session: &Session| {
+            let is_older = &*session.user == user && session.revision < revision;
+            let has_name = session.certificate.is_some() && session.names().any(|name| name == user);
+            is_older || has_name && self.node.is_revoked(session)
         };
-        let connections = self.connections.iter().filter(|(_, client)| is_revoked(&client.session));
+        let connections =
+            self.connections.iter().filter(|(_, client)| client.session.as_ref().is_some_and(is_revoked));
         let connections: Vec<ConnectionId> = connections.map(|(id, _)| *id).collect();
         tracing::info!(user, connections = connections.len(), "sessions revoked");
         for connection in connections {

@@ -10,7 +10,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use types::acl::ResourceType;
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Instant, TopicName, VnodeId, limits};
 use wire::Reason;
@@ -153,7 +152,7 @@ impl Directory {
     /// Checks only the topics that the user's rules name. The rest are all treated alike.
     fn visible_to(&self, ctx: &Context, session: &Session) -> Vec<VisibleTopic> {
         let mut granted = SortedMap::new();
-        let patterns = ctx.meta.cluster().rules().patterns_of(&session.user, ResourceType::Topic);
+        let patterns = auth::topic_patterns(&ctx.meta, session).into_iter();
         for rule in patterns.filter(|rule| rule.prefix() != Some("")) {
             let first = &rule.name;
             let count = if rule.prefix().is_some() { usize::MAX } else { 1 };

@@ -280,5 +280,5 @@ async fn finish(job: &Job, work: &Work, end: u64) -> Result<(), Cause> {
 /// Each request gets a new session, because a change of password ends the earlier ones.
 async fn session_of(job: &Job, configured: &DeadLetterTarget) -> Session {
     let user = configured.user.clone();
-    job.with(move |ctx| auth::session_for(&ctx.meta, user)).await
+    job.with(move |ctx| auth::session_for(ctx, user)).await
 }

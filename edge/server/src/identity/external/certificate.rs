@@ -1,6 +1,9 @@
 //! Reads the user name from a client certificate whose chain the TLS layer has verified.
 
-use broker::Login;
+use std::sync::Arc;
+
+use broker::api::certificate::{AccountUse, Certificate, CertificateLogin, common_name};
+use types::limits;
 use x509_parser::extensions::GeneralName;
 
 use super::subject::{Rules, distinguished_name};
@@ -19,34 +22,45 @@ pub(super) struct Naming {
 
 impl Naming {
     /// Fails with the reason for the audit log.
-    pub(super) fn login(&self, der: &[u8], port_default: NameField) -> Result<Login, &'static str> {
+    pub(super) fn login(
+        &self,
+        der: &[u8],
+        port_default: NameField,
+    ) -> Result<CertificateLogin, &'static str> {
         let field = self.field.unwrap_or(port_default);
         let name = field.read(der)?;
         // A common name must not pose as a subject that has an account for the Kafka ports.
         if self.field.is_none() && field == NameField::CommonName && name.contains('=') {
             return Err("no_identity");
         }
-        if field != NameField::Subject {
-            return Ok(Login::Proven { username: name.into() });
-        }
-        let principal = match self.principal(&name) {
-            Ok(principal) => principal,
-            Err(reason) => {
-                // The client sees only a closed connection, and the audit event has no user to name.
-                tracing::info!(subject = to_bounded_string(name.as_bytes()), reason, "certificate refused");
-                return Err(reason);
-            }
+        let other_name = match field {
+            _ if self.field.is_some() => None,
+            NameField::Subject => common_name(&name),
+            _ => NameField::Subject.read(der).ok(),
         };
+        // No rule can have a longer one.
+        let other_name = other_name.filter(|other_name| other_name.len() <= limits::KAFKA_ID_BYTES_MAX);
+        let certificate = Certificate { other_name: other_name.map(Arc::from) };
+        if field != NameField::Subject {
+            return Ok(CertificateLogin { name: name.into(), certificate, account: AccountUse::Required });
+        }
+        let principal = self.principal(&name).inspect_err(|reason| log_refusal(name.as_bytes(), reason))?;
         // Rules that were copied from a Kafka cluster must not turn `CN=admin` into our administrator.
         let may_be_local =
             principal == name || self.local_users.iter().any(|user| *user == principal || user == "*");
-        Ok(Login::Principal { name: principal.into(), may_be_local })
+        let account = if may_be_local { AccountUse::Optional } else { AccountUse::Ignored };
+        Ok(CertificateLogin { name: principal.into(), certificate, account })
     }
 
     fn principal(&self, subject: &str) -> Result<String, &'static str> {
         let principal = self.rules.apply(subject).ok_or("no_matching_rule")?;
         if is_valid_username(principal.as_bytes()) { Ok(principal) } else { Err("invalid_username") }
     }
+}
+
+/// A Kafka client sees only a closed connection, and the audit event has no user to name.
+pub(super) fn log_refusal(subject: &[u8], reason: &str) {
+    tracing::info!(subject = to_bounded_string(subject), reason, "certificate refused");
 }
 
 /// The part of a certificate that names the user: the subject, its common name, or a subject alternative name.
@@ -119,10 +133,26 @@ mod tests {
             params.distinguished_name.push(DnType::CommonName, name);
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
             let login = naming.login(certificate.der(), NameField::Subject);
-            assert!(
-                matches!(login, Ok(Login::Principal { may_be_local, .. }) if may_be_local == expected),
-                "{name}"
-            );
+            assert_eq!(login.unwrap().account == AccountUse::Optional, expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn each_port_knows_the_name_of_the_other_unless_a_policy_gives_them_one() {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, " a, b+c\\");
+        params.distinguished_name.push(DnType::OrganizationName, "x,CN=admin");
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let logins = |field| {
+            let naming = Naming { field, rules: Rules::parse("DEFAULT").unwrap(), local_users: Vec::new() };
+            [NameField::CommonName, NameField::Subject]
+                .map(|port| naming.login(certificate.der(), port).unwrap())
+        };
+        let [native, kafka] = logins(None);
+        assert_eq!(native.certificate.other_name.unwrap().as_bytes(), &kafka.name[..]);
+        assert_eq!(kafka.certificate.other_name.unwrap().as_bytes(), &native.name[..]);
+        for login in logins(Some(NameField::Subject)) {
+            assert_eq!(login.certificate.other_name, None);
         }
     }
 

@@ -72,6 +72,10 @@ impl ExternalLogin {
         self.certificates.is_ok()
     }
 
+    pub(crate) fn certificates_have_two_names(&self) -> bool {
+        self.certificates.as_ref().is_ok_and(|naming| naming.field.is_none())
+    }
+
     pub fn is_jwt_enabled(&self) -> bool {
         !matches!(self.tokens, Err(Reason::OidcAuthDisabled))
     }
@@ -90,13 +94,16 @@ impl ExternalLogin {
     /// Authenticates `proof`. The order of the checks is part of the protocol.
     pub async fn log_in(&self, core_client: &mut CoreClient, proof: &Proof) -> Result<Verified, LoginError> {
         let login = async {
+            let mut certificate_name = Bytes::new();
             let (step, expires_at) = match proof {
                 Proof::Certificate(der) | Proof::KafkaCertificate(der) => {
                     let naming = self.certificates.clone()?;
                     let is_kafka = matches!(proof, Proof::KafkaCertificate(_));
                     let default = if is_kafka { NameField::Subject } else { NameField::CommonName };
                     let der = der.as_ref().ok_or(Reason::NoPeerCertificate)?;
-                    (naming.login(der, default).map_err(LoginError::invalid)?, None)
+                    let login = naming.login(der, default).map_err(LoginError::invalid)?;
+                    certificate_name = login.name.clone();
+                    (Login::Certificate(Box::new(login)), None)
                 }
                 Proof::Jwt(jwt) => {
                     let (name, lifetime) = self.tokens.clone()?.verify(jwt).await?;
@@ -107,6 +114,10 @@ impl ExternalLogin {
                 Ok(broker::Reply::Authenticated(session)) => Ok(Verified { session, expires_at }),
                 Ok(_) => Err(Reason::InternalError.into()),
                 Err(Reason::InvalidCredentials) => Err(LoginError::invalid("unknown_identity")),
+                Err(Reason::UserNotFound) => {
+                    certificate::log_refusal(&certificate_name, "account_deleted");
+                    Err(LoginError::invalid("account_deleted"))
+                }
                 Err(reason) => Err(reason.into()),
             }
         };

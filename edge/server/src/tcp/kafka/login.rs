@@ -13,9 +13,6 @@ use crate::tcp::Shared;
 use crate::tcp::handshake::audit;
 use crate::telemetry::to_bounded_string;
 
-/// What Kafka calls a client that does not log in.
-const ANONYMOUS_PRINCIPAL: &str = "ANONYMOUS";
-
 /// The login, if it is complete, and the mechanism's message to the client.
 type Progress = (Option<Verified>, Bytes);
 
@@ -88,11 +85,10 @@ impl<'a> Authenticator<'a> {
             }
             (Credential::Implicit, _) => {
                 self.claimed = self.shared.kafka.anonymous_user.clone().ok_or(Reason::AuthRequired)?;
-                let name = Bytes::from(self.claimed.clone());
-                let login = if self.claimed == ANONYMOUS_PRINCIPAL {
-                    broker::Login::Principal { name, may_be_local: true }
+                let login = if self.claimed == broker::Session::ANONYMOUS {
+                    broker::Login::Anonymous
                 } else {
-                    broker::Login::Proven { username: name }
+                    broker::Login::Proven { username: self.claimed.clone().into() }
                 };
                 lasting(identity::open_session(core, login).await?)
             }

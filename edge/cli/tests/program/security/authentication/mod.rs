@@ -1,5 +1,6 @@
 //! Login by certificate and by token, and the checks that precede any login.
 
+mod certificates;
 mod credentials;
 pub(crate) mod kafka_port;
 mod provider;
