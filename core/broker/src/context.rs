@@ -213,7 +213,7 @@ impl Context {
     /// Whether this node and those that it is connected to are at most half of the cluster.
     pub(crate) fn is_in_minority(&self) -> bool {
         let peers = self.meta.cluster().nodes().filter(|(id, _)| *id != self.rt.config.node).count();
-        2 * self.raft.connected_peers().len() < peers
+        2 * (self.raft.connected_peers().len() + self.raft.voting_only_peers().len()) < peers
     }
 
     /// Whether open sessions may no longer rely on the local users and grants.

@@ -143,7 +143,9 @@ async fn serve(config: Arc<Config>, options: &Options, http: &dyn HttpPorts) -> 
     let budgets = Budgets::new(&config, metrics.budget.clone());
     let queues = Queues::new();
     let data_dirs = boot::open(&config, options.build, &queues)?;
-    crate::offline::rebuild_lost_metas(&config.storage.log_dir, &config.storage.raft_dir);
+    if data_dirs.disks.log.is_open() {
+        crate::offline::rebuild_lost_metas(&config.storage.log_dir, &config.storage.raft_dir);
+    }
     let ready = Readiness::new(&data_dirs.disks.health());
     let (stop_clients, draining) = watch::channel(false);
     let shared = Handles {
@@ -216,7 +218,10 @@ async fn serve_node(
         },
         (None, None) => unreachable!("a node that runs discovery has peer networking enabled"),
     };
-    boot::cluster_name::record(config)?;
+    if data_dirs.disks.log.is_open() {
+        boot::cluster_name::record(config)?;
+    }
+    let state_dir = data_dirs.state_dir.clone();
     clients.cluster_id.get_or_init(|| cluster_identity.control_plane);
     let identity = Identity {
         node: data_dirs.node,
@@ -233,7 +238,7 @@ async fn serve_node(
         CoreParts { queues, data_dirs, cluster_identity, peer_router, clock },
     )?;
     let recovery = tokio::spawn(crate::recovery::serve(config.storage.raft_dir.clone(), running.core.weak()));
-    let joined = cluster.map(|cluster| cluster.run(config, identity, clock, peers));
+    let joined = cluster.map(|cluster| cluster.run(config, identity, state_dir, clock, peers));
     let served =
         serve_clients(config, clients, running, cluster_identity, ready, &mut stop, &mut fatal_rx).await;
     recovery.abort();
@@ -521,7 +526,7 @@ fn start_core(
     let descriptors = fd_limit::SHARES.limit;
     node.store.open_replicas_max = fd_limit::SHARES.replicas;
     // An evicted replica frees nothing while its file awaits reuse, so the pool gets at most 5% of the volume.
-    if let Ok(volume) = rustix::fs::statvfs(&config.storage.log_dir) {
+    if let Ok(volume) = rustix::fs::statvfs(&data_dirs.state_dir) {
         let files = volume.f_blocks.saturating_mul(volume.f_frsize) / 20 / node.segment_bytes.max(1);
         node.store.recycled_files_max =
             node.store.recycled_files_max.min(files.try_into().unwrap_or(usize::MAX));
@@ -542,7 +547,7 @@ fn start_core(
         memory_limit_bytes = config.memory.0,
         "starting"
     );
-    let clock_steps = boot::clock_steps::ClockSteps::open(&config.storage.log_dir, clock.wall())?;
+    let clock_steps = boot::clock_steps::ClockSteps::open(&data_dirs.state_dir, clock.wall())?;
     let mut node = Node::new(node);
     let exporter = config
         .traces

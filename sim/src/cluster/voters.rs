@@ -194,7 +194,7 @@ impl World {
 
     fn has_live_replica(&self, node: NodeId, group: VnodeId) -> bool {
         let process = self.nodes.get(&node).and_then(|node| node.process.as_ref());
-        let process = process.filter(|process| !process.node.is_withdrawn());
+        let process = process.filter(|process| process.node.keeps_vote());
         let replica = process.and_then(|process| process.node.raft_replica(group));
         replica.is_some_and(|replica| replica.role() != Role::Stopped)
     }

@@ -104,9 +104,7 @@ fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
     let still_alive: Vec<NodeId> = membership.voters.iter().filter(is_departing_but_alive).copied().collect();
     membership.caught_up.extend(still_alive);
     // A remaining member counts only while it is connected, however recently it responded.
-    membership
-        .caught_up
-        .retain(|node| *node == local || !desired.contains(node) || ctx.rt.liveness.is_up(*node));
+    membership.caught_up.retain(|node| !desired.contains(node) || ctx.raft.reaches_vote_of(*node));
     let change = match rebalance::next_step(&membership, desired) {
         MembershipStep::Add(node) => Change::AddLearner(node),
         MembershipStep::Promote(node) => Change::Promote(node),

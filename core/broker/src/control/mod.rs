@@ -145,7 +145,8 @@ impl Control {
             self.lease.release(ctx)
         }
         // The founder must stay the only voter until it has created the ring, because no other node would.
-        if has_peers && ctx.meta.cluster().topology().is_some() {
+        // A node that only votes sees all others as down, and must not choose members from that view.
+        if has_peers && ctx.meta.cluster().topology().is_some() && !ctx.raft.only_votes() {
             self.placer.reconcile(ctx, self.lease.fence(ctx.rt.now));
             self.members.reconcile(ctx);
         }

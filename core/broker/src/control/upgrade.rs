@@ -86,7 +86,8 @@ pub(crate) fn vnodes_behind(meta: &Catalog) -> impl Iterator<Item = VnodeId> {
 /// Raises the data directories to the format of the enabled flags. The node then registers the new format.
 pub(super) fn raise_format(ctx: &mut Context) {
     let format = enabled_format(ctx);
-    if format > ctx.rt.config.format && ctx.meta.left_behind().is_none() {
+    // A node that only votes cannot write the marker of its log directory. It does so once it is back.
+    if format > ctx.rt.config.format && ctx.meta.left_behind().is_none() && !ctx.raft.only_votes() {
         ctx.rt.config.format = format;
         ctx.rt.out.push(Action::RaiseFormat(format));
     }

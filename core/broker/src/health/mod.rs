@@ -5,10 +5,14 @@
 //! reports the connection as down to the rest of the node. The usual elections, fencing, failover and
 //! placement then apply, and a false alarm cannot lose data. The connection stays open for heartbeats.
 //!
+//! A withdrawn node whose Raft volume is healthy keeps its votes, or a few bad log volumes would stop every node.
+//! Raft messages, and no others, still pass between it and its peers. It gives away what it leads (`hand_over`).
+//!
 //! A node whose disk is only slow stays in service, but hands over what it leads (`speed`).
 //!
 //! Time is counted in ticks, so that a paused or starved process blames neither its disk nor its peers.
 
+mod hand_over;
 mod speed;
 mod volumes;
 
@@ -22,14 +26,14 @@ use types::{Instant, NodeId};
 
 use self::speed::Speed;
 use self::volumes::Volumes;
-use crate::api::action::{Action, LogEvent};
+use crate::api::action::{Action, LogEvent, StopReason};
 use crate::api::config::Config;
 use crate::api::event::{PeerEvent, Volume};
 use crate::api::health_log::HealthLogEvent;
 use crate::context::Context;
 use crate::metadata::{Catalog, nodes};
-use crate::runtime::InternalEvent;
 use crate::runtime::tags::Timer;
+use crate::runtime::{InternalEvent, Phase};
 
 const TICK: Duration = Duration::from_millis(250);
 /// How long a peer may be silent, or one disk job may remain the oldest.
@@ -42,6 +46,8 @@ const WITHDRAW_TICKS: u64 = 2;
 const RECOVERY_TICKS: u64 = 8;
 /// Starts the fault of a node that has stopped applying the metadata.
 pub(crate) const LEFT_BEHIND: &str = "its release does not support machine version";
+/// Ends the fault of a node that votes even while it is withdrawn. Release 0.5 could not decode another field.
+const KEEPS_VOTE: &str = "; its Raft volume is healthy, so it keeps its vote";
 
 /// The progress of this node and its peers.
 #[derive(Debug)]
@@ -76,19 +82,17 @@ impl Peer {
     }
 
     /// Returns the event for the rest of the node if the peer has left or entered service.
-    fn update_service(
-        &mut self,
-        ctx: &mut Context,
-        node: NodeId,
-        is_local_withdrawn: bool,
-    ) -> Option<PeerEvent> {
+    fn update_service(&mut self, ctx: &mut Context, node: NodeId, local: &Heartbeat) -> Option<PeerEvent> {
         if self.closed_at.is_none() && self.heartbeat.full {
             ctx.rt.space.full_peers.insert(node);
         } else {
             ctx.rt.space.full_peers.remove(&node);
         }
         let is_excluded = self.is_excluded();
-        let is_up = self.closed_at.is_none() && !is_excluded && !is_local_withdrawn;
+        let is_up = self.closed_at.is_none() && !is_excluded && !local.withdrawn;
+        let is_heard = self.closed_at.is_none() && self.silent_ticks < STALL_TICKS;
+        let is_voting_only = is_heard && !is_up && votes(&self.heartbeat) && votes(local);
+        ctx.raft.set_voting_only(&mut ctx.rt, node, is_voting_only);
         set_slow(ctx, node, is_up && self.speed.is_some_and(|speed| speed.is_slow));
         let was_up = std::mem::replace(&mut self.is_up, is_up);
         if std::mem::replace(&mut self.was_excluded, is_excluded) != is_excluded {
@@ -178,6 +182,11 @@ impl Health {
         self.local.withdrawn
     }
 
+    /// Whether this node takes part in its Raft groups, which it may do while withdrawn.
+    pub(crate) fn keeps_vote(&self) -> bool {
+        votes(&self.local)
+    }
+
     /// Whether a disk job on `volume` is stuck.
     pub(crate) fn is_volume_hung(&self, volume: Volume) -> bool {
         self.volumes.is_hung(volume)
@@ -197,10 +206,13 @@ impl Health {
         }
         let Some(peer) = self.peers.get_mut(&node) else { return [None, Some(event)] };
         let withdrawn = self.local.withdrawn;
+        if matches!(event, PeerEvent::Up | PeerEvent::Down) {
+            ctx.raft.set_voting_only(&mut ctx.rt, node, false);
+        }
         let is_dropped = match event {
             PeerEvent::Up => {
                 (peer.closed_at, peer.is_up) = (None, false);
-                return [peer.update_service(ctx, node, withdrawn), None];
+                return [peer.update_service(ctx, node, &self.local), None];
             }
             PeerEvent::Down => {
                 (peer.closed_at, peer.is_up) = (Some(self.ticks), false);
@@ -209,20 +221,23 @@ impl Health {
             }
             PeerEvent::Message(Message::Heartbeat(heartbeat)) => {
                 (peer.heartbeat, peer.silent_ticks) = (heartbeat, 0);
-                return [peer.update_service(ctx, node, withdrawn), None];
+                return [peer.update_service(ctx, node, &self.local), None];
             }
             PeerEvent::Message(Message::DiskSpeed(speed)) => {
                 peer.speed = Some(speed);
-                return [peer.update_service(ctx, node, withdrawn), None];
+                return [peer.update_service(ctx, node, &self.local), None];
             }
             PeerEvent::RpcFailed { .. } | PeerEvent::StatusChanged { .. } => return [None, Some(event)],
+            PeerEvent::Message(Message::Raft(_) | Message::RaftBulk(_)) => {
+                !votes(&self.local) || !votes(&peer.heartbeat)
+            }
             PeerEvent::Message(_) => withdrawn || peer.heartbeat.withdrawn,
             // A returning peer's requests can overtake its heartbeat.
             PeerEvent::Request { .. } => withdrawn,
             PeerEvent::Response { .. } => false,
         };
         let was_silent = std::mem::take(&mut peer.silent_ticks) >= STALL_TICKS;
-        let change = if was_silent { peer.update_service(ctx, node, withdrawn) } else { None };
+        let change = if was_silent { peer.update_service(ctx, node, &self.local) } else { None };
         [change, (!is_dropped).then_some(event)]
     }
 
@@ -249,9 +264,33 @@ impl Health {
             peer.silent_ticks = peer.silent_ticks.saturating_add(peer.closed_at.is_none().into());
             peer.closed_at.is_none_or(|at| ticks - at < u64::from(STALL_TICKS))
         });
-        let peers = self.peers.iter_mut();
-        let withdrawn = self.local.withdrawn;
-        peers.filter_map(|(node, peer)| Some((*node, peer.update_service(ctx, *node, withdrawn)?))).collect()
+        let mut changes = Vec::new();
+        for (node, peer) in &mut self.peers {
+            changes.extend(peer.update_service(ctx, *node, &self.local).map(|event| (*node, event)));
+        }
+        self.vote_while_withdrawn(ctx);
+        self.stop_if_useless(ctx);
+        changes
+    }
+
+    fn vote_while_withdrawn(&self, ctx: &mut Context) {
+        let only_votes = self.is_withdrawn() && self.keeps_vote();
+        ctx.raft.set_only_votes(only_votes);
+        if only_votes {
+            let in_service = self.connected().filter(|(_, peer)| !peer.is_excluded());
+            let in_service: Vec<NodeId> = in_service.map(|(node, _)| *node).collect();
+            hand_over::step(ctx, &in_service);
+        }
+    }
+
+    /// A node that has started without its log volume runs only for the sake of the other nodes.
+    fn stop_if_useless(&self, ctx: &mut Context) {
+        if matches!(ctx.rt.phase, Phase::Recovering { replicas: None, metadata: true })
+            && ctx.meta.cluster().nodes().count() <= 1
+            && let Some(problem) = self.volumes.reported(Volume::Log)
+        {
+            ctx.rt.stop(StopReason::Unreadable { volume: Volume::Log, detail: problem.to_owned() });
+        }
     }
 
     fn judge_speed(&mut self, ctx: &mut Context) {
@@ -296,16 +335,22 @@ impl Health {
         let [log_dir, raft_dir] = &ctx.rt.config.directories;
         let stopped = || format!("the Raft log in {raft_dir} stopped after a failed write");
         let raft = self.volumes.fault(Volume::Raft, raft_dir).or_else(|| raft_log_failed.then(stopped));
+        let vote = if raft.is_none() { KEEPS_VOTE } else { "" };
         let faults: Vec<String> = self.volumes.fault(Volume::Log, log_dir).into_iter().chain(raft).collect();
         let now = self.ticks;
         let mut fault = self.local.fault.clone();
         if !faults.is_empty() {
             self.fault_ticks = Some((self.fault_ticks.map_or(now, |(first, _)| first), now));
-            fault = Some(faults.join("; ").chars().take(Heartbeat::FAULT_BYTES_MAX / 4).collect());
+            let chars_max = (Heartbeat::FAULT_BYTES_MAX - vote.len()) / 4;
+            fault = Some(faults.join("; ").chars().take(chars_max).chain(vote.chars()).collect());
         }
         self.fault_ticks.take_if(|(_, latest)| now - *latest >= RECOVERY_TICKS);
         let Some((first, _)) = self.fault_ticks else { return healthy };
-        let withdrawn = now - first >= WITHDRAW_TICKS && self.can_others_take_over(&ctx.meta);
+        // A node whose store has not started serves nothing, however few others there are.
+        let has_no_store = matches!(ctx.rt.phase, Phase::Recovering { replicas: None, .. });
+        let is_dispensable =
+            self.can_others_take_over(&ctx.meta) || (has_no_store && self.connected().count() > 0);
+        let withdrawn = now - first >= WITHDRAW_TICKS && is_dispensable;
         Heartbeat { withdrawn, raft_log_failed, fault, ..healthy }
     }
 
@@ -326,6 +371,11 @@ impl Health {
     pub(crate) fn heartbeat_of(&self, node: NodeId) -> Option<&Heartbeat> {
         if node == self.node { Some(&self.local) } else { self.heartbeat(node) }
     }
+}
+
+/// Whether the sender exchanges Raft messages.
+fn votes(heartbeat: &Heartbeat) -> bool {
+    !heartbeat.withdrawn || heartbeat.fault.as_ref().is_some_and(|fault| fault.ends_with(KEEPS_VOTE))
 }
 
 fn set_slow(ctx: &mut Context, node: NodeId, is_slow: bool) {

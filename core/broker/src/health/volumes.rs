@@ -74,6 +74,11 @@ impl Volumes {
         volume.stalled_ticks >= STALL_TICKS + volume.excused_ticks
     }
 
+    /// What the driver's test writes found wrong with `volume`.
+    pub(super) fn reported(&self, volume: Volume) -> Option<&str> {
+        self.0[volume as usize].reported.as_deref()
+    }
+
     /// Describes what is wrong with `volume`, whose path is `directory`.
     pub(super) fn fault(&self, volume: Volume, directory: &str) -> Option<String> {
         let seconds = STALL_TIMEOUT.as_secs();

@@ -174,7 +174,8 @@ impl Dispatcher<'_> {
             MetadataTimer::FastElection => self.raft.tick_fast_election(self.rt),
             MetadataTimer::MembershipProbe => {
                 self.rt.after(MEMBERSHIP_PROBE_INTERVAL, timer);
-                let peers = Vec::from_iter(self.raft.connected_peers().iter().copied());
+                let peers =
+                    Vec::from_iter(self.raft.connected_peers().union(self.raft.voting_only_peers()).copied());
                 self.raft.host.probe_membership(&peers);
             }
             MetadataTimer::BarrierTimeout(tag) => self.barriers.finish(env_of!(self), tag, false),
@@ -189,6 +190,7 @@ impl Dispatcher<'_> {
     /// A node without peers, elections or retries does not tick.
     fn needs_ticks(&self) -> bool {
         !self.raft.connected_peers().is_empty()
+            || !self.raft.voting_only_peers().is_empty()
             || self.proposals.needs_ticks()
             || self.raft.host.needs_ticks()
     }

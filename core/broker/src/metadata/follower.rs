@@ -130,11 +130,7 @@ impl Follower {
         }
         self.poll_views(rt, meta, raft);
         let is_reachable = |vnode| {
-            meta.is_loaded(vnode)
-                && meta
-                    .placement(vnode)
-                    .iter()
-                    .any(|node| *node == rt.config.node || raft.is_connected(*node))
+            meta.is_loaded(vnode) && meta.placement(vnode).iter().any(|node| raft.reaches_vote_of(*node))
         };
         let can_load = !is_full && name.is_none_or(|name| is_reachable(meta.vnode_for_name(&name)));
         if can_load { Load::Pending } else { Load::Unavailable }

@@ -60,7 +60,7 @@ impl PeerService {
         propose: Propose,
     ) -> Option<ProposeReply> {
         let Propose { vnode, command, .. } = propose;
-        if !env.raft.leads(vnode) {
+        if !env.raft.leads(vnode) || env.raft.only_votes() {
             let hint = env.raft.leader_hint(env.meta, vnode);
             return Some(ProposeReply::NotLeader { hint });
         }

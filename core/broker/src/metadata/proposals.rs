@@ -219,6 +219,9 @@ impl Proposals {
 
     /// Proposes to the local replica, or queues the proposal for forwarding to the leader.
     fn append_or_forward(&mut self, env: &mut Env<'_>, group: VnodeId, number: u64, entry: Bytes) {
+        if env.raft.only_votes() {
+            return self.on_proposal_lost(env.rt, (group, number), ProposalFailure::NotCommitted);
+        }
         let handles_locally = |group: &raft::Group| {
             matches!(group.role(), Role::Leader | Role::Stopped) && !group.is_transferring_leadership()
         };

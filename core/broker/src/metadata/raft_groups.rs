@@ -56,6 +56,10 @@ pub(crate) struct RaftGroups {
     pub(super) host: Host,
     /// This layer tracks connections and ignores the failure detector.
     connected: SortedSet<NodeId>,
+    /// Peers with which only Raft messages pass, because they or this node have withdrawn (`health`).
+    voting_only: SortedSet<NodeId>,
+    /// Whether this node has withdrawn, but still votes.
+    only_votes: bool,
     /// The latest leader hint for each group.
     hints: SortedMap<VnodeId, NodeId>,
     /// Groups whose local role changed. A group stays here while this node is its leader but is not yet
@@ -85,6 +89,8 @@ impl RaftGroups {
             node: config.node,
             host: Host::new(host),
             connected: SortedSet::new(),
+            voting_only: SortedSet::new(),
+            only_votes: false,
             hints: SortedMap::new(),
             role_changes: SortedSet::new(),
             once_ready: SortedMap::new(),
@@ -173,8 +179,40 @@ impl RaftGroups {
         }
     }
 
+    /// Sets whether Raft messages pass between this node and `node`, although it counts as disconnected.
+    pub(crate) fn set_voting_only(&mut self, rt: &mut Runtime, node: NodeId, is_voting_only: bool) {
+        if is_voting_only && self.voting_only.insert(node) {
+            rt.wake_metadata();
+        } else if !is_voting_only && self.voting_only.remove(&node) {
+            self.host.on_peer_disconnected(node);
+            rt.wake_metadata();
+        }
+    }
+
+    pub(crate) fn set_only_votes(&mut self, only_votes: bool) {
+        self.only_votes = only_votes;
+    }
+
+    /// Whether this node has withdrawn, but still votes. It then sees all peers as down, so it must propose nothing,
+    /// even in a group that it leads for a moment.
+    pub(crate) fn only_votes(&self) -> bool {
+        self.only_votes
+    }
+
+    /// The peers that count as disconnected, but vote.
+    pub(crate) fn voting_only_peers(&self) -> &SortedSet<NodeId> {
+        &self.voting_only
+    }
+
+    /// Tells the leaders that should be replaced at once. To a node in service, a withdrawn leader is one.
+    fn leader_filter(&self) -> impl Fn(NodeId) -> bool + use<> {
+        let mut accepted = if self.only_votes { self.voting_only.clone() } else { self.connected.clone() };
+        accepted.insert(self.node);
+        move |node| !accepted.contains(&node)
+    }
+
     pub(super) fn tick(&mut self, meta: &Catalog) {
-        self.host.mark_unreachable_leaders(|node| node != self.node && !self.connected.contains(&node));
+        self.host.mark_unreachable_leaders(self.leader_filter());
         self.host.tick();
         self.without_quorum.retain(|vnode| {
             meta.cluster().topology().is_some_and(|ring| ring.placements.contains_key(vnode))
@@ -186,12 +224,12 @@ impl RaftGroups {
         if self.extra_ticks > 0 {
             rt.after(EXTRA_TICK_INTERVAL, MetadataTimer::FastElection);
         }
-        self.host.tick_leaderless(|node| node != self.node && !self.connected.contains(&node));
+        self.host.tick_leaderless(self.leader_filter());
     }
 
     pub(super) fn send_messages(&mut self, rt: &mut Runtime) {
         for (to, envelopes) in self.host.take_outbox() {
-            if self.connected.contains(&to) {
+            if self.connected.contains(&to) || self.voting_only.contains(&to) {
                 send_envelopes(to, envelopes, &mut rt.out);
             }
         }
@@ -321,9 +359,14 @@ impl RaftGroups {
         &self.connected
     }
 
+    /// Whether `node` is this node, or exchanges Raft messages with it.
+    pub(crate) fn reaches_vote_of(&self, node: NodeId) -> bool {
+        node == self.node || self.is_connected(node) || self.voting_only.contains(&node)
+    }
+
     pub(super) fn reaches_majority_of(&self, meta: &Catalog, vnode: VnodeId) -> bool {
         let members = meta.placement(vnode);
-        let reached = members.iter().filter(|node| **node == self.node || self.is_connected(**node));
+        let reached = members.iter().filter(|node| self.reaches_vote_of(**node));
         2 * reached.count() > members.len()
     }
 

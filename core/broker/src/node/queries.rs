@@ -69,6 +69,11 @@ impl Node {
         self.health.is_withdrawn()
     }
 
+    /// Whether this node takes part in its Raft groups. A withdrawn node does, if its Raft volume is healthy.
+    pub fn keeps_vote(&self) -> bool {
+        self.health.keeps_vote()
+    }
+
     /// Why the driver must close its Kafka connections and refuse new ones. Their clients would keep asking this
     /// node for metadata, however stale. `without_quorum` is the time since [`Self::has_cluster_leader`] last held
     /// or a [`Self::QUORUM_PROBE`] succeeded.

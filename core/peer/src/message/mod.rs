@@ -140,7 +140,7 @@ pub enum Message {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 #[codec(valid = Self::is_valid)]
 pub struct Heartbeat {
-    /// The sender ignores all other messages, and must be treated as dead.
+    /// The sender must be treated as dead. It ignores all other messages, except Raft's if `fault` says so.
     pub withdrawn: bool,
     /// The sender's Raft replicas have stopped until it restarts.
     pub raft_log_failed: bool,

@@ -280,3 +280,36 @@ fn frozen_volume_is_reported_and_its_node_returns_after_the_thaw() {
     load.wait_writable(&node.fixture);
     load.assert_nothing_lost(&node.fixture);
 }
+
+#[test]
+#[ignore = "needs ext4"]
+fn voters_with_dead_log_volumes_keep_voting_also_after_a_restart() {
+    let voters = three_nodes();
+    let spare = Node::new("d").with_seeds(&voters[0].seed_entry());
+    let volumes = [0, 1].map(|index| Ext4::for_log(&voters[index].fixture));
+    let mut brokers = start_cluster(&voters);
+    let mut spare_broker = spare.start();
+    brokers.iter_mut().flatten().chain([&mut spare_broker]).for_each(allow_disk_logs);
+    let assert_served = |topic: &str| {
+        for sick in &voters[..2] {
+            wait_withdrawn(&spare, sick, "failed");
+        }
+        create_topic(&spare, topic, &runtime());
+        wait_for("a write", || spare.fixture.run(&format!("produce {topic} --sample 1")).is_ok());
+    };
+    volumes.iter().for_each(Ext4::shut_down);
+    assert_served("failed");
+
+    for index in [0, 1] {
+        brokers[index] = None;
+        let mut broker = voters[index].spawn();
+        allow_disk_logs(&mut broker);
+        broker.allow_log("starting only to vote");
+        brokers[index] = Some(broker);
+    }
+    assert_served("restarted");
+
+    // Nothing holds the dead volumes open now.
+    volumes.iter().for_each(Ext4::remount);
+    wait_for("the nodes to restart by themselves", || voters.iter().all(Node::is_ready));
+}

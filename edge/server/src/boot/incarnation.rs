@@ -10,7 +10,10 @@ use types::Incarnation;
 use super::{FatalError, atomic_file};
 
 /// Durably reserves incarnation numbers that no earlier process of this node has used.
-pub(super) fn reserve(log_dir: &Path) -> Result<Reservation, FatalError> {
+///
+/// The Raft directory gets a copy of the file, which a node without its log volume uses instead. A missing copy costs
+/// only that, so it is no reason to refuse a start.
+pub(super) fn reserve(log_dir: &Path, raft_dir: &Path) -> Result<Reservation, FatalError> {
     let path = log_dir.join(FILE_NAME);
     let refuse = |reason: String| FatalError::UnsafeData(format!("{}: {reason}", path.display()));
     let bytes = atomic_file::read_correcting(&path, |bytes| incarnation::decode(bytes).is_ok())
@@ -22,10 +25,15 @@ pub(super) fn reserve(log_dir: &Path) -> Result<Reservation, FatalError> {
         ))
     };
     let recorded = bytes.map(|bytes| incarnation::decode(&bytes)).transpose().map_err(corrupt)?;
+    let copy = atomic_file::read(&raft_dir.join(FILE_NAME)).ok().flatten();
+    let recorded = recorded.max(copy.and_then(|bytes| incarnation::decode(&bytes).ok()));
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let reserved = incarnation::start(recorded, seconds).map_err(|error| refuse(error.to_string()))?;
     persist_ceiling(log_dir, reserved.ceiling)
         .map_err(|error| refuse(format!("cannot be written, so no incarnation can be reserved: {error}")))?;
+    if raft_dir != log_dir {
+        drop(persist_ceiling(raft_dir, reserved.ceiling));
+    }
     Ok(reserved)
 }
 
@@ -48,8 +56,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn incarnation_increases_across_a_start_without_the_log_directory() {
+        let [log, raft] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let before = reserve(log.path(), raft.path()).unwrap();
+        let without = reserve(raft.path(), raft.path()).unwrap();
+        let after = reserve(log.path(), raft.path()).unwrap();
+        assert!(without.first > before.ceiling && after.first > without.ceiling);
+    }
+
+    #[test]
     fn incarnation_increases_and_corrupt_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
+        let reserve = |dir: &Path| reserve(dir, dir);
         let first = reserve(dir.path()).unwrap();
         let second = reserve(dir.path()).unwrap();
         assert!(second.first > first.ceiling);

@@ -20,10 +20,10 @@ pub(crate) const NODE_FILE: &str = "malachi.node";
 /// Format 1 had no `format=` line.
 const FORMAT_1_PREFIX: &str = "malachi 1\n";
 
-/// The markers of a running node's two directories.
+/// The markers of a running node's usable directories.
 #[derive(Clone, Debug)]
 pub(crate) struct Markers {
-    pub(super) dirs: [PathBuf; 2],
+    pub(super) dirs: Vec<PathBuf>,
     pub(super) node: NodeId,
     pub(super) build: Build,
 }
@@ -177,7 +177,7 @@ mod tests {
     fn raising_keeps_the_owner_and_shuts_out_older_releases() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let paths = dirs.each_ref().map(|dir| dir.path().to_owned());
-        let markers = Markers { dirs: paths.clone(), node: NodeId(7), build: Build::CANARY };
+        let markers = Markers { dirs: paths.to_vec(), node: NodeId(7), build: Build::CANARY };
         for dir in &paths {
             write(dir, NodeId(7), 4, Build::CANARY).unwrap();
             assert_eq!((check(dir, Build::CURRENT), owner(dir)), (Ok(Some(4)), Ok(Some(NodeId(7)))));

@@ -13,9 +13,10 @@ pub(crate) mod incarnation;
 pub(crate) mod joining;
 pub(crate) mod marker;
 pub(crate) mod restart_on_free_space;
+mod without_log;
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use broker::Build;
 use broker::control::bootstrap;
@@ -27,7 +28,7 @@ pub(crate) use broker::control::bootstrap::ClusterIdentity;
 
 use crate::config::{Config, Storage};
 use crate::disk;
-use crate::driver::{Disks, Queues};
+use crate::driver::{Disks, LogDisk, Queues};
 
 pub(crate) const MARKER: &str = "malachi.format";
 /// File name suffixes of the Raft log.
@@ -57,6 +58,8 @@ impl FatalError {
 #[derive(Debug)]
 pub(crate) struct DataDirs {
     pub(crate) disks: Disks,
+    /// Holds the small files that the process keeps writing: the log directory, unless that is unusable.
+    pub(crate) state_dir: PathBuf,
     pub(crate) node: NodeId,
     pub(crate) build: Build,
     pub(crate) markers: marker::Markers,
@@ -70,6 +73,9 @@ pub(crate) struct DataDirs {
 
 /// Opens, locks and identifies both data directories.
 pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<DataDirs, FatalError> {
+    if let Some(raft_alone) = without_log::open(config, build, queues)? {
+        return Ok(raft_alone);
+    }
     let storage = &config.storage;
     let Storage { log_dir, raft_dir, .. } = storage;
     let to_fatal = |error: std::io::Error| FatalError::General(error.to_string());
@@ -104,10 +110,8 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
         ..disk::Options::default()
     };
     let mut log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(to_fatal)?;
-    // Raft appends are not block-aligned. Zeros preallocated with direct I/O would have to be read into the
-    // page cache before each append.
-    let options = disk::Options { direct_io: false, ..disk::Options::default() };
-    let mut raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(to_fatal)?;
+    let mut raft =
+        queues.open_disk(broker::Volume::Raft, raft_dir, &raft_disk_options()).map_err(to_fatal)?;
     check_format()?;
     check_recovery()?;
     if should_adopt()? {
@@ -115,11 +119,11 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
     }
     let node = load_or_create_node_id(log_dir, raft_dir, build)?;
     let format = check_format()?.unwrap_or(Build::FORMAT_MIN);
-    let markers = marker::Markers { dirs: [raft_dir.clone(), log_dir.clone()], node, build };
+    let markers = marker::Markers { dirs: vec![raft_dir.clone(), log_dir.clone()], node, build };
     // Check again now that the directories are locked.
     let has_log = has_raft_log(raft_dir)?;
     let known = cluster_id_file::load(log_dir, raft_dir, has_log)?;
-    let incarnations = incarnation::reserve(log_dir)?;
+    let incarnations = incarnation::reserve(log_dir, raft_dir)?;
     let cluster_identity = match known {
         // Both copies of the cluster id file are lost. A single node can go on under a new id.
         None if has_log => Some(cluster_id_file::generate()?),
@@ -133,7 +137,23 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
     // Records are unreachable without the metadata that describes their segments.
     log.depend_on(&raft);
     log.monitor().and_then(|()| raft.monitor()).map_err(to_fatal)?;
-    Ok(DataDirs { disks: Disks { log, raft }, node, build, markers, format, incarnations, cluster_identity })
+    let disks = Disks { log: LogDisk::Open(log), raft };
+    Ok(DataDirs {
+        disks,
+        state_dir: log_dir.clone(),
+        node,
+        build,
+        markers,
+        format,
+        incarnations,
+        cluster_identity,
+    })
+}
+
+/// Raft appends are not block-aligned. Zeros preallocated with direct I/O would have to be read into the page cache
+/// before each append.
+fn raft_disk_options() -> disk::Options {
+    disk::Options { direct_io: false, ..disk::Options::default() }
 }
 
 /// Persists the identity of the discovered cluster, or of a new one. Must run before any cluster data is

@@ -25,16 +25,21 @@ pub(crate) fn spawn_watcher(raft_dir: PathBuf) {
             std::thread::sleep(POLL_INTERVAL);
         }
         tracing::info!("raft volume has free space again; restarting");
-        crate::audit::flush();
-        crate::stderr::flush();
-        let error = match std::env::current_exe() {
-            Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
-            Err(error) => error,
-        };
-        tracing::error!(reason = %error, "automatic restart failed; restart this node manually");
+        restart();
     };
     // If the thread cannot start, the node stays in its failed state, which is already logged.
     drop(std::thread::Builder::new().name("restart-watcher".to_owned()).spawn(wait));
+}
+
+/// Replaces this process by a new one. Returns only if that fails.
+pub(super) fn restart() {
+    crate::audit::flush();
+    crate::stderr::flush();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    tracing::error!(reason = %error, "automatic restart failed; restart this node manually");
 }
 
 fn has_free_space(dir: &Path) -> Option<bool> {

@@ -75,7 +75,7 @@ pub(super) struct Gossip {
     pub(super) packets: mpsc::Receiver<Bytes>,
     pub(super) peers: Peers,
     pub(super) config: membership::Config,
-    pub(super) log_dir: PathBuf,
+    pub(super) state_dir: PathBuf,
     pub(super) clock: Clock,
     pub(super) seeds: Vec<String>,
     pub(super) registered_nodes: watch::Receiver<Vec<(NodeId, String)>>,
@@ -107,7 +107,7 @@ impl Gossip {
                 socket: Arc::clone(&socket),
                 dns_permits: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
             },
-            log_dir: self.log_dir,
+            state_dir: self.state_dir,
             clock: self.clock,
             seeds: self.seeds,
             known: SortedSet::new(),
@@ -157,7 +157,7 @@ struct GossipLoop {
     routes: Arc<GossipRoutes>,
     packets: mpsc::Receiver<Bytes>,
     sender: Sender,
-    log_dir: PathBuf,
+    state_dir: PathBuf,
     clock: Clock,
     seeds: Vec<String>,
     /// The nodes most recently registered in the cluster metadata.
@@ -298,12 +298,12 @@ impl GossipLoop {
     }
 
     async fn reserve(&mut self, ceiling: Incarnation) -> Option<Event> {
-        let dir = self.log_dir.clone();
+        let dir = self.state_dir.clone();
         let result = tokio::task::spawn_blocking(move || incarnation::persist_ceiling(&dir, ceiling)).await;
         match result.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => Some(Event::Reserved(ceiling)),
             Err(error) => {
-                let path = incarnation::path(&self.log_dir);
+                let path = incarnation::path(&self.state_dir);
                 self.fail(format!("{} cannot be written: {error}", path.display()));
                 None
             }

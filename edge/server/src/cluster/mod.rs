@@ -191,6 +191,7 @@ impl Cluster {
         self,
         config: &Config,
         identity: Identity,
+        state_dir: std::path::PathBuf,
         clock: Clock,
         core: mpsc::Sender<PeerInput>,
     ) -> ClusterTasks {
@@ -204,7 +205,7 @@ impl Cluster {
             socket: gossip,
             peers: peers.clone(),
             config: gossip::settings(config, &identity),
-            log_dir: config.storage.log_dir.clone(),
+            state_dir,
             clock,
             seeds,
             registered_nodes: registered_nodes.subscribe(),

@@ -84,6 +84,13 @@ impl VolumeHealth {
         }
     }
 
+    /// The health of a directory that could not be opened, which never changes.
+    pub(crate) fn unusable(dir: PathBuf, cause: Cause, detail: String) -> Self {
+        let health = Self::new(dir);
+        health.set(Some(&Problem { cause, detail }));
+        health
+    }
+
     /// How long the latest test write took, or the running one has taken if that is longer.
     pub(crate) fn fsync_time(&self) -> Duration {
         let (running, latest) = *self.test_write.read().unwrap_or_else(PoisonError::into_inner);

@@ -13,6 +13,7 @@ mod event_batch;
 mod inspect;
 mod intake;
 mod leadership;
+mod log_disk;
 mod objects;
 mod reporter;
 mod tasks;
@@ -33,6 +34,7 @@ use types::{Incarnation, NodeId};
 use self::clock_sync::ClockSync;
 use self::event_batch::EventBatch;
 use self::intake::Intake;
+pub(crate) use self::log_disk::LogDisk;
 pub(crate) use self::objects::Objects;
 use self::reporter::Reporter;
 use self::tasks::Tasks;
@@ -201,7 +203,7 @@ impl Queues {
 /// Both data directories.
 #[derive(Debug)]
 pub(crate) struct Disks {
-    pub(crate) log: RealDisk,
+    pub(crate) log: LogDisk,
     pub(crate) raft: RealDisk,
 }
 

@@ -131,7 +131,8 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
     let is_recent = |node| {
         ctx.rt.liveness.unreachable_since(node).is_none_or(|at| ctx.rt.now.since(at) < COORDINATOR_CACHE_AGE)
     };
-    let is_in_minority = 2 * nodes.values().filter(|member| member.is_up).count() <= nodes.len();
+    let is_in_minority =
+        2 * nodes.keys().filter(|node| ctx.raft.reaches_vote_of(**node)).count() <= nodes.len();
     let down = nodes.iter().filter(|(node, member)| !member.is_up && (is_in_minority || is_recent(**node)));
     // This node serves before it has registered a changed address.
     let own =

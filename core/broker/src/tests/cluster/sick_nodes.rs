@@ -112,3 +112,94 @@ fn nobody_withdraws_when_most_nodes_are_sick() {
     assert_writable(&mut cluster, 0);
     assert_explained(&mut cluster, 2, 0, "directory_unusable", "failed");
 }
+
+fn set_log_volume_failed(node: &mut TestBroker, has_failed: bool) {
+    node.step(Event::VolumeTested(Volume::Log, has_failed.then(|| "failed".to_owned())));
+}
+
+fn voters_of(cluster: &Cluster, group: types::VnodeId) -> Vec<usize> {
+    let replica = cluster.nodes[cluster.leader(group).unwrap()].node.ctx.raft.group(group).unwrap();
+    let votes = |node: &usize| replica.members().voters().any(|voter| voter.node == id(*node));
+    (0..cluster.nodes.len()).filter(votes).collect()
+}
+
+/// Changes both Raft groups through every other node, and writes a record.
+fn assert_served_without(cluster: &mut Cluster, sick: &[usize], topic: &'static str) {
+    let healthy: Vec<usize> = (0..cluster.nodes.len()).filter(|node| !sick.contains(node)).collect();
+    cluster.wait_until("the sick nodes have withdrawn, and others lead", |cluster| {
+        let is_led = |group| cluster.leader(group).is_some_and(|leader| healthy.contains(&leader));
+        sick.iter().all(|node| cluster.nodes[*node].node.is_withdrawn())
+            && is_led(CLUSTER)
+            && is_led(FIRST_VNODE)
+    });
+    // Longer than sessions outlive the cluster Raft group.
+    cluster.advance(Duration::from_secs(35));
+    assert_eq!(cluster.call(healthy[0], create(topic)), Reply::DONE);
+    for node in healthy {
+        assert_eq!(cluster.call(node, produce(topic, &["a"])), produced(1), "through {node}");
+    }
+}
+
+#[test]
+fn voters_whose_log_volumes_fail_keep_their_votes() {
+    let mut cluster = Cluster::with_nodes(4);
+    let leader = cluster.leader(CLUSTER).unwrap();
+    let follower = voters_of(&cluster, CLUSTER).into_iter().find(|node| *node != leader).unwrap();
+    let sick = [leader, follower];
+    for node in sick {
+        set_log_volume_failed(&mut cluster.nodes[node], true);
+    }
+    assert_served_without(&mut cluster, &sick, "t0");
+    for node in sick {
+        set_log_volume_failed(&mut cluster.nodes[node], false);
+    }
+    cluster.advance(Duration::from_secs(5));
+    assert_served_without(&mut cluster, &[], "t1");
+}
+
+#[test]
+fn withdrawn_voter_passes_on_the_entries_that_the_healthy_one_lacks() {
+    let mut cluster = Cluster::with_nodes(4);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let mut sick = voters_of(&cluster, FIRST_VNODE);
+    let behind = sick.remove(sick.iter().position(|node| *node != leader).unwrap());
+    cluster.isolate(behind);
+    assert_eq!(cluster.call(leader, create("missed")), Reply::DONE);
+    for node in &sick {
+        set_log_volume_failed(&mut cluster.nodes[*node], true);
+    }
+    cluster.advance(Duration::from_secs(2));
+    cluster.reconnect(behind);
+    assert_served_without(&mut cluster, &sick, "t0");
+    assert!(cluster.has_topic(behind, "missed"));
+}
+
+#[test]
+fn vnode_whose_voters_have_all_withdrawn_adds_a_leader() {
+    let mut cluster = Cluster::with_nodes(3);
+    for _ in 0..3 {
+        cluster.join();
+    }
+    cluster.wait_until("the cluster has grown", |cluster| cluster.voters(CLUSTER) == 5);
+    cluster.advance(Duration::from_secs(5));
+    let sick = voters_of(&cluster, FIRST_VNODE);
+    for node in &sick {
+        set_log_volume_failed(&mut cluster.nodes[*node], true);
+    }
+    assert_served_without(&mut cluster, &sick, "t0");
+    for node in &sick {
+        set_log_volume_failed(&mut cluster.nodes[*node], false);
+    }
+    cluster.wait_until("the vnode has its three voters again", |cluster| cluster.voters(FIRST_VNODE) == 3);
+}
+
+#[test]
+fn voters_that_restart_with_hung_log_volumes_keep_their_votes() {
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 4);
+    let sick = voters_of(&cluster, CLUSTER)[..2].to_vec();
+    for node in &sick {
+        cluster.restart_without_recovery(*node);
+        cluster.nodes[*node].log.stalled = true;
+    }
+    assert_served_without(&mut cluster, &sick, "t0");
+}

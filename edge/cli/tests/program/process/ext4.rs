@@ -32,6 +32,13 @@ impl Ext4 {
         volume
     }
 
+    /// Puts only the log directory on the volume.
+    pub(crate) fn for_log(fixture: &Fixture) -> Self {
+        let volume = Self::new(fixture);
+        volume.run("rm raft");
+        volume
+    }
+
     /// Makes everything written so far durable.
     pub(crate) fn sync(&self) {
         self.run("sync -f volume");
