@@ -7,6 +7,7 @@ pub(crate) const ROOT: &str = "core/broker/src/";
 const INTERFACE_ROOT: &str = "core/interface/src/";
 /// Lowest first. Modules of one layer do not import each other. ARCHITECTURE.md draws the same order.
 const LAYERS: &[&[&str]] = &[
+    &["arrival"],
     &["budget", "cluster_clock", "payload", "probe"],
     &["api"],
     &["runtime"],

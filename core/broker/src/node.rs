@@ -44,7 +44,7 @@ use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
 use crate::share_groups::{self, ShareGroups};
 use crate::tier::Tier;
 use crate::transactions::Transactions;
-use crate::write::Writer;
+use crate::write::{ForwardedAppend, Writer};
 use gate::Inbound;
 use intake::Intake;
 
@@ -146,8 +146,20 @@ impl Node {
     /// Processes one event and appends the resulting actions. Timers and batched writes wait for
     /// [`flush`](Self::flush).
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Actions) {
-        self.ctx.rt.now = now;
-        self.run(actions, |node| node.on_event(event));
+        let before = std::mem::replace(&mut self.ctx.rt.now, now);
+        self.run(actions, |node| {
+            node.notice_pause(before);
+            node.on_event(event);
+        });
+    }
+
+    fn notice_pause(&mut self, previous_step: Instant) {
+        let rt = &mut self.ctx.rt;
+        if rt.is_serving()
+            && let Some(length) = rt.abandonment.on_step(previous_step, rt.now)
+        {
+            rt.log(LogEvent::Health(HealthLogEvent::Paused { length }));
+        }
     }
 
     /// Submits the writes batched since the last call to the disk and to peers, then runs any due timers.
@@ -254,7 +266,11 @@ impl Node {
             Event::Request { id, session, request } => self.on_request_received(id, session, request),
             Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
-            Event::Disconnected(connection) => ctx.emit(InternalEvent::ClientDisconnected(connection)),
+            Event::ClientClosed(connection) => ctx.rt.abandonment.on_closed(connection),
+            Event::Disconnected(connection) => {
+                ctx.rt.abandonment.on_closed(connection);
+                ctx.emit(InternalEvent::ClientDisconnected(connection));
+            }
             Event::Disk(volume, completion) => {
                 self.health.on_disk_completed(ctx, volume, &completion);
                 match volume {
@@ -335,11 +351,14 @@ impl Node {
                 }
             }
             Inbound::Peer(node, call, message) => self.on_peer_request(node, call, message),
+            Inbound::Forwarded(request) => self.writer.on_forwarded_append(&mut self.ctx, request),
         }
     }
 
-    /// The intake has just checked the request's needs.
-    fn on_request_received(&mut self, id: RequestId, mut session: Session, request: Request) {
+    fn on_request_received(&mut self, id: RequestId, mut session: Session, mut request: Request) {
+        for arrival in request.arrivals_mut() {
+            self.ctx.rt.abandonment.on_arrival(self.ctx.rt.now, id.connection, arrival);
+        }
         session.may_send_other_name =
             self.ctx.meta.cluster().version() >= ::metadata::machine::Version::RELEASE_0_6;
         if self.intake.passes(&mut self.ctx, &session, &request) {
@@ -349,6 +368,7 @@ impl Node {
         }
     }
 
+    /// The intake has just checked the request's needs.
     fn on_client_request(&mut self, id: RequestId, session: &Session, request: Request) {
         use wire::Request as Wire;
         let ctx = &mut self.ctx;
@@ -406,12 +426,17 @@ impl Node {
             PeerEvent::Up | PeerEvent::Down => {
                 let is_up = matches!(event, PeerEvent::Up);
                 let lost = ctx.rt.rpcs.sent_to(node);
+                ctx.rt.abandonment.on_link_ended(node);
                 ctx.dispatcher().on_peer_connection(node, is_up);
                 for rpc in lost {
                     self.on_rpc(node, rpc, None);
                     self.drain();
                 }
                 self.ctx.emit(InternalEvent::PeerConnection { node, is_up });
+            }
+            PeerEvent::Request { call, message: Message::Append(append) } => {
+                let receipt = ctx.rt.abandonment.on_forwarded(ctx.rt.now, node);
+                self.admit(Inbound::Forwarded(ForwardedAppend { node, call, append, receipt }));
             }
             PeerEvent::Request { call, message } => self.admit(Inbound::Peer(node, call, message)),
             PeerEvent::Response { rpc, message } => self.on_rpc(node, rpc, Some(message)),
@@ -436,7 +461,6 @@ impl Node {
             Message::Replica(request) => {
                 ctx.replicas.on_peer_request(&mut ctx.rt, &ctx.meta, node, call, request)
             }
-            Message::Append(append) => self.writer.on_forwarded_append(ctx, node, call, append),
             Message::Newcomer(question) => ctx.rt.respond(node, call, self.writer.confirm_newcomer(question)),
             Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),
             Message::MemberHeartbeats(_)

@@ -9,12 +9,14 @@ use wire::request::Envelope;
 use wire::response::LoginRefusal;
 use wire::{ApiKey, Payload, Reason, Request, Response, Str, VectoredBuf, features, frame};
 
+use crate::arrivals::Arrivals;
 use crate::{Connection, Host, READ_BYTES_MIN, Settings, hello};
 
 /// A connection that has not logged in.
 pub struct Handshake {
     settings: Settings,
     buffer: BytesMut,
+    arrivals: Arrivals,
     was_greeted: bool,
     /// For the response to the login. 0 until a frame is worth answering by its id.
     correlation_id: u32,
@@ -45,12 +47,28 @@ pub enum Credential {
 impl Handshake {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        Self { settings, buffer: BytesMut::new(), was_greeted: false, correlation_id: 0 }
+        Self {
+            settings,
+            buffer: BytesMut::new(),
+            arrivals: Arrivals::default(),
+            was_greeted: false,
+            correlation_id: 0,
+        }
     }
 
     pub fn incoming(&mut self) -> &mut BytesMut {
         self.buffer.reserve(READ_BYTES_MIN);
         &mut self.buffer
+    }
+
+    /// See [`Connection::on_arrival`]. Requests can be pipelined behind the login.
+    pub fn on_arrival(&mut self, bytes: usize, earliest: Instant) {
+        self.arrivals.on_bytes(bytes, earliest);
+    }
+
+    /// The driver has spent the time from `since` until `now` on the credential.
+    pub fn on_verified(&mut self, since: Instant, now: Instant) {
+        self.arrivals.on_stalled(since, now);
     }
 
     /// Pass an error to [`refusal`](Self::refusal).
@@ -91,6 +109,7 @@ impl Handshake {
         now: Instant,
     ) -> Connection<H> {
         let mut connection = Connection::new(self.settings, self.buffer, session, first, host, now);
+        connection.arrivals = self.arrivals;
         Response::Ok(Payload::Token(token)).encode(self.correlation_id, connection.outgoing().0);
         connection
     }

@@ -29,6 +29,9 @@ pub trait Host {
         true
     }
 
+    /// The request that [`may_start`](Self::may_start) has held up will not start. The next must pay for itself.
+    fn cancel_start(&mut self) {}
+
     /// Whether an invalid produce of `bytes` has been counted against the quota, so that it may be answered. After
     /// `false`, each step asks again.
     fn may_refuse_produce(&mut self, _bytes: usize) -> bool {

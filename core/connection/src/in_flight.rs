@@ -105,6 +105,11 @@ impl<C> InFlightRequests<C> {
         self.is_polling
     }
 
+    /// Whether a request that must run alone is in flight, and is no long poll.
+    pub(crate) fn is_blocking(&self) -> bool {
+        self.is_exclusive && !self.is_polling
+    }
+
     /// Whether decoding must pause, because an open stream changes the meaning of the next frame.
     pub(crate) fn is_opening_stream(&self) -> bool {
         self.is_opening_stream
@@ -173,6 +178,7 @@ mod tests {
             routing: wire::request::Routing::Current,
             partitioned: None,
             wants_ids: false,
+            arrival: None,
         })
     }
 

@@ -10,6 +10,7 @@
 //!
 //! [`kafka`](mod@crate::kafka) is the same for clients of the Kafka protocol.
 
+mod arrivals;
 mod handshake;
 mod hello;
 mod host;

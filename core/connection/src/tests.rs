@@ -212,6 +212,32 @@ fn records_are_not_decompressed_before_their_memory_is_paid_for() {
 }
 
 #[test]
+fn produce_that_has_waited_is_dropped_after_a_close() {
+    struct Quota {
+        is_exceeded: bool,
+    }
+    impl crate::Host for Quota {
+        type Change = ();
+        fn may_start(&mut self, _: &broker::Request, _: usize, _: &mut Charge, _: bool) -> bool {
+            !self.is_exceeded
+        }
+    }
+    for (has_waited, has_closed) in [(true, true), (true, false), (false, true)] {
+        let mut connection = accept(Quota { is_exceeded: true });
+        Request::Produce(empty_records(1)).encode(ID, connection.incoming().0);
+        if has_waited {
+            assert!(matches!(connection.step(), Step::Blocked));
+        }
+        if has_closed {
+            connection.on_eof();
+        }
+        connection.host().is_exceeded = false;
+        while matches!(connection.step(), Step::Progress) {}
+        assert_eq!(connection.events().is_empty(), has_waited && has_closed);
+    }
+}
+
+#[test]
 fn unconfirmed_denial_skips_validation_and_is_retriable_for_every_client() {
     let cases = [(wire::features::STALE_PERMISSIONS, Reason::StalePermissions), (0, Reason::Unavailable)];
     for (features, expected) in cases {

@@ -1,16 +1,18 @@
 //! What a broker node shares with its drivers and its connections.
 //!
 //! This is a crate of its own so that connections compile beside the broker, and not again after each edit of it.
-//! `api` imports from the other modules, which do not import from each other.
+//! `api` imports from the other modules, of which only `payload` imports another, `arrival`.
 //!
 //! | Module | Responsibility |
 //! |---|---|
 //! | [`api`] | Events, actions, configuration and statistics. Start here. |
+//! | [`arrival`] | When a batch without a sequence number reached the node. |
 //! | [`budget`] | Fair shares of memory, and byte-rate quotas. |
 //! | [`cluster_clock`] | The time that a majority of nodes supports, which the server passes to the node. |
 //! | [`payload`] | Record encodings: partitioning, slicing and filtering. |
 
 pub mod api;
+pub mod arrival;
 pub mod budget;
 pub mod cluster_clock;
 pub mod payload;
@@ -31,7 +33,8 @@ pub use api::request::{
 pub use api::session::{LockedUser, Operation, Permissions, Role, Session, UserInfo};
 pub use api::settings::OverriddenSetting;
 pub use api::stats::{
-    ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StateHash, StorageFailures, TopicStats,
+    AbandonedStats, ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StateHash,
+    StorageFailures, TopicStats,
 };
 pub use api::task::{Priority, Task, TaskOutput};
 pub use api::tier::{TierConfig, TierGauges, TierLog, TierStats};

@@ -39,6 +39,8 @@ pub(super) const COOKIE: &str = "malachi_token";
 pub(super) struct Visitor {
     pub(super) shared: Shared,
     pub(super) address: IpAddr,
+    /// When the request's head had been read, on the core's clock.
+    pub(super) read_at: types::Instant,
     credential: Option<Credential>,
     /// The connection's client certificate. It counts only for requests without another credential.
     certificate: Option<Proof>,
@@ -70,6 +72,7 @@ impl FromRequestParts<Shared> for Visitor {
         Ok(Self {
             shared: shared.clone(),
             address: peer.ip().to_canonical(),
+            read_at: shared.core.clock().now(),
             credential: extract_credential(&parts.headers),
             certificate: parts.extensions.get().cloned(),
             jwt_expires_at: OnceLock::new(),

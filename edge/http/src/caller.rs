@@ -4,11 +4,13 @@
 //! port.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use broker::api::overview::{self, Report};
 use broker::api::session::Resource;
+use broker::arrival::{Arrival, earliest_arrival};
 use broker::payload::Routes;
 use broker::{Dispatch, Event, NewPassword, Operation, Reply, Request, Role, Session, UserInfo};
 use connection::Produced;
@@ -39,6 +41,8 @@ pub(super) struct Caller {
     core_client: Option<CoreClient>,
     /// From the latest [`check_produce`](Self::check_produce).
     routes: Routes,
+    /// How long the node took to admit the caller, and to answer that check.
+    waited: Duration,
 }
 
 /// Extracts a caller who needs no role, for their own account and the routes that topic ACLs protect.
@@ -80,6 +84,7 @@ impl Caller {
         }
         Ok(Self {
             activity,
+            waited: visitor.shared.core.clock().now().since(visitor.read_at),
             shared: visitor.shared.clone(),
             budget: visitor.shared.budgets.of_user(&session.user),
             user: user?,
@@ -201,6 +206,9 @@ impl Caller {
             self.check_produce_rate(operation)?;
             self.budget.throttle_produce(produce.records.len(), &self.activity).await;
             produced = Some(self.prepare(produce).await?);
+            // A client that closes cancels this request, and the core learns of that as a disconnect.
+            let earliest = Some(earliest_arrival(self.visitor.read_at));
+            produce.arrival = Some(Arrival { earliest, waited: self.waited, ..Arrival::default() });
         }
         self.shared.metrics.record_request(operation);
         let reply = match Change::from_request(&request) {
@@ -280,7 +288,9 @@ impl Caller {
     pub(super) async fn check_produce(&mut self, topic: &str, bytes: usize) -> Result<(), ApiError> {
         self.activity.on_received(bytes);
         let check = Request::CheckProduce { topic: Some(topic.to_owned().into()) };
+        let asked_at = Instant::now();
         let reply = self.send_cancellable(check).await;
+        self.waited += asked_at.elapsed();
         if let Ok(Reply::Routes(routes)) = &reply {
             self.routes = routes.clone();
         }

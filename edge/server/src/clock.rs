@@ -6,7 +6,7 @@ use types::{Instant, WallTime};
 
 /// The monotonic and wall clocks of this process. All clones share one origin.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub struct Clock {
     start: tokio::time::Instant,
 }
 
@@ -16,7 +16,8 @@ impl Clock {
     }
 
     /// Monotonic time since the clock was created.
-    pub(crate) fn now(self) -> Instant {
+    #[must_use]
+    pub fn now(self) -> Instant {
         Instant(0).plus(self.start.elapsed())
     }
 

@@ -13,7 +13,7 @@ pub mod audit;
 mod boot;
 pub mod budget;
 mod checkup;
-mod clock;
+pub mod clock;
 mod cluster;
 pub mod config;
 pub mod core_client;

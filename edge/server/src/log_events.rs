@@ -295,6 +295,9 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::Health(HealthLogEvent::NoLongerSlow) => {
             tracing::info!("accepting primaries and Raft leaderships again")
         }
+        LogEvent::Health(HealthLogEvent::Paused { length }) => {
+            tracing::info!(elapsed_ms = length.as_millis() as u64, "node was paused")
+        }
         LogEvent::Health(HealthLogEvent::Returned) => tracing::info!("returning to the cluster"),
         LogEvent::Health(HealthLogEvent::PeerExcluded { name, reason }) => {
             tracing::warn!(node_name = name, reason, "peer is out of service")

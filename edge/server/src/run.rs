@@ -230,7 +230,7 @@ async fn serve_node(
     };
     let peer_router = cluster.as_ref().map_or_else(|| PeerRouter::standalone(fatal_tx), Cluster::router);
     let peers = queues.peers();
-    let clock = Clock::new();
+    let clock = queues.clock();
     let running = start_core(
         config,
         &clients,

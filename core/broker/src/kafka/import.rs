@@ -58,7 +58,7 @@ fn start(
         Op::Append(partition, it) => {
             let range = chain(partition)?.leaf();
             let frames = it.frames.into_iter().map(|records| SubBatch { range, records }).collect();
-            deps.writer.append_all(deps.ctx, frames, Requester::Client(id));
+            deps.writer.append_all(deps.ctx, frames, Requester::Client(id).into());
         }
         Op::Step(Step::Ends) => fetches.list_checkpoints(deps, (id, session), topic, count),
         Op::Step(Step::Read { partition, from }) => {

@@ -6,7 +6,8 @@
 //! - A partition's batches reach the writer in arrival order.
 //! - A batch is out of sequence only if a read barrier shows that its segment is still active. A deposed primary
 //!   lacks the producer's latest batches, and that error is fatal to some clients.
-//! - A held batch outlasts its connection, which a producer with `acks=0` may close at once.
+//! - A held batch outlasts its connection, which a producer with `acks=0` may close at once. The writer refuses
+//!   one that its client may have given up.
 
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
@@ -32,10 +33,11 @@ use crate::deferred::{Deferred, Freshness};
 use crate::metadata::{Catalog, nodes};
 use crate::payload::{KafkaBatch, Records};
 use crate::probe::probe;
+use crate::runtime::abandonment::Receipt;
 use crate::runtime::tags::write::HeldBatchCall;
 use crate::runtime::tags::{Barrier, Scope, Timer};
 use crate::runtime::{CallResult, InternalEvent};
-use crate::write::{answer_of, ask_coordinator};
+use crate::write::{Origin, answer_of, ask_coordinator};
 
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between the checks for timeouts, and for marks that must be proposed again.
@@ -74,6 +76,7 @@ struct Progress {
 
 #[derive(Debug)]
 struct Slot {
+    receipt: Option<Receipt>,
     /// The segment that was active when the batch reached the writer.
     segment: Option<SegmentId>,
     /// What the coordinator of a held batch's transaction says. `None` until it is asked.
@@ -132,8 +135,13 @@ impl Produces {
             return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchPartition); batches.len()]));
         };
         let rules = Rules::of(row, &deps.ctx.meta.config_of(row), deps.ctx.rt.wall);
-        let unanswered =
-            batches.iter().map(|_| Slot { segment: None, confirmation: None, result: None }).collect();
+        let slot_of = |batch: &KafkaBatch| Slot {
+            receipt: batch.arrival.map(|arrival| Receipt::of_client(id.connection, arrival)),
+            segment: None,
+            confirmation: None,
+            result: None,
+        };
+        let unanswered = batches.iter().map(|(_, batch)| slot_of(batch)).collect();
         self.requests.insert(id, Progress { topic, batches: unanswered, remaining: batches.len() });
         for (index, (number, batch)) in (0..).zip(batches) {
             let id = (id, index);
@@ -231,8 +239,10 @@ impl Produces {
         match target {
             Ok(range) => {
                 let progress = self.requests.get_mut(&id).expect("a request stays until its last result");
-                progress.batches[index as usize].segment = active_segment(&deps.ctx.meta, range);
-                deps.writer.append(deps.ctx, range, records, Requester::Kafka { id, index });
+                let slot = &mut progress.batches[index as usize];
+                slot.segment = active_segment(&deps.ctx.meta, range);
+                let origin = Origin { requester: Requester::Kafka { id, index }, receipt: slot.receipt };
+                deps.writer.append(deps.ctx, range, records, origin);
             }
             Err(error) => self.complete(deps.ctx, (id, index), Err(error)),
         }

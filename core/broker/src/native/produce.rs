@@ -20,7 +20,8 @@ use crate::context::Context;
 use crate::metadata::{Catalog, nodes, retriable_if_stale};
 use crate::payload::{KeyLayout, Records, may_have_keys};
 use crate::probe::probe;
-use crate::write::Writer;
+use crate::runtime::abandonment::Receipt;
+use crate::write::{Origin, Writer};
 
 /// The requests in flight whose clients want record ids, with the key layout that partitioned them.
 #[derive(Debug, Default)]
@@ -47,8 +48,18 @@ fn submit(
     session: &Session,
     request: Produce,
 ) -> Result<(), Reason> {
-    let Produce { topic, records, compression, count, crc, sequence, routing, mut partitioned, wants_ids } =
-        request;
+    let Produce {
+        topic,
+        records,
+        compression,
+        count,
+        crc,
+        sequence,
+        routing,
+        mut partitioned,
+        wants_ids,
+        arrival,
+    } = request;
     let (topic, only_range) = writable_topic(&ctx.meta, &topic.unwrap_or_default())?;
     let user = sequence.map_or(UserTag::NONE, |_| UserTag::of(&session.user));
     for sub_batch in partitioned.iter_mut().flat_map(|partitioned| &mut partitioned.sub_batches) {
@@ -79,19 +90,20 @@ fn submit(
             return Err(Reason::KeyRequired);
         }
     }
-    let tag = Requester::Client(id);
+    let receipt = arrival.map(|arrival| Receipt::of_client(id.connection, arrival));
+    let origin = Origin { requester: Requester::Client(id), receipt };
     if wants_ids && count > 0 {
         wanted.0.insert(id, (topic, KeyLayout::of(&live).for_request(routing)));
     }
     if count == 0 {
         ctx.reply(id, Reply::Ok(Payload::Stored(0)));
     } else if let (Some(range), None) = (only_range, &partitioned) {
-        writer.append(ctx, range, records, tag);
+        writer.append(ctx, range, records, origin);
     } else {
         let partitioned = partitioned.map(|boxed| *boxed);
         let sub_batches =
             writer.partition(live.vnode(), topic, records, routing, partitioned).map_err(Cause::reason)?;
-        writer.append_all(ctx, sub_batches, tag);
+        writer.append_all(ctx, sub_batches, origin);
     }
     Ok(())
 }

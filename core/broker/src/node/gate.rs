@@ -20,7 +20,7 @@ use crate::needs;
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::Timer;
-use crate::write::Writer;
+use crate::write::{ForwardedAppend, Writer};
 
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A topic waits longer while it moves between vnodes, as its commands do.
@@ -31,6 +31,7 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) enum Inbound {
     Client(RequestId, Session, Request),
     Peer(NodeId, CallId, Message),
+    Forwarded(ForwardedAppend),
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +56,7 @@ impl Inbound {
                 return Request::Wire(wire::Request::Explain(subject)).needs().topic.key();
             }
             Self::Peer(_, _, Message::Replica(request)) => request.segment.range,
-            Self::Peer(_, _, Message::Append(append)) => append.range,
+            Self::Forwarded(request) => request.append.range,
             Self::Peer(_, _, Message::Watermark(request)) => request.segment.range,
             Self::Peer(_, _, Message::ConfirmClosed { topic, .. }) => return Some(TopicKey::Id(*topic)),
             Self::Peer(..) => return None,
@@ -64,7 +65,10 @@ impl Inbound {
     }
 
     fn must_wait(&self, ctx: &mut Context, topic: &TopicKey) -> bool {
-        let peer = if let Self::Peer(node, ..) = self { Some(*node) } else { None };
+        let peer = match self {
+            Self::Client(..) => None,
+            Self::Peer(node, ..) | Self::Forwarded(ForwardedAppend { node, .. }) => Some(*node),
+        };
         ctx.rt.is_serving()
             && ctx.follower.load(&mut ctx.rt, &ctx.meta, &ctx.raft, topic, peer) == Load::Pending
     }

@@ -31,6 +31,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         kafka_groups: node.kafka_groups.stats(),
         share_groups: node.share_groups.stats(),
         kafka_transactions: node.transactions.stats(),
+        abandoned: rt.abandonment.stats(),
         table_refusals: rt.table_refusals(),
         orphan_replicas: node.maintenance.orphans().count(),
         compaction: node.maintenance.compactor().gauges(),

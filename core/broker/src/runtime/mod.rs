@@ -4,6 +4,7 @@
 //! Nothing here calls an owner. One that waits for something leaves a [tag](tags), and `node` returns it
 //! together with the result.
 
+pub(crate) mod abandonment;
 pub(crate) mod changes;
 pub(crate) mod concurrency;
 mod event;
@@ -66,6 +67,7 @@ pub(crate) struct Runtime {
     pub(crate) clock: Option<ClockStatus>,
     pub(crate) phase: Phase,
     pub(crate) liveness: liveness::Liveness,
+    pub(crate) abandonment: abandonment::Abandonment,
     pub(crate) space: space::Space,
     pub(crate) changes: changes::Changes,
     pub(crate) kafka_readers: kafka_readers::KafkaReaders,
@@ -100,6 +102,7 @@ impl Runtime {
             clock: None,
             phase: Phase::Recovering { replicas: None, metadata: false },
             liveness: liveness::Liveness::new(config.node),
+            abandonment: abandonment::Abandonment::default(),
             space: space::Space::default(),
             changes: changes::Changes::default(),
             kafka_readers: kafka_readers::KafkaReaders::default(),

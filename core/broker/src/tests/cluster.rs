@@ -1,5 +1,6 @@
 //! The multi-node test harness, and tests of joining and metadata replication.
 
+mod abandoned_writes;
 mod admin_order;
 mod admission;
 mod blocked_groups;

@@ -16,16 +16,41 @@ use crate::metadata::Catalog;
 use crate::payload::{Partitioned, Records, Routes, SubBatch};
 use crate::probe::probe;
 use crate::runtime::Completion;
+use crate::runtime::abandonment::{Receipt, Stage, Subject};
+
+/// Who waits for an append.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    /// Comes back exactly once, in a [`Completion::Append`].
+    pub(crate) requester: Requester,
+    /// Set if the records must not be stored after their sender has given them up.
+    pub(crate) receipt: Option<Receipt>,
+}
+
+impl From<Requester> for Origin {
+    fn from(requester: Requester) -> Self {
+        Self { requester, receipt: None }
+    }
+}
+
+impl Origin {
+    fn with(self, records: Records) -> PendingAppend {
+        PendingAppend { requester: self.requester, records, receipt: self.receipt }
+    }
+}
 
 impl Writer {
     /// Appends at least one record to a range that is active in the local metadata, wherever its primary is.
-    /// `tag` comes back exactly once, in a [`Completion::Append`].
     ///
     /// The records of a key are stored in the order of the calls. If the range is split or merged while they
     /// wait, they move to its successors. A Kafka batch fails instead.
-    pub(crate) fn append(&mut self, ctx: &mut Context, range: RangeId, records: Records, tag: Requester) {
-        if self.admit(ctx, tag, records.count, records.uncompressed_len()) {
-            self.route_sub_batch(ctx, range, PendingAppend { requester: tag, records });
+    pub(crate) fn append(&mut self, ctx: &mut Context, range: RangeId, records: Records, origin: Origin) {
+        let request = origin.with(records);
+        if request.is_abandoned(&mut ctx.rt, range, Stage::Routing) {
+            return ctx.rt.complete(Completion::Append(origin.requester, Err(Error::Unavailable.into())));
+        }
+        if self.admit(ctx, origin.requester, request.records.count, request.bytes()) {
+            self.route_sub_batch(ctx, range, request);
             self.drain(ctx);
         }
     }
@@ -41,17 +66,29 @@ impl Writer {
         if !ctx.serves_topic(range.topic) || !ctx.meta.is_range_active(range) {
             return ctx.rt.complete(Completion::Append(tag, Err(Error::Unavailable.into())));
         }
-        self.append(ctx, range, Records::marker(marker, ctx.rt.wall), tag);
+        self.append(ctx, range, Records::marker(marker, ctx.rt.wall), tag.into());
     }
 
     /// One [`append`](Self::append) to several ranges of a topic. It is admitted as a whole, so that overload
     /// on this node never stores a part of it.
-    pub(crate) fn append_all(&mut self, ctx: &mut Context, sub_batches: Vec<SubBatch>, tag: Requester) {
+    pub(crate) fn append_all(&mut self, ctx: &mut Context, sub_batches: Vec<SubBatch>, origin: Origin) {
+        let tag = origin.requester;
+        if let Some(receipt) = origin.receipt {
+            // Each range must learn of its refusal, or a later batch could overtake the retry there.
+            let mut is_abandoned = false;
+            for SubBatch { range, records } in &sub_batches {
+                let batch = Subject { range: *range, crc: records.crc };
+                is_abandoned |= ctx.rt.abandonment.refuses(ctx.rt.now, receipt, batch, Stage::Routing);
+            }
+            if is_abandoned {
+                return ctx.rt.complete(Completion::Append(tag, Err(Error::Unavailable.into())));
+            }
+        }
         let count = sub_batches.iter().map(|it| it.records.count).sum();
         if self.admit(ctx, tag, count, sub_batches.iter().map(|it| it.records.uncompressed_len()).sum()) {
             self.admission.split(tag, sub_batches.len());
             for SubBatch { range, records, .. } in sub_batches {
-                self.route_sub_batch(ctx, range, PendingAppend { requester: tag, records });
+                self.route_sub_batch(ctx, range, origin.with(records));
             }
             self.drain(ctx);
         }
@@ -119,7 +156,7 @@ impl Writer {
 
     /// Queues a sub-batch of a retired range for the ranges that replaced it.
     fn repartition(&mut self, ctx: &mut Context, id: RangeId, queued: Queued) {
-        let PendingAppend { requester, records } = &queued.request;
+        let PendingAppend { requester, records, .. } = &queued.request;
         match repartition_records(ctx.meta.state_for(id.topic), id, records.clone()) {
             Ok(sub_batches) => {
                 self.admission.split(*requester, sub_batches.len());
@@ -150,6 +187,9 @@ impl Writer {
                     Requester::Peer { .. } => {
                         probe!("write: a forwarded sub-batch is handed back to its sender");
                         queued.complete(ctx, &mut self.admission, Err(Error::Unroutable))
+                    }
+                    _ if queued.request.is_abandoned(&mut ctx.rt, id, Stage::Rerouting) => {
+                        queued.complete(ctx, &mut self.admission, Err(Error::Unavailable))
                     }
                     _ if ctx.meta.is_range_active(id) => {
                         probe!("write: an active range hands a request back for another primary");

@@ -7,27 +7,33 @@ use peer::message::primary::{
 use types::{NodeId, RangeId};
 
 use super::range_writer::PendingAppend;
-use super::{Error, Writer, placement};
+use super::{Error, Origin, Writer, placement};
 use crate::api::append::{Appended, Failure};
 use crate::api::event::CallId;
 use crate::api::trace::Requester;
 use crate::context::Context;
 use crate::payload::Records;
 use crate::probe::probe;
+use crate::runtime::abandonment::{Receipt, Stage};
+
+/// A peer's request to append its clients' sub-batches.
+#[derive(Debug)]
+pub(crate) struct ForwardedAppend {
+    pub(crate) node: NodeId,
+    pub(crate) call: CallId,
+    pub(crate) append: Append,
+    pub(crate) receipt: Receipt,
+}
 
 impl Writer {
-    pub(crate) fn on_forwarded_append(
-        &mut self,
-        ctx: &mut Context,
-        node: NodeId,
-        call: CallId,
-        append: Append,
-    ) {
+    pub(crate) fn on_forwarded_append(&mut self, ctx: &mut Context, request: ForwardedAppend) {
+        let ForwardedAppend { node, call, append, receipt } = request;
         let Append { range, sub_batches } = append;
         self.peer_calls.insert((node, call), vec![None; sub_batches.len()]);
         let mut refused = None;
         for (index, sub_batch) in (0..).zip(sub_batches) {
             let requester = Requester::Peer { node, call, index };
+            let origin = Origin { requester, receipt: receipt.for_forwarded(&sub_batch) };
             probe!(
                 "write: a forwarded sub-batch follows one that did not fit",
                 refused == Some(Refusal::Overloaded)
@@ -35,7 +41,7 @@ impl Writer {
             // After one refusal, refuse the rest too, so that the sender can retry them in order.
             let accepted = refused
                 .map_or(Ok(()), Err)
-                .and_then(|()| self.accept_forwarded_sub_batch(ctx, requester, range, sub_batch));
+                .and_then(|()| self.accept_forwarded_sub_batch(ctx, origin, range, sub_batch));
             if let Err(refusal) = accepted {
                 refused = Some(refusal);
                 self.record_outcome(ctx, (node, call), index, Outcome::NotStored(refusal));
@@ -47,7 +53,7 @@ impl Writer {
     fn accept_forwarded_sub_batch(
         &mut self,
         ctx: &mut Context,
-        requester: Requester,
+        Origin { requester, receipt }: Origin,
         range: RangeId,
         sub_batch: ForwardedSubBatch,
     ) -> Result<(), Refusal> {
@@ -96,10 +102,12 @@ impl Writer {
             import,
             acks,
         };
-        self.admission
-            .admit(requester, count, records.uncompressed_len())
-            .map_err(|_| Refusal::Overloaded)?;
-        self.ranges.append(ctx, range, PendingAppend { requester, records });
+        let request = PendingAppend { requester, records, receipt };
+        if request.is_abandoned(&mut ctx.rt, range, Stage::Routing) {
+            return Err(Refusal::Unavailable);
+        }
+        self.admission.admit(requester, count, request.bytes()).map_err(|_| Refusal::Overloaded)?;
+        self.ranges.append(ctx, range, request);
         Ok(())
     }
 

@@ -6,6 +6,8 @@
 //!    receives it.
 //! 4. [`range_writer`] assigns offsets, replicates the batch and reports it once a quorum has fsynced it.
 //! 5. [`admission`] returns the caller's tag and the offsets when the last sub-batch has completed.
+//!
+//! Wherever a sub-batch has waited, [`abandonment`](crate::runtime::abandonment) decides whether it may go on.
 
 mod admission;
 mod append;
@@ -36,6 +38,8 @@ use crate::runtime::scan::Scan;
 use crate::runtime::tags::write::{ConfirmCall, NewcomerRpc, WriteIo, WriteProposal, WriteRpc, WriteTimer};
 use crate::runtime::{CallResult, InternalEvent, ReplicaResponse, VnodeResult};
 
+pub(crate) use append::Origin;
+pub(crate) use inbound::ForwardedAppend;
 pub(crate) use range_writer::transaction_shares::rations_aborts;
 pub(crate) use range_writer::{
     Gaps, InFlightAppend, Meter, OpenSegment, PrimaryLocation, RangeWriter, Rate, ReplicaSet, SealStep,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use interface::api::kafka::{Exchange, Listener, admin};
+use interface::arrival::Arrival;
 use interface::budget::{Account, Charge};
 use interface::payload::Routes;
 use interface::{Reply, Request};
@@ -48,6 +49,8 @@ pub(super) struct State {
     pub(super) is_librdkafka: bool,
     /// Whether it has named a client that commits -1 for an unknown leader epoch.
     pub(super) commits_true_epochs: bool,
+    /// Whether the client has closed or reset the connection.
+    pub(super) has_client_closed: bool,
     has_reported_refusal: bool,
 }
 
@@ -60,6 +63,10 @@ pub(super) struct Call {
     pub(super) may_overdraw: bool,
     /// The request had been read from the socket by then.
     pub(super) received_at: Instant,
+    /// As of the start of the request.
+    pub(super) arrival: Arrival,
+    /// Whether the request has had to wait for a quota or for memory, and its client has closed.
+    pub(super) is_abandoned: bool,
     /// Whether the request was too large, so that some of its batches have lost their records.
     pub(super) is_trimmed: bool,
     /// Whether the next request had begun to arrive when this one started.

@@ -120,7 +120,8 @@ impl Redirects {
         let is_serial = partition.pipelined_at.is_none_or(|at| now >= at.plus(SETTLE_TIME));
         let keeps_order = match order {
             RetryOrder::SequenceNumbers => true,
-            RetryOrder::SortedQueue => is_serial || is_prompt,
+            // Requests that lay unread during a quota's pause only seem to be serial.
+            RetryOrder::SortedQueue => is_prompt || (is_serial && !has_successor),
             RetryOrder::Nothing => is_serial && !has_successor,
         };
         let is_redirected = keeps_order && partition.take_redirect(now);

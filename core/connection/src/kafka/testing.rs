@@ -192,6 +192,7 @@ impl Broker {
             routing: wire::request::Routing::Current,
             partitioned: None,
             wants_ids: false,
+            arrival: None,
         });
         let session = self.session("admin");
         assert!(matches!(self.ask(|id| Event::Request { id, session, request }), Reply::Ok(_)));

@@ -28,6 +28,7 @@ use wire::{Reason, Response, Str, VectoredBuf, features};
 
 pub use self::replies::ClientEvent;
 use self::requests::Next;
+use crate::arrivals::Arrivals;
 use crate::in_flight::InFlightRequests;
 use crate::streams::Streams;
 use crate::{Host, ParseJob, READ_BYTES_MIN, Settings};
@@ -54,7 +55,12 @@ pub struct Connection<H: Host> {
     /// This only saves asking again: the node still authorizes every produce, and checks its routing.
     permitted_topics: SortedMap<Box<[u8]>, Routes>,
     buffer: BytesMut,
+    pub(crate) arrivals: Arrivals,
+    /// Whether the node has had a batch without a sequence number, and so wants to know of a close.
+    has_sent_unsequenced: bool,
     last_read_at: Instant,
+    /// The time of the latest read or event.
+    now: Instant,
     input: InputState,
     /// Whether the node has confirmed that the user is an administrator. It still checks each request.
     may_import: bool,
@@ -125,7 +131,10 @@ impl<H: Host> Connection<H> {
             permitted_topics: SortedMap::new(),
             may_import: false,
             buffer,
+            arrivals: Arrivals::default(),
+            has_sent_unsequenced: false,
             last_read_at: now,
+            now,
             input: InputState::Open,
             next: None,
             in_flight: InFlightRequests::starting_at(first.number),
@@ -192,11 +201,40 @@ impl<H: Host> Connection<H> {
 
     pub fn on_read(&mut self, now: Instant) {
         self.last_read_at = now;
+        self.now = now;
+    }
+
+    /// The driver has appended `bytes`, which reached this machine no earlier than `earliest` on the node's clock.
+    pub fn on_arrival(&mut self, bytes: usize, earliest: Instant) {
+        self.arrivals.on_bytes(bytes, earliest);
+    }
+
+    /// The driver has made the connection wait until `now`, for memory or for a quota.
+    pub fn on_delayed(&mut self, now: Instant) {
+        self.arrivals.on_delayed(now);
+    }
+
+    /// Whether the driver must look for a [hang-up](Self::on_hangup) before it steps, because requests have waited.
+    pub fn needs_hangup_check(&self) -> bool {
+        self.arrivals.needs_hangup_check(self.now)
+    }
+
+    /// Whether the connection knows that the client has closed or reset it.
+    pub fn has_client_closed(&self) -> bool {
+        self.arrivals.is_closed()
+    }
+
+    /// The client has closed or reset the connection. Input may still be unread.
+    pub fn on_hangup(&mut self) {
+        if self.arrivals.on_closed() && self.has_sent_unsequenced {
+            self.events.push(Event::ClientClosed(self.id));
+        }
     }
 
     /// The client has closed its write half. Returns `false` if it thereby abandoned a long poll, in which
     /// case the driver drops the connection.
     pub fn on_eof(&mut self) -> bool {
+        self.on_hangup();
         self.input = InputState::Eof;
         !self.in_flight.is_polling()
     }

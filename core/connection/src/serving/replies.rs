@@ -43,6 +43,7 @@ pub enum ClientEvent {
 
 impl<H: Host> Connection<H> {
     pub fn on_event(&mut self, event: ClientEvent, now: Instant) {
+        self.now = now;
         match event {
             ClientEvent::Reply { number, reply } => self.on_reply(number, reply, now),
             ClientEvent::Push { stream, fetched } => self.on_push(stream, fetched),

@@ -14,6 +14,7 @@ use bytes::BytesMut;
 use interface::budget::Charge;
 use interface::payload::{COMPRESSED_BYTES_MIN, Routes};
 use interface::{Dispatch, Event, FetchFormat, NewPassword, Produce, Reply, Request, RequestId};
+use types::Instant;
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
 
@@ -29,7 +30,8 @@ const PERMITTED_TOPICS_MAX: usize = 512;
 pub(super) enum Next<C> {
     /// Ask the node whether the user may produce to this topic, or import.
     Authorize(Frame, Str),
-    Authorizing(Frame, Str),
+    /// The node has had that question since this time.
+    Authorizing(Frame, Str, Instant),
     ParseLarge(Frame),
     /// The driver has a [`ParseJob`]. A frame gets its slot once it is parsed.
     Running(Option<Slot<C>>),
@@ -57,12 +59,21 @@ impl<H: Host> Connection<H> {
             return Step::Blocked;
         }
         let Some(next) = self.next.take().or_else(|| self.take_frame()) else { return Step::Blocked };
+        self.arrivals.set_blocked(self.in_flight.is_blocking(), self.now);
         let is_alone = self.in_flight.is_empty();
         match next {
+            Next::Submit(slot, request) if self.is_abandoned(&request) => {
+                self.host.cancel_start();
+                self.host.on_request(slot.operation);
+                self.next = Some(self.refusal(&slot, Reason::Unavailable));
+                return Step::Progress;
+            }
             Next::Submit(mut slot, mut request) if self.in_flight.can_start(&request) => {
                 if !self.host.may_start(&request, slot.bytes, &mut slot.memory, is_alone) {
+                    self.arrivals.on_delayed(self.now);
+                    let step = if self.is_abandoned(&request) { Step::Progress } else { Step::Blocked };
                     self.next = Some(Next::Submit(slot, request));
-                    return Step::Blocked;
+                    return step;
                 }
                 if let (Request::Fetch(fetch), InputState::Eof) = (&mut request, self.input) {
                     fetch.wait_ms = 0;
@@ -78,7 +89,7 @@ impl<H: Host> Connection<H> {
                 let number = self.in_flight.start_internal(slot, true);
                 let check = Request::CheckProduce { topic: topic.clone() };
                 self.send(number, if frame.is_import() { Request::CheckAdmin } else { check });
-                self.next = Some(Next::Authorizing(frame, topic));
+                self.next = Some(Next::Authorizing(frame, topic, self.now));
             }
             Next::ParseLarge(frame) => {
                 self.next = Some(Next::Running(None));
@@ -106,6 +117,11 @@ impl<H: Host> Connection<H> {
         if self.buffer.is_empty() { Step::Blocked } else { Step::Progress }
     }
 
+    /// Whether the client has given the next request up, and its retry would not be recognized.
+    fn is_abandoned(&self, request: &Request) -> bool {
+        matches!(request, Request::Produce(Produce { sequence: None, .. })) && self.arrivals.is_abandoned()
+    }
+
     /// Takes the result of the latest [`Step::Run`].
     pub fn on_job_done(&mut self, result: JobResult) {
         self.next = Some(match (self.next.take(), result.0) {
@@ -119,9 +135,10 @@ impl<H: Host> Connection<H> {
 
     /// A produce whose check has failed is refused, because it would be stored without its topic's codec.
     pub(super) fn on_authorized(&mut self, slot: &Slot<H::Change>, reply: &Reply) {
-        let Some(Next::Authorizing(frame, topic)) = self.next.take() else {
+        let Some(Next::Authorizing(frame, topic, asked_at)) = self.next.take() else {
             panic!("no frame awaits permission")
         };
+        self.arrivals.on_stalled(asked_at, self.now);
         if let Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions)) = *reply {
             if frame.is_import()
                 && let Some(check) = self.host.describe_request(&Request::CheckAdmin)
@@ -157,7 +174,11 @@ impl<H: Host> Connection<H> {
         self.next = Some(self.parse(frame));
     }
 
-    pub(super) fn submit(&mut self, slot: Slot<H::Change>, request: Request) {
+    pub(super) fn submit(&mut self, slot: Slot<H::Change>, mut request: Request) {
+        if let Request::Produce(produce @ Produce { sequence: None, .. }) = &mut request {
+            produce.arrival = Some(self.arrivals.arrival());
+            self.has_sent_unsequenced = true;
+        }
         self.host.on_request(slot.operation);
         let number = self.in_flight.start(slot, &request);
         self.send(number, request);
@@ -174,11 +195,13 @@ impl<H: Host> Connection<H> {
             return None;
         }
         let limit = self.frame_bytes_max();
+        let buffered = self.buffer.len();
         let Ok(body) = frame::take(&mut self.buffer, limit) else {
             self.input = InputState::Refused(Reason::FrameTooLarge);
             return None;
         };
         let body = body?;
+        self.arrivals.on_frame(buffered, self.buffer.len());
         let memory = self.host.finish_frame();
         if body.len() > KEPT_BUFFER_BYTES_MAX {
             self.buffer = BytesMut::from(&self.buffer[..]);

@@ -147,6 +147,7 @@ impl Produce {
             routing: Routing::Current,
             partitioned: None,
             wants_ids: false,
+            arrival: None,
         }
     }
 
@@ -201,6 +202,7 @@ fn verify_batch(
         routing,
         partitioned: None,
         wants_ids: false,
+        arrival: None,
     }))
 }
 

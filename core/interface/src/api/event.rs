@@ -56,6 +56,8 @@ pub enum Event {
         /// The request that opened the stream.
         stream: RequestId,
     },
+    /// A client has closed its side of the connection. Its pending requests still get their replies.
+    ClientClosed(ConnectionId),
     /// A client connection closed. Its pending requests and streams are dropped without a reply.
     Disconnected(ConnectionId),
     /// A disk finished a job.

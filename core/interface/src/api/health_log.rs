@@ -9,6 +9,8 @@ pub enum HealthLogEvent {
     Withdrew { reason: String },
     /// This node is in service again.
     Returned,
+    /// This node did not run for this long.
+    Paused { length: std::time::Duration },
     /// This node hands over its primaries and Raft leaderships.
     Slow { reason: String },
     /// This node accepts them again.

@@ -10,6 +10,7 @@ use types::{Compression, KeySpan, Offset, ProducerSequence};
 
 use crate::api::kafka::import::Op;
 use crate::api::session::Permissions;
+use crate::arrival::Arrival;
 use crate::payload::Partitioned;
 
 /// A client request. An operation has a variant of its own only if the driver prepares it, to keep checksums,
@@ -98,6 +99,23 @@ impl Request {
         }
     }
 
+    /// Those of the request's batches that their client could give up without the node knowing them again.
+    pub fn arrivals_mut(&mut self) -> impl Iterator<Item = &mut Arrival> {
+        use super::kafka::{Request as Kafka, produce};
+        let mut native = None;
+        let mut kafka: &mut [_] = &mut [];
+        match self {
+            Self::Produce(produce) => native = produce.arrival.as_mut(),
+            Self::Kafka(request) => {
+                if let Kafka::Produce(produce::Request::Append { batches, .. }) = &mut **request {
+                    kafka = batches.as_mut_slice();
+                }
+            }
+            _ => {}
+        }
+        kafka.iter_mut().filter_map(|(_, batch)| batch.arrival.as_mut()).chain(native)
+    }
+
     /// How to encode the records of the reply, if it has any.
     #[must_use]
     pub fn fetch_format(&self) -> FetchFormat {
@@ -129,6 +147,8 @@ pub struct Produce {
     pub partitioned: Option<Box<Partitioned>>,
     /// Whether the reply may be [`wire::Payload::StoredAt`].
     pub wants_ids: bool,
+    /// Set by the driver if there is no sequence. `None` for the broker's own writes.
+    pub arrival: Option<Arrival>,
 }
 
 /// A request to read records.

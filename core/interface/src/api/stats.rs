@@ -56,6 +56,7 @@ pub struct Gauges {
     pub producer_snapshots_behind: usize,
     /// Idempotent produce counters since startup.
     pub dedup: DedupStats,
+    pub abandoned: AbandonedStats,
     /// Append outcomes since startup.
     pub quorums: QuorumStats,
     /// Segment store failures since startup.
@@ -75,6 +76,20 @@ pub struct Gauges {
     pub cluster: ClusterGauges,
     /// Placements that span too few failure domains.
     pub domain_violations: DomainViolations,
+}
+
+/// Batches without a sequence number that the node has refused since startup, because their clients may have given
+/// them up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AbandonedStats {
+    /// They arrived before the end of a pause of this node.
+    pub paused: u64,
+    /// They found no primary in time.
+    pub expired: u64,
+    /// Their client or the node that forwarded them had closed the connection.
+    pub closed: u64,
+    /// They were sent behind a refused batch, and would have overtaken its retry.
+    pub pipelined: u64,
 }
 
 /// Outcomes of the appends for which this node was the primary.

@@ -12,6 +12,7 @@ use types::settings::TopicCompression;
 use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, TopicId, UserTag};
 
 use super::{Records, Removed};
+use crate::arrival::Arrival;
 
 /// A validated Kafka batch, ready to be appended as one frame. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct KafkaBatch {
     pub acks: Acks,
     /// The topic that the producer means, if it named one by id. The connection sets it.
     pub topic: Option<TopicId>,
+    /// The connection sets it if there is no sequence, unless the producer expects no response.
+    pub arrival: Option<Arrival>,
     pub has_null_key: bool,
     /// The lowest and the highest record timestamp.
     pub timestamps: [i64; 2],
@@ -65,6 +68,7 @@ impl KafkaBatch {
             id_digest: IdDigest::default(),
             acks: Acks::All,
             topic: None,
+            arrival: None,
             has_null_key,
             timestamps: [min_timestamp, header.max_timestamp],
         }

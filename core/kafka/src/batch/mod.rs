@@ -220,6 +220,13 @@ pub fn is_compressed(records: &[u8]) -> bool {
     Header::of(body).is_ok_and(|header| header.codec != Codec::None)
 }
 
+/// Whether the header of a batch in wire form is readable and has no producer, and so no sequence number.
+#[must_use]
+pub fn lacks_producer(records: &[u8]) -> bool {
+    let body = records.get(HEADER_BYTES - STORED_HEADER_BYTES..).unwrap_or_default();
+    Header::of(body).is_ok_and(|header| header.producer.is_none())
+}
+
 /// The wire form of a stored batch, in two parts. The second shares the buffer of `stored`.
 ///
 /// With `append_time`, in epoch milliseconds, consumers see that time on every record (`LogAppendTime`).

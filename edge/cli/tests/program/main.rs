@@ -8,6 +8,8 @@
 extern crate client as malachi_client;
 
 #[cfg(feature = "server")]
+mod abandoned_writes;
+#[cfg(feature = "server")]
 mod addresses;
 mod admin;
 mod admin_order;

@@ -149,6 +149,12 @@ impl ClientQuotas {
         self.produce.is_some()
     }
 
+    /// The produce quota in bytes per second, if there is one.
+    pub(crate) fn produce_rate(&mut self) -> Option<u64> {
+        self.refresh();
+        self.produce.as_ref().map(|produce| produce.limit.rate as u64)
+    }
+
     pub(crate) fn counts_uncompressed(&self) -> bool {
         self.produce.as_ref().is_some_and(|produce| produce.is_from_environment)
     }

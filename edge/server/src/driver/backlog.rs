@@ -61,7 +61,9 @@ impl Backlog {
 
     fn await_turn(&mut self, input: Input) {
         let connection = match &input {
-            Input::Connect(id, _) | Input::Event(Event::Disconnected(id)) => Some(*id),
+            Input::Connect(id, _) | Input::Event(Event::ClientClosed(id) | Event::Disconnected(id)) => {
+                Some(*id)
+            }
             Input::Event(
                 Event::Request { id, .. } | Event::Login { id, .. } | Event::Pushed { stream: id },
             ) => Some(id.connection),

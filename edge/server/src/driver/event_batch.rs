@@ -100,6 +100,7 @@ mod tests {
             routing: wire::request::Routing::Current,
             partitioned: None,
             wants_ids: false,
+            arrival: None,
         };
         let session = Session::new("u".into(), 0);
         let id = RequestId { connection: ConnectionId(1), number: 0 };

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use broker::arrival::PAUSE_THRESHOLD;
 use broker::{Action, Actions, ConnectionId, Event, Node, Reply, Session, StopReason, Volume};
 use connection::ClientEvent;
 use storage::disk::{Completion, DiskJob};
@@ -87,6 +88,7 @@ pub(crate) enum PeerInput {
 pub struct CoreHandle {
     inputs: mpsc::Sender<Input>,
     next_connection_id: Arc<AtomicU64>,
+    clock: Clock,
 }
 
 impl CoreHandle {
@@ -95,6 +97,7 @@ impl CoreHandle {
         WeakCoreHandle {
             inputs: self.inputs.downgrade(),
             next_connection_id: self.next_connection_id.clone(),
+            clock: self.clock,
         }
     }
 
@@ -126,14 +129,22 @@ impl CoreHandle {
 pub struct WeakCoreHandle {
     inputs: mpsc::WeakSender<Input>,
     next_connection_id: Arc<AtomicU64>,
+    clock: Clock,
 }
 
 impl WeakCoreHandle {
+    /// The core's clock. The times in a request must be on it.
+    #[must_use]
+    pub fn clock(&self) -> Clock {
+        self.clock
+    }
+
     /// Returns `None` if the core has stopped.
     pub fn upgrade(&self) -> Option<CoreHandle> {
         Some(CoreHandle {
             inputs: self.inputs.upgrade()?,
             next_connection_id: self.next_connection_id.clone(),
+            clock: self.clock,
         })
     }
 }
@@ -160,6 +171,7 @@ pub(crate) struct Queues {
     completions: (Completions, mpsc::Receiver<(Volume, Completion)>),
     peers: (mpsc::Sender<PeerInput>, mpsc::Receiver<PeerInput>),
     next_connection_id: Arc<AtomicU64>,
+    clock: Clock,
 }
 
 impl Queues {
@@ -169,7 +181,13 @@ impl Queues {
             completions: mpsc::channel(COMPLETIONS_MAX),
             peers: mpsc::channel(PEER_BATCHES_MAX),
             next_connection_id: Arc::default(),
+            clock: Clock::new(),
         }
+    }
+
+    /// The clock that the core will run on.
+    pub(crate) fn clock(&self) -> Clock {
+        self.clock
     }
 
     /// Returns a weak handle, which is usable before the core starts.
@@ -177,6 +195,7 @@ impl Queues {
         WeakCoreHandle {
             inputs: self.inputs.0.downgrade(),
             next_connection_id: self.next_connection_id.clone(),
+            clock: self.clock,
         }
     }
 
@@ -293,7 +312,7 @@ pub(crate) fn start(
         std::thread::Builder::new().name("core".to_owned()).spawn(move || runtime.block_on(run))?;
     }
     Ok(RunningCore {
-        core: CoreHandle { inputs: inputs_tx, next_connection_id: queues.next_connection_id },
+        core: CoreHandle { inputs: inputs_tx, next_connection_id: queues.next_connection_id, clock },
         clock,
         state,
         closed,
@@ -412,6 +431,11 @@ impl Driver {
         let deadline = std::time::Instant::now() + time;
         loop {
             intake.take_clients();
+            // The process may have been paused within this batch. The node must know before it gets what came since.
+            let now = self.deps.clock.now();
+            if now.since(self.now) > PAUSE_THRESHOLD {
+                self.now = now;
+            }
             while let Some(input) = intake.backlog.pop() {
                 // Reading the clock would be a noticeable part of a small produce.
                 let is_small = matches!(&input, Input::Event(Event::Request { request: broker::Request::Produce(it), .. })

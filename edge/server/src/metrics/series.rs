@@ -28,12 +28,13 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
     all.extend(TIER_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
     all.extend(FETCH_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
     all.extend(SHARE_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
-    let labelled: [(_, _, &[_]); 7] = [
+    let labelled: [(_, _, &[_]); 8] = [
         (SHARE_ACKNOWLEDGED, "type", &ACKNOWLEDGEMENT_TYPES),
         (TABLE_REFUSALS, "table", &REFUSING_TABLES),
         (("malachi_tier_requests_total", "Requests to the object store"), "operation", &TIER_REQUESTS),
         (REBALANCES, "cause", &REBALANCE_CAUSES),
         (DEDUP, "outcome", &DEDUP_OUTCOMES),
+        (ABANDONED, "cause", &ABANDONED_CAUSES),
         (COMMITS, "result", &COMMIT_RESULTS),
         (FAILURES, "reason", &FAILURE_REASONS),
     ];
@@ -285,6 +286,20 @@ const REBALANCE_CAUSES: [(&str, CoreAccessor); 8] = by_cause!(
     PartitionsChanged,
     TopicReplaced
 );
+
+const ABANDONED: (&str, &str) = (
+    "malachi_abandoned_batches_total",
+    "Batches without a sequence number that were refused with a retriable error, because their clients may \
+     have sent them again. `paused`: they arrived before this node resumed. `expired`: they found no primary \
+     in 5 s. `closed`: their sender had disconnected. `pipelined`: they followed a refused one",
+);
+
+const ABANDONED_CAUSES: [(&str, CoreAccessor); 4] = [
+    ("paused", |s| s.gauges.abandoned.paused),
+    ("expired", |s| s.gauges.abandoned.expired),
+    ("closed", |s| s.gauges.abandoned.closed),
+    ("pipelined", |s| s.gauges.abandoned.pipelined),
+];
 
 const COMMITS: (&str, &str) = (
     "malachi_replication_commits_total",

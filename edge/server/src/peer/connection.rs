@@ -121,8 +121,11 @@ pub(super) async fn run(
     connection.deregister(&cause).await;
     let Connection { node, is_registered: was_registered, mut link, done, .. } = connection;
     drop(done);
-    // Send the closing frame, if any, and give the peer time to read it.
-    drop(timeout(LINGER, close_gracefully(&mut link, &mut transport)).await);
+    // Send the closing frame, if any, and give the peer time to read it. A silent peer gets nothing more, because the
+    // calls that are still in flight have been reported as failed.
+    if !matches!(cause, CloseCause::Protocol(Error::IdleTimeout)) {
+        drop(timeout(LINGER, close_gracefully(&mut link, &mut transport)).await);
+    }
     Closed { node, was_registered, cause }
 }
 

@@ -228,7 +228,7 @@ pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     for address in addresses.take(ADDRESSES_MAX) {
         match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
-                socket::configure(&stream);
+                socket::configure_for_peer(&stream);
                 return Ok(stream);
             }
             Ok(Err(error)) => last_error = error,

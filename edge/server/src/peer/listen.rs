@@ -131,7 +131,7 @@ fn is_misconfiguration(cause: &CloseCause) -> bool {
 }
 
 async fn open(stream: TcpStream, shared: &Shared) -> std::io::Result<(Link, Box<dyn Transport>)> {
-    socket::configure(&stream);
+    socket::configure_for_peer(&stream);
     let (transport, binding): (Box<dyn Transport>, _) = match &shared.tls {
         None => (Box::new(stream), Bytes::new()),
         Some(tls) => {

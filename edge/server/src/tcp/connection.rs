@@ -14,7 +14,6 @@ use broker::RequestId;
 use broker::budget::Charge;
 use bytes::{Buf, Bytes};
 use connection::{ClientEvent, Connection, Exit, ParseJob, Step};
-use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use wire::clients::Protocol;
@@ -23,6 +22,7 @@ use wire::{Reason, VectoredBuf, features};
 
 use super::conn_limits::ConnectionSlot;
 use super::host::ServerHost;
+use super::input::{Input, Interest, Received};
 use super::recv_budget::{RecvBudget, SlowSender};
 use super::socket::{self, Socket};
 use super::{Shared, handshake, stopped};
@@ -39,13 +39,14 @@ pub(super) const TIME_SLICE: Duration = Duration::from_millis(1);
 /// Authenticates a connection and serves it until it closes.
 pub(super) async fn run(
     mut socket: Socket,
+    mut input: Input,
     client: IpAddr,
     slot: &ConnectionSlot,
     shared: &Shared,
     mut stop: watch::Receiver<bool>,
 ) {
     let authenticating = shared.metrics.track_connection(ConnectionState::Authenticating);
-    let login = handshake::authenticate(&mut socket, client, slot, shared, &mut stop).await;
+    let login = handshake::authenticate(&mut socket, &mut input, client, slot, shared, &mut stop).await;
     let Some((handshake, (core_client, verified, token))) = login else { return };
     drop(authenticating);
     slot.set_authenticated();
@@ -56,7 +57,7 @@ pub(super) async fn run(
         let refusal = LoginRefusal { reason: Reason::ConnectionLimitExceeded, retry_after: None };
         return socket::refuse(&mut socket, 0, refusal, shared.limits.send_timeout).await;
     };
-    let clock = Clock::new();
+    let clock = shared.clock;
     let gauge = shared.metrics.track_connection(ConnectionState::Serving);
     let stopwatch = Arc::new(Stopwatch::default());
     let activity =
@@ -65,7 +66,7 @@ pub(super) async fn run(
     let host = ServerHost { shared, client, clock, budget, gauge };
     let first = RequestId { connection: core_client.id, number: core_client.next_number };
     let connection = handshake.accept(token, verified.session, first, host, clock.now());
-    let mut driver = Driver { socket, client, shared, user, core_client, connection, job: None };
+    let mut driver = Driver { socket, input, client, shared, user, core_client, connection, job: None };
 
     let exit = stopwatch.time_polls(Box::pin(driver.serve(clock, verified.expires_at, &mut stop))).await;
     let Some(Exit::Close(reason)) = exit else { return };
@@ -80,6 +81,7 @@ pub(super) async fn run(
 
 struct Driver<'a> {
     socket: Socket,
+    input: Input,
     client: IpAddr,
     shared: &'a Shared,
     user: Arc<UserBudget>,
@@ -120,6 +122,9 @@ impl Driver<'_> {
                 self.connection.host().budget.restart_clock();
                 last_activity = clock.now();
             }
+            if self.connection.needs_hangup_check() && self.socket.has_peer_closed() {
+                self.connection.on_hangup();
+            }
             let has_more = match self.job.take() {
                 Some(job) => self.run_job(job).await,
                 None => self.dispatch(false),
@@ -136,6 +141,7 @@ impl Driver<'_> {
             }
             let reading = self.connection.wants_input() && self.prepare_read();
             let connection = &mut self.connection;
+            let interest = Interest::new(reading, connection.has_client_closed());
             let stopping = connection.is_stopping();
             let needs_keepalive = connection.needs_keepalive();
             let may_time_out = connection.is_unused() && !connection.host().budget.is_waiting();
@@ -155,18 +161,23 @@ impl Driver<'_> {
                     }
                     inbox_events.drain(..).for_each(|event| connection.on_event(event, last_activity));
                 }
-                read = self.socket.read_buf(buffer), if reading => match read.ok()? {
-                    0 => connection.on_eof().then_some(())?,
-                    read => {
-                        self.shared.metrics.input_bytes.inc_by(read as u64);
-                        connection.host().budget.activity.on_received(read);
+                input = self.input.receive(&mut self.socket, buffer, interest) => match input.ok()? {
+                    Received::End => connection.on_eof().then_some(())?,
+                    Received::Hangup => connection.on_hangup(),
+                    Received::Bytes { count, earliest } => {
+                        self.shared.metrics.input_bytes.inc_by(count as u64);
+                        connection.host().budget.activity.on_received(count);
                         last_activity = clock.now();
+                        connection.on_arrival(count, earliest);
                         connection.on_read(last_activity);
                     }
                 },
                 changed = host.budget.changed(received) => match changed {
                     // Time spent waiting for budget does not count as idle.
-                    Ok(()) => last_activity = clock.now(),
+                    Ok(()) => {
+                        last_activity = clock.now();
+                        connection.on_delayed(last_activity);
+                    }
                     Err(SlowSender) => {
                         self.user.report_cut(self.client, "slow_sender", host.budget.finish_frame().amount());
                         connection.refuse_input(Reason::Timeout);

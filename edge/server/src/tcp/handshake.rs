@@ -7,13 +7,13 @@ use std::net::IpAddr;
 use broker::Session;
 use bytes::Bytes;
 use connection::{Credential, Handshake, IN_FLIGHT_MAX, LoginStep};
-use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use wire::clients::Protocol;
 use wire::{ApiKey, Reason};
 
 use super::conn_limits::ConnectionSlot;
+use super::input::{Input, Received};
 use super::socket::{self, Socket};
 use super::{Shared, stopped};
 use crate::audit::{self, Kind};
@@ -28,6 +28,7 @@ type Login = (CoreClient, Verified, Bytes);
 /// Returns `None` if the connection must close. A client that timed out or disconnected is sent nothing.
 pub(super) async fn authenticate(
     socket: &mut Socket,
+    input: &mut Input,
     client: IpAddr,
     slot: &ConnectionSlot,
     shared: &Shared,
@@ -38,8 +39,11 @@ pub(super) async fn authenticate(
     let reason = loop {
         match handshake.step() {
             Ok(LoginStep::Read) => tokio::select! {
-                read = timeout_at(deadline, socket.read_buf(handshake.incoming())) => match read {
-                    Ok(Ok(read @ 1..)) => shared.metrics.input_bytes.inc_by(read as u64),
+                read = timeout_at(deadline, input.read(socket, handshake.incoming())) => match read {
+                    Ok(Ok(Received::Bytes { count, earliest })) => {
+                        shared.metrics.input_bytes.inc_by(count as u64);
+                        handshake.on_arrival(count, earliest);
+                    }
                     _ => return None,
                 },
                 () = stopped(stop) => break Reason::ServerShutdown,
@@ -53,7 +57,10 @@ pub(super) async fn authenticate(
             }
             Ok(LoginStep::Verify(credential)) => {
                 slot.set_verifying(true);
+                let clock = shared.clock;
+                let started_at = clock.now();
                 let login = open_session(credential, socket, client, shared).await;
+                handshake.on_verified(started_at, clock.now());
                 slot.set_verifying(false);
                 match login {
                     Ok(login) => return Some((handshake, login)),

@@ -36,6 +36,10 @@ impl Host for ServerHost<'_> {
         self.budget.may_start(request, bytes, memory, is_alone)
     }
 
+    fn cancel_start(&mut self) {
+        self.budget.cancel_start();
+    }
+
     fn may_refuse_produce(&mut self, bytes: usize) -> bool {
         self.budget.may_occupy(0, bytes, &mut Charge::default(), true)
     }

@@ -7,6 +7,7 @@ pub mod conn_limits;
 mod connection;
 mod handshake;
 mod host;
+mod input;
 pub(crate) mod kafka;
 pub mod proxy;
 mod recv_budget;
@@ -29,6 +30,7 @@ use crate::metrics::Metrics;
 use crate::readiness::Readiness;
 use crate::tls::Tls;
 use conn_limits::{ConnectionLimiter, Descriptor};
+use input::Input;
 use proxy::Balancers;
 use socket::Socket;
 
@@ -204,6 +206,7 @@ async fn handle_connection(
     shared: Arc<Shared>,
     stop: watch::Receiver<bool>,
 ) {
+    let input = Input::new(shared.clock);
     let Some(client) = shared.balancers.client_address(&mut stream, peer.ip()).await else { return };
     socket::configure(&stream);
     // Apply the limits before the TLS handshake, which is the most expensive step.
@@ -218,9 +221,9 @@ async fn handle_connection(
                 }
                 let Some(socket) = tls_handshake(protocol, stream, client, &shared).await else { return };
                 match protocol {
-                    Protocol::Native => connection::run(socket, client, &slot, &shared, stop).await,
+                    Protocol::Native => connection::run(socket, input, client, &slot, &shared, stop).await,
                     Protocol::Kafka(listener) => {
-                        Box::pin(kafka::run(listener, socket, client, &slot, &shared, stop)).await
+                        Box::pin(kafka::run(listener, socket, input, client, &slot, &shared, stop)).await
                     }
                 }
             };

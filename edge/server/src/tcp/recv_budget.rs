@@ -143,6 +143,13 @@ impl RecvBudget {
         may_start
     }
 
+    /// Gives up the wait of a request that will not start. What it was granted does not pass to the next one.
+    pub(super) fn cancel_start(&mut self) {
+        self.pending = None;
+        self.admitted = None;
+        self.is_time_charged = false;
+    }
+
     pub(super) fn charge_time(&mut self) -> Duration {
         self.quotas.charge_time(&self.stopwatch)
     }

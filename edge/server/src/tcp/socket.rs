@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use connection::READ_BYTES_MIN;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
@@ -24,6 +25,8 @@ const LINGER: Duration = Duration::from_secs(1);
 /// TCP keepalive idle time, probe interval and probe count. An open stream has no other way to detect a dead
 /// client.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
+/// More than TLS can hold between the kernel and a read: three records.
+const TLS_BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 pub enum Socket {
     Plain(TcpStream),
@@ -35,6 +38,44 @@ impl Socket {
     pub fn peer_certificate(&self) -> Option<bytes::Bytes> {
         let Self::Tls(stream) = self else { return None };
         Some(stream.get_ref().1.peer_certificates()?.first()?.to_vec().into())
+    }
+
+    /// Whether the client has closed or reset the connection, also if input is still unread.
+    pub(super) fn has_peer_closed(&self) -> bool {
+        let mut polled = [PollFd::new(self.tcp(), PollFlags::RDHUP)];
+        // An error or a reset is always reported.
+        poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
+    /// Whether the latest read has left no input behind. `was_short` says that it did not fill its buffer.
+    pub(super) fn is_drained(&self, was_short: bool) -> bool {
+        let is_decrypted_input_left = match self {
+            Self::Plain(_) if was_short => return true,
+            Self::Plain(_) => false,
+            Self::Tls(stream) => !stream.get_ref().1.wants_read(),
+        };
+        !is_decrypted_input_left && rustix::io::ioctl_fionread(self.tcp()) == Ok(0)
+    }
+
+    /// An upper bound of the input that has arrived and is unread. `None` if the kernel does not say.
+    pub(super) fn unread_bytes_max(&self) -> Option<usize> {
+        let in_kernel = usize::try_from(rustix::io::ioctl_fionread(self.tcp()).ok()?).ok()?;
+        match self {
+            Self::Plain(_) => Some(in_kernel),
+            Self::Tls(_) => Some(in_kernel + TLS_BUFFERED_BYTES_MAX),
+        }
+    }
+
+    /// Stops the kernel from growing the receive buffer. The connection works without that.
+    pub(super) fn limit_receive_buffer(&self, bytes: usize) {
+        let _ = sockopt::set_socket_recv_buffer_size(self.tcp(), bytes);
+    }
+
+    fn tcp(&self) -> &TcpStream {
+        match self {
+            Self::Plain(stream) => stream,
+            Self::Tls(stream) => stream.get_ref().0,
+        }
     }
 }
 
@@ -103,13 +144,16 @@ pub fn configure(stream: &TcpStream) {
     let _ = sockopt::set_tcp_keepcnt(stream, probes);
 }
 
+/// Also makes a close discard the unsent data. The kernel would otherwise deliver a forwarded batch when the network
+/// heals, after its client was told to send it again.
+pub(crate) fn configure_for_peer(stream: &TcpStream) {
+    configure(stream);
+    let _ = sockopt::set_socket_linger(stream, Some(Duration::ZERO));
+}
+
 /// Makes closing the socket discard its unsent data, which the kernel would otherwise keep for minutes.
 pub(super) fn discard_on_close(socket: &Socket) {
-    let stream = match socket {
-        Socket::Plain(stream) => stream,
-        Socket::Tls(stream) => stream.get_ref().0,
-    };
-    let _ = sockopt::set_socket_linger(stream, Some(Duration::ZERO));
+    let _ = sockopt::set_socket_linger(socket.tcp(), Some(Duration::ZERO));
 }
 
 /// Writes all of `out`. Returns `false` on an error or timeout.

@@ -1,8 +1,10 @@
 //! `produce`: batches of varying size, with and without keys, often pipelined.
 
+use broker::arrival::CLOSED_WAIT_MAX;
 use broker::{Operation, Reply};
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
+use types::Instant;
 use types::collections::SortedMap;
 use types::record::{Header, Record, RecordScanner};
 use wire::{Payload, Reason, Request};
@@ -24,6 +26,8 @@ pub(in super::super) struct Produce {
     batch: Option<usize>,
     /// Record counts per range at arrival, where the range is known.
     routes: SortedMap<u64, u64>,
+    /// When the request reached the node, in virtual time.
+    received_at: Instant,
 }
 
 pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, name: Option<usize>) {
@@ -81,7 +85,7 @@ pub(in super::super) fn send_with(
     } else {
         Request::Produce(request)
     };
-    let op = Produce { count, batch: None, routes: SortedMap::new() };
+    let op = Produce { count, batch: None, routes: SortedMap::new(), received_at: Instant(0) };
     world.send(client, conn, name, request, Op::Produce(op))
 }
 
@@ -106,6 +110,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     let wall = world.wall_ms();
     let call = &mut world.calls[id];
     let Op::Produce(op) = &mut call.op else { return };
+    op.received_at = Instant(world.clock.now);
     let (Some(Request::Produce(wire::request::Produce { records, .. }))
     | Some(Request::ProduceBatch(wire::request::ProduceBatch { records, .. }))) = &call.request
     else {
@@ -181,6 +186,9 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                 Reason::TopicDeleting => world.is_in_flight(index, TopicOp::Delete),
                 // The deletion overtook the append.
                 Reason::Unavailable if deleted || world.is_in_flight(index, TopicOp::Delete) => true,
+                Reason::Unavailable if may_be_abandoned(world, id, &op) => true,
+                // Only some of the sub-batches had to wait.
+                Reason::Timeout if op.count > 1 && may_be_abandoned(world, id, &op) => true,
                 Reason::Unroutable | Reason::Sealed => sealed || world.is_in_flight(index, TopicOp::Seal),
                 Reason::Storage | Reason::StorageFull if !world.is_expected_failure(Reason::Storage) => {
                     ensure(!has_blocked_replica(world, index), "INV-52", || {
@@ -198,6 +206,15 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
         }
         _ => world.expect_reply(id, reply, false),
     }
+}
+
+/// Whether the request's client has closed, or may have given up on it or on one before it, behind a slow disk.
+fn may_be_abandoned(world: &World, id: CallId, op: &Produce) -> bool {
+    let Some(process) = &world.process else { return false };
+    let refused = process.node.gauges().abandoned;
+    let has_waited = Instant(world.clock.now).since(op.received_at) > CLOSED_WAIT_MAX;
+    let has_closed = !world.client_is_open(world.calls[id].conn);
+    (has_closed && refused.closed > 0) || (has_waited && refused.expired > 0) || refused.pipelined > 0
 }
 
 /// Whether the topic has a replica that cannot be sealed. Its segment's seal does not wait for it.

@@ -87,6 +87,7 @@ impl World {
     /// Lets `write` use the socket's link, and transmits what it sends. Connects if there is no socket.
     pub(super) fn with_link<T>(&mut self, socket: Socket, write: impl FnOnce(&mut Link<u64>) -> T) -> T {
         let id = ConnectionId(FIRST_ID + self.next_number());
+        let node_now = if self.nodes.contains_key(&socket.1) { self.clock(socket.1) } else { Instant(0) };
         let sockets = &mut self.records.sockets;
         let (_, link) = sockets.client_ends.entry(socket).or_insert_with(|| {
             if let Some(process) = self.nodes.get(&socket.1).and_then(|node| node.process.as_ref()) {
@@ -101,6 +102,7 @@ impl World {
         if !bytes.is_empty() {
             let event = sockets.intact(socket).map_or(SocketEvent::Wake(socket.0), |(id, _, server)| {
                 server.connection.incoming().0.extend_from_slice(&bytes);
+                server.connection.on_arrival(bytes.len(), node_now);
                 SocketEvent::Serve(id)
             });
             self.clock.schedule_in(0, SimEvent::Socket(event));

@@ -3,6 +3,7 @@
 //! - A range's sub-batches are sent in acceptance order, and those that were definitely not stored are
 //!   retried in that order. Once a later one may be stored, an earlier one fails instead of being retried.
 //! - A sub-batch that may have been stored is never resent.
+//! - A sub-batch that its client may have given up fails when it is about to leave the queue.
 //! - After a split or merge, sub-batches for a child wait for those accepted for its parent.
 //! - Queueing is limited to [`QUEUE_TIMEOUT`], or [`ISOLATED_QUEUE_TIMEOUT`] on an isolated node. Queued
 //!   sub-batches count against the produce admission limits.
@@ -29,6 +30,7 @@ use crate::metadata::Catalog;
 use crate::payload::Records;
 use crate::probe::probe;
 use crate::runtime::Runtime;
+use crate::runtime::abandonment::{Receipt, Stage};
 use crate::runtime::tags::write::{WriteRpc, WriteTimer};
 
 /// How long a sub-batch waits for a primary to accept it.
@@ -97,6 +99,8 @@ struct Forwarder {
     refused: bool,
     /// End of the retry backoff.
     resume_at: Instant,
+    /// When the range last had no primary to send to, or one that refused.
+    unrouted_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -130,7 +134,7 @@ impl Queued {
 
     /// A part of this sub-batch, with the same place in the order.
     pub(super) fn with_records(&self, records: Records) -> Self {
-        Self { request: PendingAppend { requester: self.request.requester, records }, ..*self }
+        Self { request: PendingAppend { records, ..self.request }, ..*self }
     }
 
     pub(super) fn complete(
@@ -221,6 +225,13 @@ impl Forwarders {
     fn remove(&mut self, id: RangeId) -> VecDeque<Queued> {
         self.waiting.remove(&id);
         self.ranges.remove(&id).map(|forwarder| forwarder.queue).unwrap_or_default()
+    }
+
+    /// Removes an idle forwarder, and returns what may go on of its queue.
+    fn release(&mut self, ctx: &mut Context, admission: &mut Admission, id: RangeId) -> VecDeque<Queued> {
+        let wanted = self.range_mut(id).take_wanted(ctx, admission, id);
+        self.remove(id);
+        wanted
     }
 
     fn can_send(&self, id: RangeId, to: NodeId, bytes: usize) -> bool {
@@ -349,6 +360,7 @@ impl Forwarder {
                 | Refusal::Unroutable
                 | Refusal::Unavailable => {
                     (sent.refused, self.refused) = (true, true);
+                    self.unrouted_at = Some(ctx.rt.now);
                     return;
                 }
             }),
@@ -362,6 +374,33 @@ impl Forwarder {
             }
         }
         queued.complete(ctx, admission, result);
+    }
+
+    /// Fails the first queued sub-batch if its client may have given it up. Returns whether it did.
+    fn fail_first_if_abandoned(&mut self, ctx: &mut Context, admission: &mut Admission, id: RangeId) -> bool {
+        let Some(first) = self.queue.front() else { return false };
+        if !first.request.is_abandoned(&mut ctx.rt, id, self.stage_of(first)) {
+            return false;
+        }
+        let first = self.queue.pop_front().expect("the queue has a front");
+        first.complete(ctx, admission, Err(Error::Unavailable));
+        true
+    }
+
+    /// Takes the queue, and fails the sub-batches in it that their clients may have given up.
+    fn take_wanted(&mut self, ctx: &mut Context, admission: &mut Admission, id: RangeId) -> VecDeque<Queued> {
+        let mut wanted = VecDeque::new();
+        while !self.queue.is_empty() {
+            if !self.fail_first_if_abandoned(ctx, admission, id) {
+                wanted.extend(self.queue.pop_front());
+            }
+        }
+        wanted
+    }
+
+    fn stage_of(&self, queued: &Queued) -> Stage {
+        let received_at = queued.request.receipt.map(Receipt::received_at);
+        if received_at <= self.unrouted_at { Stage::Rerouting } else { Stage::Routing }
     }
 
     fn take_sent(&mut self, index: usize) -> Option<Queued> {
@@ -437,7 +476,8 @@ impl Forwarders {
                 // Requests in the local range are older, so they must reach its children first.
                 let is_handed_back = ranges.get(id).is_none_or(|range| range.waiting.is_empty());
                 probe!("write: a retired range's queue waits for its forwarded sub-batches", !is_idle);
-                return (is_idle && is_handed_back).then(|| Released::Retired(self.remove(id)));
+                return (is_idle && is_handed_back)
+                    .then(|| Released::Retired(self.release(ctx, admission, id)));
             }
             let bytes = first.bytes();
             let requester = first.request.requester;
@@ -447,16 +487,25 @@ impl Forwarders {
                     probe!("write: a child's queue waits for a parent's sub-batches");
                     return None;
                 }
-                PrimaryLocation::Local if is_idle => return Some(Released::Local(self.remove(id))),
+                PrimaryLocation::Local if is_idle => {
+                    return Some(Released::Local(self.release(ctx, admission, id)));
+                }
                 PrimaryLocation::Remote(node) if is_idle || target == Some(node) => node,
                 PrimaryLocation::Local | PrimaryLocation::Remote(_) => {
                     probe!("write: a queue waits for the previous primary's responses");
-                    return None;
+                    return self.await_primary(ctx.rt.now, id);
                 }
-                PrimaryLocation::Unavailable => return None,
+                PrimaryLocation::Unavailable => return self.await_primary(ctx.rt.now, id),
             };
-            if !ctx.rt.liveness.is_up(to) || !self.can_send(id, to, bytes) {
+            if !ctx.rt.liveness.is_up(to) {
+                return self.await_primary(ctx.rt.now, id);
+            }
+            if !self.can_send(id, to, bytes) {
                 return None;
+            }
+            if self.range_mut(id).fail_first_if_abandoned(ctx, admission, id) {
+                self.prune(id);
+                continue;
             }
             if bytes > limits::REPLICA_FRAME_BYTES_MAX {
                 self.range_mut(id).queue.pop_front()?.complete(ctx, admission, Err(Error::TooLarge));
@@ -470,6 +519,12 @@ impl Forwarders {
             self.stage(id, to, rpc);
             ctx.rt.trace(|| TraceEvent::Forwarded { requester, rpc });
         }
+    }
+
+    /// Leaves the queue where it is. What is in it now will be carried to a new primary.
+    fn await_primary(&mut self, now: Instant, id: RangeId) -> Option<Released> {
+        self.range_mut(id).unrouted_at = Some(now);
+        None
     }
 
     /// Fails the queue of a stuck range, after [`drive`](Self::drive) has sent none of it.

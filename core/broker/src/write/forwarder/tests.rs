@@ -25,7 +25,7 @@ fn sub_batch(order: u64) -> Queued {
         user: types::UserTag::NONE,
         acks: types::Acks::All,
     };
-    Queued { order, deadline: Instant(order), request: PendingAppend { requester, records } }
+    Queued { order, deadline: Instant(order), request: PendingAppend { requester, records, receipt: None } }
 }
 
 /// A forwarder that has sent `count` sub-batches, with order keys and RPC ids starting at 1.

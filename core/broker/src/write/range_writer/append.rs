@@ -22,6 +22,7 @@ use crate::metadata::{Catalog, retention_rules};
 use crate::payload::{KeyLayout, Records, imported_header};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
+use crate::runtime::abandonment::Stage;
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 use crate::write::stuck;
 
@@ -86,6 +87,7 @@ impl RangeWriter {
 
     /// Appends the queued requests. Those that must wait for producer state recovery stay queued, in order.
     pub(super) fn append_waiting(&mut self, env: &mut Env<'_>) {
+        self.fail_abandoned(env, Stage::Storing);
         let mut deferred = VecDeque::new();
         while self.open().is_some()
             && let Some(next) = self.waiting.pop_front()
@@ -102,6 +104,20 @@ impl RangeWriter {
 
     pub(super) fn fail_waiting(&mut self, env: &mut Env<'_>, error: Error) {
         std::mem::take(&mut self.waiting).iter().for_each(|request| env.complete(request, Err(error)));
+    }
+
+    /// Fails the queued requests that their senders may have given up.
+    pub(super) fn fail_abandoned(&mut self, env: &mut Env<'_>, stage: Stage) {
+        if self.waiting.iter().all(|request| request.receipt.is_none()) {
+            return;
+        }
+        for request in std::mem::take(&mut self.waiting) {
+            if request.is_abandoned(&mut env.ctx.rt, self.id, stage) {
+                env.complete(&request, Err(Error::Unavailable));
+            } else {
+                self.waiting.push_back(request);
+            }
+        }
     }
 
     /// Has the queued requests routed again, ahead of any later request.
@@ -136,7 +152,7 @@ impl RangeWriter {
         }
         let ctx = &mut *env.ctx;
         let open = self.state.expect_open();
-        let PendingAppend { requester, records } = request;
+        let PendingAppend { requester, records, receipt } = request;
         let count = records.count;
         let sequence = records.native_sequence().or(records.sequence);
         let segment = open.segment;
@@ -187,6 +203,7 @@ impl RangeWriter {
             replicas_min,
             at,
             records,
+            receipt,
             duplicates: Vec::new(),
         };
         open.in_flight.push_back(append);
@@ -329,7 +346,8 @@ impl RangeWriter {
             } else if append.batch.end() <= end {
                 stored.map(drop).map_err(|_| Error::NoQuorum)
             } else if env.ctx.meta.is_range_active(self.id) {
-                retries.push_back(PendingAppend { requester: append.requester, records: append.records });
+                let InFlightAppend { requester, records, receipt, .. } = append;
+                retries.push_back(PendingAppend { requester, records, receipt });
                 probe!("write: a duplicate is retried with its original", !append.duplicates.is_empty());
                 retries.extend(append.duplicates);
                 continue;
@@ -344,8 +362,12 @@ impl RangeWriter {
             "write: a retry is queued before waiting requests",
             !retries.is_empty() && !self.waiting.is_empty()
         );
+        let has_retries = !retries.is_empty();
         retries.append(&mut self.waiting);
         self.waiting = retries;
+        if has_retries {
+            self.fail_abandoned(env, Stage::Rerouting);
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::metadata::{MetadataError, placement_rules};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
+use crate::runtime::abandonment::Stage;
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep};
 
 impl RangeWriter {
@@ -38,6 +39,8 @@ impl RangeWriter {
     /// Proposes the next segment, with this node as its primary and no append time before `time_floor`.
     pub(super) fn register_segment(&mut self, env: &mut Env<'_>, time_floor: WallTime) {
         env.shared.blocked.remove(&self.id);
+        // Another node may have had a segment since these requests were queued.
+        self.fail_abandoned(env, Stage::Routing);
         if env.ctx.rt.is_future(self.latest_time()) {
             (self.appended_at, self.producers) = (env.ctx.rt.wall, Box::default());
         }

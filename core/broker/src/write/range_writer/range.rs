@@ -19,8 +19,9 @@ use crate::cluster_clock::FUTURE_MS;
 use crate::context::Context;
 use crate::payload::Records;
 use crate::replica::Source;
-use crate::runtime::ReplicaResponse;
+use crate::runtime::abandonment::{Receipt, Stage, Subject};
 use crate::runtime::tags::write::{WriteIo, WriteStep};
+use crate::runtime::{ReplicaResponse, Runtime};
 
 /// A range's active segment, queued requests and producer state.
 #[derive(Debug)]
@@ -113,6 +114,7 @@ pub(crate) struct InFlightAppend {
     pub(crate) at: Instant,
     /// Kept to retry the append if the segment is sealed without it.
     pub(crate) records: Records,
+    pub(crate) receipt: Option<Receipt>,
     /// Retries of this request that are waiting for its outcome.
     pub(crate) duplicates: Vec<PendingAppend>,
 }
@@ -122,6 +124,8 @@ pub(crate) struct InFlightAppend {
 pub(crate) struct PendingAppend {
     pub(crate) requester: Requester,
     pub(crate) records: Records,
+    /// Set if it must not be stored after its sender has given it up.
+    pub(crate) receipt: Option<Receipt>,
 }
 
 impl OpenSegment {
@@ -137,6 +141,12 @@ impl OpenSegment {
 impl PendingAppend {
     pub(crate) fn bytes(&self) -> usize {
         self.records.uncompressed_len()
+    }
+
+    /// Whether its sender may have given it up. After `true`, the caller must fail it.
+    pub(crate) fn is_abandoned(&self, rt: &mut Runtime, range: RangeId, stage: Stage) -> bool {
+        let batch = Subject { range, crc: self.records.crc };
+        self.receipt.is_some_and(|receipt| rt.abandonment.refuses(rt.now, receipt, batch, stage))
     }
 }
 

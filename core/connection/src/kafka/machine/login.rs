@@ -184,6 +184,7 @@ impl<H: Host> Connection<H> {
 
     /// Takes the result of the latest [`Step::Verify`].
     pub fn on_verdict(&mut self, verdict: Verdict, now: Instant) {
+        self.arrivals.on_stalled(self.now, now);
         self.now = now;
         let Sasl::Verifying { mechanism, header } = std::mem::replace(&mut self.sasl, Sasl::Unused) else {
             panic!("no credential was being verified")

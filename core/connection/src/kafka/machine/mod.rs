@@ -35,6 +35,7 @@ use self::requests::Frame;
 use self::tasks::{Sent, Task};
 use super::Host;
 use super::mailbox::{ComputeJob, Mailbox};
+use crate::arrivals::Arrivals;
 use crate::serving::{KEPT_BUFFER_BYTES_MAX, READAHEAD_BYTES_MAX, grow_buffer};
 
 /// The most requests that a connection has at the node. Further ones wait for a reply.
@@ -66,6 +67,7 @@ pub struct Connection<H: Host> {
     sasl: Sasl,
     login: Option<Login>,
     buffer: BytesMut,
+    arrivals: Arrivals,
     /// Set while the buffer starts with an oversized Produce.
     trimmer: Option<kafka::Trimmer>,
     is_eof: bool,
@@ -155,6 +157,7 @@ impl<H: Host> Connection<H> {
             sasl: Sasl::Unused,
             login: None,
             buffer: BytesMut::new(),
+            arrivals: Arrivals::default(),
             trimmer: None,
             is_eof: false,
             next: None,
@@ -195,7 +198,7 @@ impl<H: Host> Connection<H> {
 
     /// When to step even without input. Valid while the connection is blocked.
     pub fn deadline(&self) -> Option<Instant> {
-        let throttle = Some(self.throttled_until).filter(|until| self.next.is_some() && *until > self.now);
+        let throttle = Some(self.throttled_until).filter(|until| *until > self.now);
         let alarm = self.mailbox.lock().next_alarm();
         [throttle, alarm, self.times_out_at()].into_iter().flatten().min()
     }
@@ -226,7 +229,12 @@ impl<H: Host> Connection<H> {
     }
 
     /// Behind a request that cannot start, the connection reads just far enough to notice a disconnect.
+    ///
+    /// During a quota's pause it reads nothing. The client's requests then stay with the client, which can withdraw them.
     pub fn wants_input(&self) -> bool {
+        if self.now < self.throttled_until {
+            return false;
+        }
         let awaits_frame = self.next.is_none() && !self.sasl.is_verifying();
         !self.is_eof && self.closing.is_none() && (awaits_frame || self.buffer.len() < READAHEAD_BYTES_MAX)
     }
@@ -254,8 +262,42 @@ impl<H: Host> Connection<H> {
         self.last_read_at = now;
     }
 
+    /// The driver has appended `bytes`, which reached this machine no earlier than `earliest` on the node's clock.
+    pub fn on_arrival(&mut self, bytes: usize, earliest: Instant) {
+        self.arrivals.on_bytes(bytes, earliest);
+    }
+
+    /// The driver has made the connection wait until `now`, for memory or for a quota.
+    pub fn on_delayed(&mut self, now: Instant) {
+        self.arrivals.on_delayed(now);
+    }
+
+    /// Whether the driver must look for a [hang-up](Self::on_hangup) before it steps, because requests have waited.
+    pub fn needs_hangup_check(&self) -> bool {
+        self.arrivals.needs_hangup_check(self.now)
+    }
+
+    /// Whether the connection knows that the client has closed or reset it.
+    pub fn has_client_closed(&self) -> bool {
+        self.arrivals.is_closed()
+    }
+
+    /// The client has closed or reset the connection. Input may still be unread.
+    pub fn on_hangup(&mut self) {
+        if !self.arrivals.on_closed() {
+            return;
+        }
+        self.mailbox.lock().state.has_client_closed = true;
+        if let Some(login) = &self.login
+            && self.tasks.iter().any(|task| task.header.key == ApiKey::Produce)
+        {
+            self.events.push(Event::ClientClosed(login.connection));
+        }
+    }
+
     /// The requests already received still run: a producer with `acks=0` closes right after its last one.
     pub fn on_eof(&mut self) {
+        self.on_hangup();
         self.is_eof = true;
     }
 

@@ -76,6 +76,7 @@ impl<H: Host> Connection<H> {
         } else if frame.wanted_bytes.is_none()
             && !self.host.may_start(bytes, &mut frame.memory, self.tasks.is_empty())
         {
+            self.arrivals.on_delayed(self.now);
             self.next = Some(Frame { wanted_bytes: Some(bytes), ..frame });
             return Ok(Step::Blocked);
         }
@@ -114,10 +115,12 @@ impl<H: Host> Connection<H> {
                 return Ok(None);
             }
         }
+        let buffered = self.buffer.len();
         let body = frame::take(&mut self.buffer, limit);
         let Some(body) = body.map_err(|TooLarge { length, limit }| Close::TooLarge { length, limit })? else {
             return Ok(None);
         };
+        self.arrivals.on_frame(buffered, self.buffer.len());
         if matches!(self.sasl, Sasl::Exchanging { is_framed: true, .. })
             && !has_key(&body, ApiKey::SaslAuthenticate)
         {
@@ -157,10 +160,9 @@ impl<H: Host> Connection<H> {
             ApiKey::Produce | ApiKey::Metadata => is_produce || has_key(&frame.body, ApiKey::Metadata),
             _ => has_key(&frame.body, key),
         };
-        let has_turn = self
-            .tasks
-            .back()
-            .is_none_or(|last| may_follow(last.header.key) && last.allows_overlap && has_room);
+        let blocker = self.tasks.back().filter(|last| !(may_follow(last.header.key) && last.allows_overlap));
+        self.arrivals.set_blocked(blocker.is_some_and(|task| !task.may_park()), self.now);
+        let has_turn = blocker.is_none() && (has_room || self.tasks.is_empty());
         if !has_turn || !self.backlog.is_empty() {
             return false;
         }
@@ -180,7 +182,9 @@ impl<H: Host> Connection<H> {
             }
             frame.is_within_rate = true;
         }
-        frame.wanted_bytes.is_none_or(|it| self.host.may_start(it, &mut frame.memory, self.tasks.is_empty()))
+        let Some(bytes) = frame.wanted_bytes else { return true };
+        self.arrivals.on_delayed(self.now);
+        self.host.may_start(bytes, &mut frame.memory, self.tasks.is_empty())
     }
 
     fn start(&mut self, frame: Frame, Decoded { header, request, .. }: Decoded) -> Result<Step, Close> {
@@ -227,6 +231,7 @@ impl<H: Host> Connection<H> {
             self.knows_debt = false;
         }
         if !delay.is_zero() {
+            self.arrivals.on_delayed(self.throttled_until);
             self.host.on_throttled(delay.min(THROTTLE_MAX));
             self.mailbox.lock().state.redirects.on_throttle(self.throttled_until);
         }

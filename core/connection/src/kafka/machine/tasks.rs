@@ -16,7 +16,7 @@ use crate::ClientEvent;
 use crate::kafka::call::charge_response;
 use crate::kafka::dispatch::{self, Body, Handler};
 use crate::kafka::mailbox::{Answer, Effect, JobResult};
-use crate::kafka::{Call, Host};
+use crate::kafka::{Call, Host, produce};
 
 /// A request that has started, and whose response has not been written.
 pub(super) struct Task {
@@ -60,8 +60,15 @@ impl Task {
 
 impl<H: Host> Connection<H> {
     pub(super) fn start_task(&mut self, frame: Frame, mut header: Header, request: Request) {
-        if header.key == ApiKey::Produce {
-            self.charge_quota(frame.body.len());
+        // The pause that this request causes is not one that it has waited for.
+        let is_abandoned = self.arrivals.is_abandoned();
+        let mut paid_bytes = frame.body.len();
+        if let Request::Produce(produce) = &request {
+            // The client's retry pays for them.
+            if is_abandoned {
+                paid_bytes = paid_bytes.saturating_sub(produce::droppable_bytes(produce));
+            }
+            self.charge_quota(paid_bytes);
         }
         let pause = self.host.charge_time();
         self.throttle(pause);
@@ -70,6 +77,8 @@ impl<H: Host> Connection<H> {
             may_overdraw: may_overdraw(&header),
             version: header.version,
             received_at: frame.received_at,
+            arrival: self.arrivals.arrival(),
+            is_abandoned,
             is_trimmed: frame.is_trimmed,
             has_successor: !self.buffer.is_empty(),
             has_share_groups: self.host.has_share_groups(),
@@ -96,7 +105,7 @@ impl<H: Host> Connection<H> {
             allows_overlap: is_deferred,
             was_denied: false,
             denied_targets: Vec::new(),
-            prepaid_bytes: frame.body.len(),
+            prepaid_bytes: paid_bytes,
             _request_memory: frame.memory,
             reply_memory: Charge::default(),
         });

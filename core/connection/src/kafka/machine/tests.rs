@@ -8,7 +8,8 @@ use kafka::batch::{Codec, Producer, Record};
 use kafka::client;
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::{
-    ApiVersionsRequest, FetchRequest, ProduceRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+    ApiVersionsRequest, FetchRequest, InitProducerIdRequest, ProduceRequest, SaslAuthenticateRequest,
+    SaslHandshakeRequest,
 };
 
 use super::*;
@@ -98,7 +99,10 @@ impl Client {
                 Step::Verify(credential) => self.credential = Some(credential),
             }
             for event in std::mem::take(self.connection.events()) {
-                let Event::Request { id, request, .. } = event else { panic!("{event:?}") };
+                let Event::Request { id, request, .. } = event else {
+                    assert!(matches!(event, Event::ClientClosed(_)), "{event:?}");
+                    continue;
+                };
                 if let Request::CheckProduce { .. } = request {
                     self.connection
                         .on_event(ClientEvent::Reply { number: id.number, reply: self.permission.clone() });
@@ -111,6 +115,7 @@ impl Client {
 
     fn write(&mut self, bytes: &[u8]) {
         self.connection.incoming().0.extend_from_slice(bytes);
+        self.connection.on_arrival(bytes.len(), self.now);
         self.connection.on_read(self.now);
         self.run();
     }
@@ -350,6 +355,51 @@ fn throttled_client_is_answered_at_once_and_its_next_request_waits() {
     client.send(9, produce());
     assert_eq!((client.asked.len(), client.wait_for_deadline(), client.asked.len()), (1, 2 * SECOND, 2));
     assert_eq!(client.connection.host.errors, []);
+}
+
+#[test]
+fn batch_that_has_waited_is_dropped_after_a_close_unless_it_has_a_sequence_number() {
+    for lacks_memory in [true, false] {
+        for (request, has_closed, is_sent) in
+            [(produce(), true, false), (produce(), false, true), (numbered(0), true, true)]
+        {
+            let mut client = Client::logged_in(None);
+            client.connection.host.lacks_memory = lacks_memory;
+            client.connection.host.quota_delay = if lacks_memory { Duration::ZERO } else { SECOND };
+            let batch_bytes = request.topic_data[0].partition_data[0].records.as_ref().unwrap().len();
+            client.send(9, request);
+            assert_eq!(client.connection.wants_input(), lacks_memory, "a quota's pause reads nothing");
+            if has_closed {
+                client.connection.on_hangup();
+            }
+            client.connection.host.lacks_memory = false;
+            client.now = client.now.plus(SECOND);
+            client.run();
+            assert_eq!(client.asked.len(), usize::from(is_sent));
+            assert_eq!(client.connection.host.charged >= batch_bytes, is_sent);
+        }
+    }
+}
+
+#[test]
+fn batch_behind_a_request_that_hung_is_dropped_after_a_close() {
+    for (wait, is_sent) in [(SECOND / 2, true), (2 * SECOND, false)] {
+        let mut client = Client::logged_in(None);
+        client.send(0, InitProducerIdRequest::default().with_transactional_id(None));
+        client.send(9, produce());
+        client.connection.on_eof();
+        client.now = client.now.plus(wait);
+        client.reply(0, Reply::Failed(Reason::Unavailable));
+        assert_eq!(client.asked.len(), 1 + usize::from(is_sent));
+    }
+}
+
+#[test]
+fn batch_that_has_not_waited_outlasts_its_socket() {
+    let mut client = Client::logged_in(None);
+    client.connection.on_hangup();
+    client.send(9, produce());
+    assert_eq!(client.asked.len(), 1);
 }
 
 #[test]

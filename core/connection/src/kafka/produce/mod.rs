@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use interface::api::kafka::produce::{Error, Reply, Request, Stored};
 use interface::api::kafka::transactions::IdDigest;
+use interface::arrival;
 use interface::payload::KafkaBatch;
 use kafka::ErrorCode;
 use kafka::batch::{self, Record, Records};
@@ -67,9 +68,11 @@ pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) 
 pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceResponse {
     let refusal = (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks);
     let acks = if request.acks == -1 { Acks::All } else { Acks::Majority };
+    let started_at = cx.now();
     let mut produce = Produce {
         cx,
         acks,
+        drops_unsequenced: cx.is_abandoned && request.acks != 0,
         inline_bytes: ORDINARY_REQUEST_BYTES_MAX,
         record_errors: RECORD_ERRORS_MAX,
         recompressor: Recompressor::default(),
@@ -95,12 +98,17 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     for topics in request.topic_data.chunks(FAN_OUT) {
         targets.extend(join_all(topics.iter().map(|topic| target_of(cx, topic, &names, refusal))).await);
     }
+    let waited = cx.arrival.waited + cx.now().since(started_at);
     for (topic, target) in request.topic_data.into_iter().zip(targets) {
         let id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
         let (response, append) = produce.prepare(topic, target).await;
         if let Some(mut append) = append {
+            let is_closed = cx.state(|state| state.has_client_closed);
             for (_, batch) in &mut append.batches {
                 batch.topic = id;
+                if batch.sequence.is_none() && request.acks != 0 {
+                    batch.arrival = Some(arrival::Arrival { waited, is_closed, ..cx.arrival });
+                }
                 if batch.sequence.is_some_and(|sequence| sequence.producer.is_transactional()) {
                     // Leaving the id out must not skip its check.
                     batch.transactional_id = Some(transactional_id.clone().unwrap_or_default());
@@ -142,6 +150,16 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         report_denied_id(cx, &id, &mut responses).await;
     }
     ProduceResponse::default().with_responses(responses)
+}
+
+/// The size of the batches that are dropped unread if the request is [abandoned](Call::is_abandoned).
+pub(super) fn droppable_bytes(request: &ProduceRequest) -> usize {
+    if request.acks == 0 {
+        return 0;
+    }
+    let partitions = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    let batches = partitions.filter_map(|partition| partition.records.as_ref());
+    batches.filter(|records| batch::lacks_producer(records)).map(Bytes::len).sum()
 }
 
 /// The node's denial does not say whether it was for the topic or for the transactional id.
@@ -198,6 +216,8 @@ fn name_of(topic: &TopicProduceData, by_id: &topic_ids::Names) -> Result<TopicNa
 struct Produce<'a> {
     cx: &'a Call,
     acks: Acks,
+    /// Whether the client has given the request up, and may have sent these batches again.
+    drops_unsequenced: bool,
     /// Uncompressed bytes that may be validated without a job.
     inline_bytes: usize,
     record_errors: usize,
@@ -300,6 +320,9 @@ impl Produce<'_> {
     }
 
     async fn check(&mut self, records: Bytes, compression: TopicCompression) -> Result<Checked, Refusal> {
+        if self.drops_unsequenced && batch::lacks_producer(&records) {
+            return Err(Refusal::Node(Error::Transient(Reason::Unavailable)));
+        }
         let max = self.cx.settings.batch_bytes_max;
         if self.cx.is_trimmed
             && let Ok(head) = <&[u8; batch::HEADER_BYTES]>::try_from(&records[..])

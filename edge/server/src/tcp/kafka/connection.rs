@@ -12,7 +12,6 @@ use connection::ClientEvent;
 use connection::kafka::{
     Close, ComputeJob, Connection, Credential, Login, NODE_REQUESTS_MAX, Settings, Step, Verdict,
 };
-use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use wire::Reason;
@@ -28,14 +27,22 @@ use crate::identity::Verified;
 use crate::metrics::{Activity, ConnectionState, GaugeGuard};
 use crate::tcp::conn_limits::ConnectionSlot;
 use crate::tcp::connection::{TIME_SLICE, write_output};
+use crate::tcp::input::{Input, Interest, Received};
 use crate::tcp::recv_budget::{RecvBudget, SlowSender};
 use crate::tcp::socket::{self, Socket};
 use crate::tcp::{Shared, stopped};
+
+/// Up to this quota, in bytes per second, a connection's receive buffer is limited to [`SMALL_BUFFER_BYTES`]. The
+/// megabytes to which it would grow take so long to serve that the requests in it time out, and are sent twice.
+const LOW_PRODUCE_RATE_MAX: u64 = 1024 * 1024;
+/// Enough for that rate at a round trip of 100 ms.
+const SMALL_BUFFER_BYTES: usize = 100 * 1024;
 
 /// Serves a connection until it closes.
 pub(in crate::tcp) async fn run(
     listener: Listener,
     socket: Socket,
+    input: Input,
     client: IpAddr,
     slot: &ConnectionSlot,
     shared: &Shared,
@@ -59,7 +66,9 @@ pub(in crate::tcp) async fn run(
         authenticator: Authenticator::new(shared, client, socket.peer_certificate()),
         gauge: shared.metrics.track_connection(ConnectionState::Authenticating),
         user: None,
+        has_small_buffer: false,
         socket,
+        input,
         client,
         slot,
         shared,
@@ -74,6 +83,7 @@ pub(in crate::tcp) async fn run(
 
 struct Driver<'a> {
     socket: Socket,
+    input: Input,
     client: IpAddr,
     slot: &'a ConnectionSlot,
     shared: &'a Shared,
@@ -83,6 +93,7 @@ struct Driver<'a> {
     gauge: GaugeGuard,
     /// `None` before the login.
     user: Option<User>,
+    has_small_buffer: bool,
 }
 
 struct User {
@@ -100,6 +111,9 @@ impl Driver<'_> {
         let mut is_stopping = false;
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
+            if self.connection.needs_hangup_check() && self.socket.has_peer_closed() {
+                self.connection.on_hangup();
+            }
             let step = self.dispatch(false);
             self.flush().await?;
             if !self.perform(step).await {
@@ -114,6 +128,7 @@ impl Driver<'_> {
             }
             let reading = self.connection.wants_input() && self.prepare_read();
             let connection = &mut self.connection;
+            let interest = Interest::new(reading, connection.has_client_closed());
             let (buffer, host) = connection.incoming();
             let received = reading.then_some(buffer.len());
             tokio::select! {
@@ -125,26 +140,31 @@ impl Driver<'_> {
                 }
                 is_open = receive(self.user.as_mut(), &mut inbox_events) => {
                     is_open.then_some(())?;
-                    if !reading {
-                        host.budget.restart_clock();
-                    }
                     inbox_events.drain(..).for_each(|event| connection.on_event(event));
                 }
-                read = self.socket.read_buf(buffer), if reading => match read {
-                    Ok(read @ 1..) => {
-                        self.shared.metrics.input_bytes.inc_by(read as u64);
-                        connection.host().budget.activity.on_received(read);
+                input = self.input.receive(&mut self.socket, buffer, interest) => match input {
+                    Ok(Received::Bytes { count, earliest }) => {
+                        self.shared.metrics.input_bytes.inc_by(count as u64);
+                        connection.host().budget.activity.on_received(count);
+                        connection.on_arrival(count, earliest);
                         connection.on_read(clock.now());
                     }
+                    Ok(Received::Hangup) => connection.on_hangup(),
                     // Many clients close without ending TLS, also right after a Produce with `acks=0`.
-                    Ok(_) | Err(_) => connection.on_eof(),
+                    Ok(Received::End) | Err(_) => connection.on_eof(),
                 },
-                changed = host.budget.changed(received) => if let Err(SlowSender) = changed {
-                    let bytes = host.budget.finish_frame().amount();
-                    host.budget.user.report_cut(self.client, "slow_sender", bytes);
-                    connection.stop(Reason::Timeout);
+                changed = host.budget.changed(received) => match changed {
+                    Ok(()) => connection.on_delayed(clock.now()),
+                    Err(SlowSender) => {
+                        let bytes = host.budget.finish_frame().amount();
+                        host.budget.user.report_cut(self.client, "slow_sender", bytes);
+                        connection.stop(Reason::Timeout);
+                    }
                 },
                 () = &mut timer, if deadline.is_some() => {}
+            }
+            if !reading {
+                self.connection.host().budget.restart_clock();
             }
         }
     }
@@ -233,6 +253,12 @@ impl Driver<'_> {
     fn prepare_read(&mut self) -> bool {
         let frame = self.connection.partial_frame().filter(|_| self.user.is_some());
         let budget = &mut self.connection.host().budget;
+        if !self.has_small_buffer
+            && budget.quotas.produce_rate().is_some_and(|rate| rate <= LOW_PRODUCE_RATE_MAX)
+        {
+            self.has_small_buffer = true;
+            self.socket.limit_receive_buffer(SMALL_BUFFER_BYTES);
+        }
         if frame.is_some_and(|(received, missing)| !budget.may_receive(received, missing)) {
             return false;
         }

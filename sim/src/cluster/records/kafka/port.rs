@@ -110,8 +110,11 @@ impl World {
         let is_delayed = self.is_unlucky(0.005);
         let delay = if is_delayed { self.pick(&[50_000, 500_000, 5_000_000]) } else { 0 };
         let timeout = if is_delayed { 0 } else { self.pick(&[2_000_000, 6_000_000, TIMEOUT]) };
+        let arrives_at = self.clock(node).plus(Duration::from_micros(delay));
         let socket = self.socket(id);
-        socket.connection.incoming().0.extend_from_slice(&client::request(version, correlation_id, &request));
+        let frame = client::request(version, correlation_id, &request);
+        socket.connection.incoming().0.extend_from_slice(&frame);
+        socket.connection.on_arrival(frame.len(), arrives_at);
         socket.calls.push_back(Call { correlation_id, sent_at, timeout, on_response });
         socket.stalled_until = socket.stalled_until.max(sent_at + delay);
         self.clock.schedule_in(0, SimEvent::KafkaServe(id));
