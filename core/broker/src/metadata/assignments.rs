@@ -20,10 +20,30 @@ pub(crate) fn in_force(meta: &Catalog, range: RangeId) -> Option<&Assignment> {
         .filter(|assignment| placement_rules::segment_rules(meta, range.topic).accepts(&assignment.replicas))
 }
 
-/// The partition's own replication factor, unless a policy overrides it.
+/// The assignment, unless a policy overrides its factor.
+pub(super) fn with_own_factor(meta: &Catalog, range: RangeId) -> Option<&Assignment> {
+    of(meta, range).filter(|_| meta.config(range.topic).replicas.source != Source::Policy)
+}
+
+/// The partition's own replication factor, unless a policy overrides it. See [`Assignment::current_factor`].
 pub(crate) fn factor(meta: &Catalog, range: RangeId) -> Option<usize> {
-    let assignment = of(meta, range)?;
-    (meta.config(range.topic).replicas.source != Source::Policy).then_some(assignment.factor.into())
+    with_own_factor(meta, range).map(|assignment| assignment.current_factor().into())
+}
+
+/// The replication factor that the range has once its reassignment has ended.
+pub(crate) fn target_factor(meta: &Catalog, range: RangeId) -> usize {
+    match with_own_factor(meta, range) {
+        Some(assignment) => assignment.factor.into(),
+        None => meta.config(range.topic).replicas.value,
+    }
+}
+
+/// The replication factor of a new segment that cannot be on the assigned nodes alone.
+pub(crate) fn stand_in_factor(meta: &Catalog, range: RangeId) -> usize {
+    match with_own_factor(meta, range) {
+        Some(assignment) => assignment.stand_in_factor().into(),
+        None => meta.config(range.topic).replicas.value,
+    }
 }
 
 /// Refuses the sets that a topic with `config` could not follow.

@@ -51,7 +51,22 @@ impl Redundancy {
 
 /// The topic's `min.insync.replicas`, capped at the range's factor.
 pub(crate) fn in_sync_min(meta: &Catalog, range: RangeId) -> usize {
-    meta.stored(range.topic).map_or(1, |row| in_sync_min_with(meta, row, Some(range)))
+    meta.stored(range.topic).map_or(1, |row| in_sync_min_with(meta, row, assignments::factor(meta, range)))
+}
+
+/// Like [`in_sync_min`], for new records. Until a reassignment has ended, its lower factor caps the number only in an
+/// active segment that is on the assigned nodes alone.
+pub(crate) fn in_sync_min_of_appends(meta: &Catalog, range: RangeId) -> usize {
+    let Some(row) = meta.stored(range.topic) else { return 1 };
+    let factor = assignments::with_own_factor(meta, range).map(|assignment| {
+        let has_arrived = assignment.reassignment.is_some()
+            && meta
+                .state_for(range.topic)
+                .active_segment(range)
+                .is_some_and(|(_, segment)| assignment.is_met_by(segment));
+        usize::from(if has_arrived { assignment.current_factor() } else { assignment.stand_in_factor() })
+    });
+    in_sync_min_with(meta, row, factor)
 }
 
 /// For the ranges without an assignment.
@@ -59,13 +74,13 @@ pub(crate) fn in_sync_min_of(meta: &Catalog, row: &Topic) -> usize {
     in_sync_min_with(meta, row, None)
 }
 
-fn in_sync_min_with(meta: &Catalog, row: &Topic, range: Option<RangeId>) -> usize {
+fn in_sync_min_with(meta: &Catalog, row: &Topic, assigned_factor: Option<usize>) -> usize {
     let own @ 2.. = meta.config_of(row).in_sync_min else { return 1 };
     // Nobody can write to such a topic, or lower the setting to let a drain finish.
     if row.is_trashed() {
         return 1;
     }
-    if let Some(factor) = range.and_then(|range| assignments::factor(meta, range)) {
+    if let Some(factor) = assigned_factor {
         return factor.min(own as usize).min(meta.cluster().peak_size());
     }
     cap_in_sync_min(meta, own, &meta.config_of(row))

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
+use metadata::vnode::Assignment;
 use placement::rank::{Item, rank, ring_from, round_robin};
 use placement::rules::Rules;
 use types::collections::SharedSort;
@@ -176,10 +177,14 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     // A slow follower is the last choice, but better than a missing one.
     nodes.shared_sort_by_key(|node| ctx.rt.liveness.is_slow(*node));
     nodes.insert(0, local);
+    // A reassignment must not leave records with fewer replicas than before on nodes that nobody has chosen for that.
+    let uses_stand_ins =
+        assignment.is_some_and(|assignment| !starts_with_assigned(&nodes, assignment, factor));
+    let factor = if uses_stand_ins { assignments::stand_in_factor(&ctx.meta, segment.range) } else { factor };
     // A node that failed recently is better than too few replicas.
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
     nodes.extend(fallback_nodes(ctx).into_iter().filter(is_follower).take(missing));
-    let in_sync_min = redundancy::in_sync_min(&ctx.meta, segment.range);
+    let in_sync_min = redundancy::in_sync_min_of_appends(&ctx.meta, segment.range);
     for node in possible_replicas(ctx, &rules) {
         if nodes.len() < in_sync_min && !nodes.contains(&node) {
             nodes.push(node);
@@ -190,6 +195,11 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
         return Some(first.to_vec());
     }
     acceptable_set(&ctx.meta, &rules, &nodes, factor).filter(|_| rules.allows(local))
+}
+
+/// Whether `nodes` begins with `count` of the assigned ones.
+fn starts_with_assigned(nodes: &[NodeId], assignment: &Assignment, count: usize) -> bool {
+    nodes.get(..count).is_some_and(|first| first.iter().all(|node| assignment.replicas.contains(node)))
 }
 
 /// The eligible nodes, in the order in which this primary prefers them for the range.
@@ -247,16 +257,19 @@ pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId
         return can_span_more_zones(ctx, segment, replicas);
     }
     let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
+    let factor = placement_rules::replication_factor(&ctx.meta, segment.range);
     let is_better = |set: Vec<NodeId>| match assignment {
         Some(assignment) => {
             let assigned =
                 |set: &[NodeId]| set.iter().filter(|node| assignment.replicas.contains(node)).count();
-            set.len() >= replicas.len() && assigned(&set) > assigned(replicas)
+            let gains_assigned = set.len() >= replicas.len() && assigned(&set) > assigned(replicas);
+            let drops_surplus = replicas.len() > factor && starts_with_assigned(&set, assignment, factor);
+            gains_assigned || drops_surplus
         }
         None => set.len() == replicas.len() && rules.cost(&set) < rules.cost(replicas),
     };
     !rules.accepts(replicas)
-        || replicas.len() > placement_rules::replication_factor(&ctx.meta, segment.range)
+        || replicas.len() > assignments::stand_in_factor(&ctx.meta, segment.range)
         || choose_replicas(ctx, segment).is_some_and(is_better)
 }
 

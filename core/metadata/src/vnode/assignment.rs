@@ -2,6 +2,9 @@
 //!
 //! An assignment only states a goal. New segments prefer its nodes, and repair moves the sealed ones there.
 //!
+//! A reassignment that lowers the factor has two steps. All segments keep the old factor until the assigned nodes have
+//! every one of them. Only then does the factor fall, and the other nodes give up their replicas.
+//!
 //! Invariants:
 //! - A reassignment ends only while every segment is on exactly the assigned nodes.
 //! - If all partitions are assigned one factor, that is also the topic's own setting.
@@ -34,6 +37,7 @@ pub struct Assignment {
 pub struct Reassignment {
     /// What a cancellation returns to.
     pub original: Vec<NodeId>,
+    /// If this exceeds the assignment's factor, it stays in force until [`Assignment::lower_factor`].
     pub original_factor: u8,
     /// The nodes that the operator has taken out, also from the targets that this one has replaced.
     pub removing: Vec<NodeId>,
@@ -47,10 +51,21 @@ pub struct AssignmentChange {
     pub new: Assignment,
 }
 
+impl Reassignment {
+    /// The factor before the reassignment began, also after [`Assignment::lower_factor`].
+    fn initial_factor(&self) -> u8 {
+        let nodes = self.original.len().min(REPLICAS_MAX) as u8;
+        self.original_factor.max(nodes)
+    }
+}
+
 impl AssignmentChange {
+    /// Whether segments may have to gain or lose replicas.
     #[must_use]
     pub fn changes_replicas(&self) -> bool {
-        self.expected.as_ref().is_none_or(|old| old.replicas != self.new.replicas)
+        self.expected.as_ref().is_none_or(|old| {
+            old.replicas != self.new.replicas || old.current_factor() != self.new.current_factor()
+        })
     }
 }
 
@@ -77,7 +92,9 @@ impl Assignment {
     pub fn reassigned(&self, replicas: Vec<NodeId>, factor: u8) -> Self {
         let removing = self.nodes().filter(|node| !replicas.contains(node)).collect();
         let reassignment = match &self.reassignment {
-            Some(current) => Reassignment { removing, ..current.clone() },
+            Some(current) => {
+                Reassignment { removing, original_factor: current.initial_factor(), ..current.clone() }
+            }
             None => Reassignment { original: self.replicas.clone(), original_factor: self.factor, removing },
         };
         Self { factor, reassignment: Some(reassignment), ..self.with_replicas(replicas) }
@@ -87,7 +104,32 @@ impl Assignment {
     #[must_use]
     pub fn cancelled(&self) -> Option<Self> {
         let current = self.reassignment.as_ref()?;
-        Some(self.reassigned(current.original.clone(), current.original_factor))
+        Some(self.reassigned(current.original.clone(), current.initial_factor()))
+    }
+
+    /// The factor that segments have now. A raised factor acts at once, and a lowered one does not.
+    #[must_use]
+    pub fn current_factor(&self) -> u8 {
+        self.reassignment.as_ref().map_or(self.factor, |moving| moving.original_factor.max(self.factor))
+    }
+
+    /// The factor of a new segment that cannot be on the assigned nodes alone. It falls only when the reassignment ends.
+    #[must_use]
+    pub fn stand_in_factor(&self) -> u8 {
+        self.reassignment.as_ref().map_or(self.factor, |moving| moving.initial_factor().max(self.factor))
+    }
+
+    /// Whether a reassignment to a lower factor is in its first step.
+    #[must_use]
+    pub fn keeps_old_factor(&self) -> bool {
+        self.current_factor() > self.factor
+    }
+
+    /// Begins the second step of a reassignment that [keeps the old factor](Self::keeps_old_factor).
+    pub fn lower_factor(&mut self) {
+        if let Some(moving) = &mut self.reassignment {
+            moving.original_factor = self.factor;
+        }
     }
 
     /// The leader stays if it can. `replicas` must not be empty.
@@ -122,6 +164,12 @@ impl Assignment {
     #[must_use]
     pub fn rank(&self, node: NodeId) -> usize {
         std::iter::once(self.leader).chain(self.nodes()).position(|other| other == node).unwrap_or(usize::MAX)
+    }
+
+    /// Whether the segment is on all assigned nodes and perhaps on others, or has nothing to move.
+    #[must_use]
+    pub fn is_covered_by(&self, segment: &Segment) -> bool {
+        !segment.has_local_records() || self.replicas.iter().all(|node| segment.replicas.contains(node))
     }
 
     /// Whether the segment is on exactly the assigned nodes, or has nothing to move.
@@ -164,13 +212,14 @@ impl Vnode {
     }
 
     /// Whether operators should see a reassignment. One that adds no node, such as a new order or a cancellation,
-    /// shows only while a segment has to move.
+    /// shows only while a segment has to move, or while new segments still use the nodes that it removes.
     #[must_use]
     pub fn is_reassigning(&self, range: RangeId) -> bool {
-        self.assignment(range).is_some_and(|assignment| {
-            assignment.reassignment.is_some()
-                && (assignment.adding().next().is_some() || !self.tables.follows(range, assignment))
-        })
+        let Some(assignment) = self.assignment(range).filter(|found| found.reassignment.is_some()) else {
+            return false;
+        };
+        let uses_old_nodes = assignment.keeps_old_factor() && assignment.removing().next().is_some();
+        uses_old_nodes || assignment.adding().next().is_some() || !self.tables.follows(range, assignment)
     }
 }
 

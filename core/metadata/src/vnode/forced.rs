@@ -32,7 +32,7 @@ pub struct Inventory {
 impl Inventory {
     fn factor_of(&self, tables: &Tables, range: types::RangeId) -> usize {
         if let Some(assignment) = tables.ranges.assignment(range) {
-            return assignment.factor.into();
+            return assignment.current_factor().into();
         }
         let topic = tables.topics.get(range.topic);
         let own = topic.and_then(|topic| topic.settings.number(types::settings::REPLICAS));

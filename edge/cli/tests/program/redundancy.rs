@@ -2,9 +2,13 @@
 
 use kafka::ErrorCode;
 use kafka::batch::{Codec, Record};
+use kafka::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use kafka::messages::create_topics_request::CreatableTopic;
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka::messages::{CreateTopicsRequest, MetadataRequest, ProduceRequest, TopicName};
+use kafka::messages::{
+    AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, MetadataRequest, ProduceRequest,
+    TopicName,
+};
 
 use crate::drill::replicas::{self, Replica};
 use crate::explain::wait_told;
@@ -25,6 +29,16 @@ fn produce(port: u16, name: &'static str, acks: i16) -> i16 {
         TopicProduceData::default().with_name(TopicName(name.into())).with_partition_data(vec![partition]);
     let response = connect(port).call(ProduceRequest::default().with_acks(acks).with_topic_data(vec![topic]));
     response.unwrap().responses[0].partition_responses[0].error_code
+}
+
+/// `None` cancels.
+fn reassign(port: u16, name: &'static str, target: Option<Vec<BrokerId>>) {
+    let partition = ReassignablePartition::default().with_replicas(target);
+    let topic =
+        ReassignableTopic::default().with_name(TopicName(name.into())).with_partitions(vec![partition]);
+    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+    let response = connect(port).call(request).unwrap();
+    assert_eq!(response.responses[0].partitions[0].error_code, 0);
 }
 
 /// In the order of the topics' names.
@@ -58,6 +72,11 @@ fn factor_and_min_insync_replicas_hold_while_a_node_is_down() {
         code == ErrorCode::NotEnoughReplicas.code()
     });
     assert_eq!(factors(port), [1, 2, 3]);
+    // Broker 3 is the node that is down.
+    reassign(port, "t3", Some(vec![BrokerId(3)]));
+    wait_told(fixture, "explain range t3 0", &["reassignment"]);
+    assert_eq!(produce(port, "t3", -1), ErrorCode::NotEnoughReplicas.code());
+    reassign(port, "t3", None);
     crate::backup::refused(
         fixture,
         "cluster drain b --shrink",

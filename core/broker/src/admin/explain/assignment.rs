@@ -1,6 +1,6 @@
 //! Explains a partition's explicit assignment, and what its reassignment waits for.
 
-use metadata::vnode::Assignment;
+use metadata::vnode::{Assignment, Segment};
 use types::{NodeId, RangeId};
 
 use super::cause::{Cause, Facts};
@@ -22,8 +22,17 @@ pub(super) fn explain_assignment(view: &View<'_>, id: RangeId, facts: &mut Facts
     if !state.is_reassigning(id) {
         return None;
     }
-    let unmoved =
-        || state.segments_of(id).map(|(_, segment)| segment).filter(|segment| !assignment.is_met_by(segment));
+    let factor = placement_rules::replication_factor(meta, id);
+    let target_factor = assignments::target_factor(meta, id);
+    if factor > target_factor {
+        let text =
+            format!("stays {factor} until every segment is on {target}, and then falls to {target_factor}");
+        facts.push(("factor", text));
+    }
+    let has_moved = |segment: &Segment| {
+        if factor > target_factor { assignment.is_covered_by(segment) } else { assignment.is_met_by(segment) }
+    };
+    let unmoved = || state.segments_of(id).map(|(_, segment)| segment).filter(|segment| !has_moved(segment));
     let bytes = unmoved().fold(0, |sum: u64, segment| sum.saturating_add(segment.sealed_bytes()));
     let progress = match unmoved().count() {
         0 => "every segment has moved, and its replicas are being checked".to_owned(),
@@ -66,7 +75,7 @@ fn awaited(view: &View<'_>, id: RangeId, assignment: &Assignment) -> Option<Stri
     if assignments::in_force(meta, id).is_none() {
         return Some("nodes that meet the topic's placement rules".to_owned());
     }
-    if assignment.replicas.len() < placement_rules::replication_factor(meta, id) {
+    if assignment.replicas.len() < assignments::target_factor(meta, id) {
         return Some("another node, because its target has fewer than the replication factor".to_owned());
     }
     let mut local =

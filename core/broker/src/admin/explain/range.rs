@@ -86,7 +86,7 @@ fn cause_of_refused_producers(view: &View<'_>, id: RangeId) -> Option<Cause> {
 
 fn cause_of_too_few_replicas(view: &View<'_>, id: RangeId) -> Option<Cause> {
     let meta = &view.ctx.meta;
-    let needed = redundancy::in_sync_min(meta, id);
+    let needed = redundancy::in_sync_min_of_appends(meta, id);
     let possible = possible_replicas(view.ctx, &placement_rules::segment_rules(meta, id.topic));
     if needed == 1 || possible.len() >= needed || !meta.is_range_active(id) {
         return None;

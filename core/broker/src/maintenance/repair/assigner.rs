@@ -2,6 +2,7 @@
 //!
 //! - A node that is draining, removed or excluded by a hard rule gives its place to another.
 //! - A leader that is lost or slow gives way to the next replica. The preferred one returns after a delay.
+//! - A reassignment lowers the factor once the assigned nodes have every segment, and store the new records.
 //! - A reassignment ends once every segment is on the assigned nodes, and repair has confirmed those replicas.
 
 use std::time::Duration;
@@ -82,6 +83,12 @@ impl Assigner {
             new.leader = self.choose_leader(ctx, lost, range, &new);
             if new.reassignment.is_some() {
                 cost += meta.state_for(range.topic).range_totals(range).0;
+            }
+            if new.keeps_old_factor() {
+                if is_copied(ctx, queue, range, &new) {
+                    new.lower_factor();
+                }
+            } else if new.reassignment.is_some() {
                 let age = self.reassigning.note(ctx.rt.now, range, &new.replicas);
                 if age >= REASSIGNING_MIN && has_arrived(ctx, queue, range, &new) {
                     new.reassignment = None;
@@ -136,6 +143,17 @@ pub(crate) fn led_reassignments(ctx: &Context) -> usize {
     led.map(|vnode| ctx.meta.vnode_state(vnode).reassignment_count()).sum()
 }
 
+/// Whether the assigned nodes are healthy, are replicas of the active segment, and have all sealed ones in full.
+fn is_copied(ctx: &Context, queue: &RepairQueue, range: RangeId, assignment: &Assignment) -> bool {
+    let is_on_assigned = |(id, segment): (SegmentId, &Segment)| {
+        let needs_check = segment.has_local_records() && !segment.is_active();
+        assignment.is_covered_by(segment)
+            && (!needs_check || queue.is_complete_on(id, &segment.replicas, &assignment.replicas))
+    };
+    assignment.replicas.iter().all(|node| ctx.rt.liveness.is_usable(*node))
+        && ctx.meta.state_for(range.topic).segments_of(range).rev().all(is_on_assigned)
+}
+
 /// Whether the partition needs no node but the assigned ones.
 fn has_arrived(ctx: &Context, queue: &RepairQueue, range: RangeId, assignment: &Assignment) -> bool {
     let is_in_place = |(id, segment): (SegmentId, &Segment)| {
@@ -149,7 +167,7 @@ fn has_arrived(ctx: &Context, queue: &RepairQueue, range: RangeId, assignment: &
 /// The nodes that the assignment should name. One that is only down stays, however long.
 fn rewrite(meta: &Catalog, view: &NodeView, range: RangeId, assignment: &Assignment) -> Vec<NodeId> {
     let rules = placement_rules::segment_rules(meta, range.topic);
-    let factor = placement_rules::replication_factor(meta, range);
+    let factor = assignments::target_factor(meta, range);
     let is_removed = |node: NodeId| meta.cluster().is_node_removed(node);
     let stays = |node: &NodeId| !is_removed(*node) && !view.draining.contains(node) && rules.allows(*node);
     let old = &assignment.replicas;

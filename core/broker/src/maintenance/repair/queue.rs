@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use metadata::vnode::Assignment;
 use placement::balance::Move;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId};
@@ -10,7 +11,7 @@ use super::rate_limit::RateLimit;
 use super::sealed_segment::{Progress, RepairJob};
 use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX};
 use crate::context::Context;
-use crate::metadata::{Catalog, placement_rules};
+use crate::metadata::{Catalog, assignments, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
 
@@ -30,8 +31,11 @@ pub(super) struct RepairQueue {
     connections: u64,
     /// The number of each peer's latest connection.
     connected_at: SortedMap<NodeId, u64>,
-    /// The running scans of `healthy` and `under_replicated` for obsolete findings.
-    pruning: [Option<Scan<SegmentId>>; 2],
+    /// The complete replicas of unhealthy segments whose factor is about to be lowered. A broken replica on a node that
+    /// the reassignment removes must not hold it up.
+    partly_complete: SortedMap<SegmentId, Vec<NodeId>>,
+    /// The running scans of `healthy`, `under_replicated` and `partly_complete` for obsolete findings.
+    pruning: [Option<Scan<SegmentId>>; 3],
     /// The ring version and locally led vnodes at the last pass. `None` during a ring change.
     led_vnodes: Option<(u64, Vec<VnodeId>)>,
     /// Segments that had too few complete replicas at their last check, and since when.
@@ -65,6 +69,14 @@ impl RepairQueue {
         self.is_healthy(segment, replicas)
             && !self.under_replicated.contains_key(&segment)
             && !self.jobs.contains_key(&segment)
+    }
+
+    /// Whether the last check found complete replicas on `nodes`, which are reachable and among `replicas`.
+    pub(super) fn is_complete_on(&self, segment: SegmentId, replicas: &[NodeId], nodes: &[NodeId]) -> bool {
+        match self.partly_complete.get(&segment) {
+            Some(complete) => nodes.iter().all(|node| complete.contains(node)),
+            None => self.is_healthy(segment, replicas),
+        }
     }
 
     #[cfg(any(test, feature = "test-hooks"))]
@@ -115,6 +127,12 @@ impl RepairQueue {
             self.under_replicated.entry(segment).or_insert(ctx.rt.now);
         } else {
             self.under_replicated.remove(&segment);
+        }
+        let is_lowering = assignments::of(&ctx.meta, segment.range).is_some_and(Assignment::keeps_old_factor);
+        if is_lowering && progress == Progress::Unresolved {
+            self.partly_complete.insert(segment, job.complete_replicas().collect());
+        } else {
+            self.partly_complete.remove(&segment);
         }
         self.jobs.remove(&segment);
         ctx.rt.space.recall.on_repair_ended(segment);
@@ -176,7 +194,8 @@ impl RepairQueue {
         // The set is large, so filter it only when leadership or the ring has changed.
         let ring = meta.cluster().topology().filter(|ring| ring.pending.is_none());
         let led = ring.map(|ring| (ring.version, ctx.raft.led_groups().collect()));
-        self.pruning = [(led.is_none() || led != self.led_vnodes).then(Scan::default), Some(Scan::default())];
+        let of_healthy = (led.is_none() || led != self.led_vnodes).then(Scan::default);
+        self.pruning = [of_healthy, Some(Scan::default()), Some(Scan::default())];
         self.led_vnodes = led;
         self.step_prune(ctx);
     }
@@ -184,6 +203,7 @@ impl RepairQueue {
     pub(super) fn step_prune(&mut self, ctx: &mut Context) {
         prune_next(ctx, &mut self.healthy, &mut self.pruning[0]);
         prune_next(ctx, &mut self.under_replicated, &mut self.pruning[1]);
+        prune_next(ctx, &mut self.partly_complete, &mut self.pruning[2]);
         if self.pruning.iter().any(Option::is_some) {
             ctx.rt.after(STEP_PAUSE, RepairTimer::Prune);
         }

@@ -169,8 +169,12 @@ impl RepairJob {
         self.conditions.values().filter(|condition| **condition == Condition::Complete).count()
     }
 
+    pub(super) fn complete_replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas.iter().copied().filter(|node| self.is(*node, Condition::Complete))
+    }
+
     pub(super) fn complete_in_set(&self) -> usize {
-        self.replicas.iter().filter(|node| self.is(**node, Condition::Complete)).count()
+        self.complete_replicas().count()
     }
 
     /// Queues one in-place rebuild for broken replicas that have no replacement, since a full disk may have

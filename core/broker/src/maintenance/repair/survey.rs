@@ -116,8 +116,8 @@ impl Survey {
                 {
                     let mut missing =
                         assignment.replicas.iter().filter(|node| !set.contains(node)).peekable();
-                    let can_move =
-                        missing.peek().is_none() || missing.any(|node| view.eligible.contains(node));
+                    let can_shrink = missing.peek().is_none() && !assignment.keeps_old_factor();
+                    let can_move = can_shrink || missing.any(|node| view.eligible.contains(node));
                     return can_move && !assignment.is_met_by(entry);
                 }
                 let config = meta.config(topic);

@@ -3,7 +3,7 @@
 use metadata::cluster::Policy;
 use types::settings::{
     FOLLOWER_THROTTLED_RATE, FOLLOWER_THROTTLED_REPLICAS, LEADER_THROTTLED_RATE, LEADER_THROTTLED_REPLICAS,
-    REPLICAS, REQUIRE,
+    MIN_INSYNC_REPLICAS, REPLICAS, REQUIRE,
 };
 use wire::request::{ConfigScope, NodeChange};
 
@@ -259,4 +259,133 @@ fn assignment_regains_its_factor_when_a_removed_node_is_replaced() {
     cluster.advance(TWO_REPAIR_PASSES);
     assert_eq!(described(&mut cluster).all, [1, 0, 3]);
     assert!(cluster.is_fully_replicated(0, "t", 3), "{:?}", cluster.segments(0, "t"));
+}
+
+/// Writes a record through node 0, and returns the nodes that have it once it is acknowledged.
+#[track_caller]
+fn holders_of_next_record(cluster: &mut Cluster) -> Vec<usize> {
+    assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1));
+    let (segment, row) = cluster.segments(0, "t").pop().unwrap();
+    let has_records =
+        |node: &usize| cluster.extent(*node, segment).is_some_and(|extent| extent.end > row.start);
+    (0..cluster.nodes.len()).filter(has_records).collect()
+}
+
+fn sorted_in_sync(cluster: &mut Cluster) -> Vec<usize> {
+    let mut in_sync = described(cluster).in_sync;
+    in_sync.sort_unstable();
+    in_sync
+}
+
+fn narrowest_segment(cluster: &Cluster) -> usize {
+    cluster.segments(0, "t").iter().map(|(_, row)| row.replicas.len()).min().unwrap()
+}
+
+#[test]
+fn factor_stays_while_a_target_is_down_also_if_the_reassignment_is_replaced() {
+    for initial in [&[][..], &[0, 1, 2]] {
+        let mut cluster = assigned(4, initial, 7);
+        assert_eq!(cluster.call(0, alter("t", MIN_INSYNC_REPLICAS, "2")), Reply::DONE);
+        cluster.isolate(3);
+        cluster.advance(Duration::from_secs(3));
+        for target in [&[3][..], &[1, 3], &[3]] {
+            assert_eq!(reassign(&mut cluster, target), None);
+            cluster.advance(TWO_REPAIR_PASSES);
+            for _ in 0..4 {
+                assert_eq!(holders_of_next_record(&mut cluster), [0, 1, 2], "{initial:?} to {target:?}");
+            }
+            assert!(is_listed(&cluster));
+        }
+        cluster.reconnect(3);
+        finish(&mut cluster, &[3]);
+        assert_eq!(holders_of_next_record(&mut cluster), [3]);
+    }
+}
+
+#[test]
+fn min_insync_replicas_stays_until_the_factor_falls() {
+    let mut cluster = assigned(3, &[0, 1, 2], 7);
+    assert_eq!(cluster.call(0, alter("t", MIN_INSYNC_REPLICAS, "3")), Reply::DONE);
+    cluster.isolate(2);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(reassign(&mut cluster, &[0, 2]), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(cluster.call(0, produce("t", &["x"])), failed(Reason::NotEnoughReplicas));
+
+    // A node that is being removed need not return.
+    assert_eq!(reassign(&mut cluster, &[0, 1]), None);
+    cluster.wait_until("the reassignment ends", |cluster| !is_listed(cluster));
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 1]);
+}
+
+#[test]
+fn no_segment_shrinks_before_a_slow_target_has_them_all() {
+    let mut cluster = assigned(4, &[0, 1, 2], 60);
+    throttle(&mut cluster);
+    assert_eq!(reassign(&mut cluster, &[3]), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    for _ in 0..8 {
+        assert_eq!(holders_of_next_record(&mut cluster), [0, 1, 3]);
+    }
+    assert_eq!(sorted_in_sync(&mut cluster), [0, 1, 3]);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(narrowest_segment(&cluster), 3);
+    assert_eq!(place(&mut cluster, Change::Cancel), None);
+    assert_eq!(cluster.call(0, set(ConfigScope::Cluster, FOLLOWER_THROTTLED_RATE, "100000")), Reply::DONE);
+    finish(&mut cluster, &[0, 1, 2]);
+}
+
+#[test]
+fn old_nodes_are_in_sync_only_in_place_of_new_ones_that_store_the_newest_records() {
+    let mut cluster = assigned(5, &[0, 1, 2], 60);
+    throttle(&mut cluster);
+    assert_eq!(reassign(&mut cluster, &[0, 3, 4]), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 3, 4]);
+    assert_eq!(sorted_in_sync(&mut cluster), [0, 1, 2]);
+    cluster.isolate(4);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(sorted_in_sync(&mut cluster), [0, 1]);
+}
+
+/// As `testCancellationWithAddingReplicaInIsr` of Kafka's `ReassignPartitionsCommandTest` expects.
+#[test]
+fn all_old_nodes_stay_in_sync_while_one_of_the_new_ones_catches_up() {
+    let mut cluster = assigned(5, &[0, 1, 2], 7);
+    let broker = cluster.nodes[0].node.ctx.meta.cluster().broker_id(id(4)).unwrap();
+    let list: &'static str = format!("0:{broker}").leak();
+    assert_eq!(cluster.call(0, alter("t", FOLLOWER_THROTTLED_REPLICAS, list)), Reply::DONE);
+    assert_eq!(cluster.call(0, set(ConfigScope::Cluster, FOLLOWER_THROTTLED_RATE, "1")), Reply::DONE);
+    assert_eq!(reassign(&mut cluster, &[0, 3, 4]), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 3, 4]);
+    assert_eq!(sorted_in_sync(&mut cluster), [0, 1, 2, 3]);
+}
+
+#[test]
+fn stand_ins_keep_the_old_factor_if_the_target_fails_in_the_last_step() {
+    let mut cluster = assigned(4, &[0, 1, 2], 0);
+    assert_eq!(reassign(&mut cluster, &[3]), None);
+    let range = cluster.nodes[0].root_range();
+    cluster.wait_until("the factor falls", |cluster| {
+        crate::metadata::placement_rules::replication_factor(&cluster.nodes[0].node.ctx.meta, range) == 1
+    });
+    cluster.isolate(3);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert!(is_listed(&cluster));
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 1, 2]);
+    assert_eq!(place(&mut cluster, Change::Cancel), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    finish(&mut cluster, &[0, 1, 2]);
+}
+
+#[test]
+fn drain_during_a_reassignment_keeps_the_old_factor() {
+    let mut cluster = assigned(5, &[0, 1, 2], 7);
+    cluster.isolate(4);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(reassign(&mut cluster, &[4]), None);
+    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    cluster.wait_until("the segments have moved", |cluster| is_only_on(cluster, &[0, 1, 3]));
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 1, 3]);
 }

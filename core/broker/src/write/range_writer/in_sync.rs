@@ -15,7 +15,7 @@ use crate::payload::Records;
 /// The number of replicas that must store `records`, even if a majority is fewer.
 pub(super) fn replicas_min(meta: &Catalog, range: RangeId, records: &Records) -> usize {
     match records.acks {
-        Acks::All => redundancy::in_sync_min(meta, range),
+        Acks::All => redundancy::in_sync_min_of_appends(meta, range),
         Acks::Majority => 1,
     }
 }

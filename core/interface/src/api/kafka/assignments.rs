@@ -65,17 +65,33 @@ impl Cluster {
         }
         let stored: Vec<i32> = partition.replicas.iter().map(|id| id.cast_signed()).collect();
         let is_up = |id: &i32| self.nodes.values().any(|node| node.id == *id && node.is_up);
-        let (mut in_sync, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_up);
+        let (up, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_up);
         let is_stuck = partition.is_active && !stored.is_empty() && !stored.iter().any(is_up);
         let candidates = [self.broker_ids(&[assigned.leader]), all.clone(), stored.clone()].concat();
         if is_stuck || !candidates.iter().any(is_up) {
             return Some(Replicas { leader: None, all, in_sync: Vec::new(), offline });
         }
         let leader = candidates.into_iter().find(|id| self.brokers.contains_key(id)).unwrap_or(self.local);
-        in_sync.retain(|id| {
-            let is_current = (stored.is_empty() || stored.contains(id)) && !lagging.contains(id);
-            is_current || *id == leader || removing.contains(id)
-        });
+        // A new node that lacks older segments is not in sync. An old node that has them takes its place, although it
+        // gets no new records. So the ISR shrinks when those get fewer replicas.
+        let is_hidden = |id: &&i32| stored.contains(id) && lagging.contains(id) && **id != leader;
+        let mut vacancies = up.iter().filter(is_hidden).count();
+        // While a healthy target only catches up, Kafka's tests expect every old node to stay.
+        let is_target_healthy =
+            self.broker_ids(&assigned.replicas).iter().all(|id| up.contains(id) && stored.contains(id));
+        if vacancies > 0 && is_target_healthy && stored.len() == assigned.replicas.len() {
+            vacancies = removing.len();
+        }
+        let mut in_sync = Vec::new();
+        for id in up {
+            let is_current = (stored.is_empty() || stored.contains(&id)) && !lagging.contains(&id);
+            if is_current || id == leader {
+                in_sync.push(id);
+            } else if vacancies > 0 && removing.contains(&id) {
+                vacancies -= 1;
+                in_sync.push(id);
+            }
+        }
         Some(Replicas { leader: Some(leader), all, in_sync, offline })
     }
 }

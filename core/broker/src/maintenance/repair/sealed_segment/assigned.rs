@@ -1,7 +1,8 @@
 //! Moves a sealed segment to the nodes of its partition's assignment.
 //!
 //! The set first grows, by one node for each job, so that a slow or absent node delays no other. The old replicas
-//! leave together, under the usual rule for removing a replica.
+//! leave together, under the usual rule for removing a replica. They stay while the factor exceeds the number of
+//! assigned nodes, as it does in the first step of a reassignment that lowers it.
 
 use metadata::vnode::Assignment;
 use types::NodeId;

@@ -8,7 +8,7 @@ use kafka::messages::elect_leaders_request::TopicPartitions;
 use kafka::messages::{AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest};
 use metadata::vnode::Assignment;
 use rand::seq::SliceRandom;
-use types::settings::{Defaults, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, REPLICAS, Source};
+use types::settings::{Defaults, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, Source};
 use types::{NodeId, RangeId};
 use wire::request::ConfigScope;
 
@@ -20,8 +20,6 @@ use super::{Checked, SECOND, state};
 use crate::cluster::records::TIMEOUT;
 use crate::cluster::world::World;
 use crate::invariants::ensure;
-
-const FACTORS: [&str; 4] = ["1", "2", "3", "4"];
 
 /// The target may include nodes that are down or draining.
 pub(super) fn reassign(world: &mut World, to: Target) -> Checked {
@@ -74,11 +72,6 @@ impl World {
         let brokers = target.map(|nodes| {
             Vec::from_iter(nodes.iter().map(|node| BrokerId(cluster.broker_id(*node).unwrap_or(-1))))
         });
-        let topic = &mut self.careless().model.topics[to.topic];
-        match target {
-            Some(nodes) => topic.asked.add(&Changes::from([(REPLICAS, Some(FACTORS[nodes.len() - 1]))])),
-            None => topic.may_keep_default = true,
-        }
         let partition = ReassignablePartition::default().with_partition_index(number).with_replicas(brokers);
         let topic =
             ReassignableTopic::default().with_name(name_of(to.topic)).with_partitions(vec![partition]);

@@ -56,8 +56,8 @@ pub(super) struct Topic {
     pub(super) stored: Option<Stored>,
     pub(super) asked: Asked,
     pub(super) may_have_policy: bool,
-    /// A cancelled reassignment makes the cluster's default factor the partition's own.
-    pub(super) may_keep_default: bool,
+    /// The factors that reassignments have put in force. Asking for a lower one excuses no missing copy yet.
+    assigned_factors: SortedSet<u64>,
     pub(super) may_be_deleted: bool,
     pub(super) may_be_purged: bool,
     /// The highest offset up to which each partition's records were to be deleted.
@@ -91,6 +91,19 @@ pub(super) struct Model {
     pub(super) cluster: Asked,
     pub(super) policies: Asked,
     pub(super) has_clock_steps: bool,
+}
+
+/// The factors of a topic's partitions, if any has an assignment. That changes the topic's own setting too.
+fn assigned_factors(vnode: &Vnode, id: TopicId) -> Vec<u64> {
+    if !vnode.has_assignments(id) {
+        return Vec::new();
+    }
+    let own = vnode.stored(id).and_then(|row| row.settings.number(REPLICAS));
+    let factors = vnode.ranges_of(id).filter_map(|(_, range)| match &range.assignment {
+        Some(assignment) => Some(u64::from(assignment.current_factor())),
+        None => own,
+    });
+    factors.collect()
 }
 
 /// Topics and their settings.
@@ -127,6 +140,7 @@ impl Model {
         let topic = &mut self.topics[index];
         topic.stored = Some(Stored { id, group, vnode: Rc::clone(vnode) });
         topic.sizes.observe(vnode, id);
+        topic.assigned_factors.extend(assigned_factors(vnode, id));
         Ok(true)
     }
 
@@ -147,9 +161,8 @@ impl Model {
         let defaults = self.cluster.numbers(REPLICAS).map(|factor| factor as usize);
         let inherited = width.clamp(defaults.fold(DEFAULT_FACTOR, usize::min), DEFAULT_FACTOR);
         let default = self.topics[topic].asked.was_unset(REPLICAS).then_some(inherited);
-        let kept = self.cluster.numbers(REPLICAS).filter(|_| self.topics[topic].may_keep_default);
         self.chosen(topic, REPLICAS)
-            .chain(kept)
+            .chain(self.topics[topic].assigned_factors.iter().copied())
             .map(|factor| factor as usize)
             .chain(default)
             .min()

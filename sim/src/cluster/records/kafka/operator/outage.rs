@@ -99,7 +99,7 @@ impl World {
         let layers = stored.row().layers(cluster, &defaults);
         let assigned = stored.vnode.ranges_of(stored.id).filter_map(|(_, range)| range.assignment.as_ref());
         let factor = assigned
-            .map(|assignment| usize::from(assignment.factor))
+            .map(|assignment| usize::from(assignment.stand_in_factor()))
             .fold(layers.resolve().replicas.value, usize::max);
         let min_insync = layers.get(MIN_INSYNC_REPLICAS).value.parse().unwrap_or(1);
         if survivors.len() < ack_count(factor).max(factor.min(min_insync)) {

@@ -2,7 +2,7 @@
 //! those of its world.
 
 use broker::Reply;
-use types::settings::{RETENTION_BYTES, RETENTION_RANGE_BYTES};
+use types::settings::{MIN_INSYNC_REPLICAS, RETENTION_BYTES, RETENTION_RANGE_BYTES};
 use types::{Offset, RangeId, RangeSeq};
 use wire::Request;
 use wire::request::{ConfigScope, NodeChange};
@@ -32,16 +32,18 @@ pub fn drain_during_outage(seed: u64, options: Options) -> Outcome {
     })
 }
 
-/// One of four nodes is down, and the operator moves replicas to it.
+/// One of four nodes is down, and the operator moves replicas to it. Most seeds also lower the factor.
 pub fn reassign_during_outage(seed: u64, options: Options) -> Outcome {
     run(seed, options, 4, |world| {
-        let topic = world.create_scripted_topic(Some(1), &Changes::new())?;
+        let topic =
+            world.create_scripted_topic(Some(1), &Changes::from([(MIN_INSYNC_REPLICAS, Some("2"))]))?;
         world.run_clients(SECOND)?;
         let mut nodes = world.ids();
         nodes.rotate_left((seed % 4) as usize);
         world.stop_process(nodes[0], false);
         world.run_clients(DETECTION)?;
-        world.reassign_partition(Target { client: AUDITOR, node: nodes[1], topic }, 0, Some(&nodes[..3]))?;
+        let target = &nodes[..=(seed % 3) as usize];
+        world.reassign_partition(Target { client: AUDITOR, node: nodes[1], topic }, 0, Some(target))?;
         world.run_clients(6 * SECOND)?;
         let stored = state(world).model.topics[topic].stored.as_ref();
         let is_listed = stored.is_some_and(|stored| {
