@@ -37,7 +37,7 @@ use crate::runtime::{Completion, InternalEvent, Lifecycle, ReplicaResponse, Runt
 use disk_health::DiskHealth;
 
 pub(crate) use attempts::{Attempts, Verdict};
-pub(crate) use copy_budget::largest_batch_bytes;
+pub(crate) use copy_budget::{SMALL_BATCH_BYTES, Span, largest_batch_bytes, shrink_reservation};
 pub(crate) use replication::source::Source;
 pub(crate) use translate::storage_error;
 pub(crate) use zone_reads::SegmentRead;

@@ -24,17 +24,20 @@ use super::output::Output;
 use super::plan::{self, Backlog};
 use super::work::{Step, Work};
 use crate::api::task;
+use crate::budget::Charge;
 use crate::context::Context;
 use crate::metadata::nodes;
 use crate::payload::has_unknown_outcome;
 use crate::payload::{KeyMap, Rewriter, Rules};
-use crate::replica::{Attempts, Source, Verdict};
+use crate::replica::{Attempts, Source, Verdict, largest_batch_bytes, shrink_reservation};
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 
 /// Limits on the segments of one swap. They bound its Raft entry, and the work that a failure undoes.
 const RUN_SEGMENTS_MAX: usize = 256;
 const RUN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// How often a pass asks again for the memory of a large batch.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a pass has waited for.
 pub(crate) enum Input {
@@ -60,6 +63,8 @@ pub(super) enum Progress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
+    /// Other passes hold the memory that the next read needs.
+    AwaitingMemory,
     Reading,
     Staging,
     /// Creating the replicas, or appending to them.
@@ -90,6 +95,8 @@ pub(super) struct Pass {
     current: RangeId,
     remaining: Vec<RangeId>,
     reading: Option<Reading>,
+    /// Pays for a read until its batches are decoded, and what remains of them is appended.
+    memory: Charge,
     /// `None` while a task has it.
     work: Option<Work>,
     /// Where the current dry run or replacement began.
@@ -166,6 +173,7 @@ impl Pass {
             current: range,
             remaining: Vec::new(),
             reading: None,
+            memory: Charge::default(),
             work: Some(work),
             checkpoint: None,
             output: None,
@@ -204,6 +212,10 @@ impl Pass {
                 Progress::Waiting
             }
             _ if basis(ctx, self.range) != Some(self.basis) => Progress::Interrupted,
+            Input::Timer if self.state == State::AwaitingMemory => {
+                self.state = State::Reading;
+                self.read_on(ctx)
+            }
             Input::Timer => self.after_step(ctx),
             Input::Replica(source, reply) if self.state == State::Reading => self.on_read(ctx, source, reply),
             Input::Replica(Source::Node(node), ReplicaResponse::Unreachable | ReplicaResponse::NoReply)
@@ -334,6 +346,9 @@ impl Pass {
     fn read_on(&mut self, ctx: &mut Context) -> Progress {
         let from = self.work().next;
         let is_buffered = !self.work().input.is_empty();
+        if !is_buffered {
+            self.memory = Charge::default();
+        }
         let Some(reading) = self.reading.as_ref().filter(|it| from < it.end) else {
             return self.on_segment_end(ctx);
         };
@@ -342,9 +357,8 @@ impl Pass {
             return self.compute(ctx, segment);
         }
         // Retention has deleted it.
-        if ctx.meta.segment(segment).is_none() {
-            return self.start_over(ctx);
-        }
+        let Some(row) = ctx.meta.segment(segment) else { return self.start_over(ctx) };
+        let batch_bytes = largest_batch_bytes(&ctx.meta, segment, row);
         let source = match reading.attempts.as_ref().map(|attempts| ctx.verdict(attempts)) {
             None => ctx.first_source(segment, from),
             Some(Verdict::Try(source)) => source,
@@ -352,6 +366,11 @@ impl Pass {
             // A pass changes nothing unless its node still leads the vnode, and so has the current row.
             Some(Verdict::Confirm { until } | Verdict::Lost { until }) => return self.on_lost(ctx, until),
         };
+        let Some(memory) = ctx.replicas.copy_budget.reserve_for_compaction(batch_bytes) else {
+            ctx.rt.after(MEMORY_RETRY_INTERVAL, MaintenanceTimer::CompactionStep(self.number));
+            return self.wait(State::AwaitingMemory);
+        };
+        self.memory = memory;
         let request = Request::Read { segment, from, bytes_max: limits::BACKFILL_READ_BYTES };
         ctx.request_replica(source, MaintenanceIo::Compaction(self.number), request);
         self.wait(State::Reading)
@@ -392,6 +411,8 @@ impl Pass {
         if work.input.is_empty() {
             reading.attempts = Some(attempts);
         }
+        let bytes: u64 = work.input.iter().map(|batch| batch.header.frame_len()).sum();
+        shrink_reservation(&mut self.memory, usize::try_from(bytes).unwrap_or(usize::MAX));
         self.read_on(ctx)
     }
 

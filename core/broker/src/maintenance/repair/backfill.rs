@@ -12,10 +12,10 @@ use types::{Epoch, NodeId, Offset, SegmentId};
 
 use super::failover::replica_status;
 use super::rate_limit::RateLimit;
-use super::read_memory::ReadMemory;
+use super::read_memory::{ReadMemory, largest_sealed_batch};
 use super::throttle::Transfer;
 use crate::context::Context;
-use crate::replica::Source;
+use crate::replica::{SMALL_BATCH_BYTES, Source};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::maintenance::{BackfillStep, FailoverStep, RepairIo, RepairStep};
 
@@ -50,8 +50,10 @@ pub(super) struct Backfill {
     /// Batches that have been read but not sent.
     buffered: VecDeque<Batch>,
     in_flight: usize,
-    /// Pays for a repair's read until its batches are appended.
+    /// Pays for a read until its batches are appended.
     memory: ReadMemory,
+    /// An estimate in bytes. A failover sets it, because the metadata has no size for an active segment.
+    pub(super) largest_batch: Option<usize>,
     /// The first failure. It is reported once the in-flight appends have finished.
     failure: Option<BackfillResult>,
     /// The end reported by the target, from which to resume.
@@ -82,6 +84,7 @@ impl Backfill {
             buffered: VecDeque::new(),
             in_flight: 0,
             memory: ReadMemory::default(),
+            largest_batch: None,
             failure: None,
             resync: None,
             resyncs: 0,
@@ -96,6 +99,19 @@ impl Backfill {
 
     pub(super) fn target(&self) -> NodeId {
         self.to
+    }
+
+    pub(super) fn segment(&self) -> SegmentId {
+        self.segment
+    }
+
+    pub(super) fn is_for_seal_job(&self, number: u64) -> bool {
+        matches!(self.purpose, BackfillPurpose::Seal { job, .. } if job == number)
+    }
+
+    /// Whether a failover's backfill may make others wait for memory.
+    pub(super) fn has_large_batches(&self) -> bool {
+        self.largest_batch > Some(SMALL_BATCH_BYTES)
     }
 
     /// Sends nothing more. The backfill ends with the last reply in flight.
@@ -118,7 +134,8 @@ impl Backfill {
         }
     }
 
-    /// Reads more records, or inspects the target once it has them all. Nothing may be in flight.
+    /// Reads more records, or inspects the target once it has them all. Nothing may be in flight. A copy that writes
+    /// wait for has no `limit`.
     pub(super) fn advance(&mut self, ctx: &mut Context, limit: Option<&RateLimit>) {
         let segment = self.segment;
         // The last read is paid for too, or a small partition would move at once under any throttle.
@@ -134,7 +151,13 @@ impl Backfill {
                 Request::Inspect { segment },
             );
         }
-        self.throttled = limit.is_some_and(|limit| !limit.admits(ctx) || !self.memory.reserve(ctx, segment));
+        self.throttled = match limit {
+            Some(limit) => !limit.admits(ctx) || !self.memory.reserve(ctx, segment),
+            None => {
+                let bytes = self.largest_batch.unwrap_or_else(|| largest_sealed_batch(&ctx.meta, segment));
+                !self.memory.reserve_for_seal(ctx, bytes)
+            }
+        };
         if !self.throttled {
             let request = Request::Read { segment, from: self.next_offset, bytes_max: READ_BYTES };
             ctx.request_replica(self.from, self.tag(BackfillStep::Read), request);
@@ -152,10 +175,10 @@ impl Backfill {
         match (step, reply) {
             (BackfillStep::Read, ReplicaResponse::Store(Reply::Read(batches))) => {
                 self.buffer(batches);
+                let bytes: u64 = self.buffered.iter().map(|batch| batch.header.frame_len()).sum();
+                self.memory.shrink(ctx, usize::try_from(bytes).unwrap_or(usize::MAX));
                 if let Some(limit) = &mut limit {
-                    let bytes = self.buffered.iter().map(|batch| batch.header.frame_len()).sum();
                     limit.charge(ctx, bytes);
-                    self.memory.shrink(ctx, usize::try_from(bytes).unwrap_or(usize::MAX));
                     if let Some(transfer) = self.transfer() {
                         limit.debts.charge(ctx, transfer, bytes);
                     }

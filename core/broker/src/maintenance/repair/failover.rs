@@ -18,7 +18,7 @@ use crate::api::action::{LogEvent, SealCause};
 use crate::api::repair_log::RepairLogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
-use crate::replica::{EPOCH_FIRST, EPOCH_TORN};
+use crate::replica::{EPOCH_FIRST, EPOCH_TORN, Span};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::concurrency::ConcurrencyLimit;
 use crate::runtime::tags::Proposal;
@@ -45,7 +45,8 @@ pub(super) struct Failover {
     queued: SortedMap<SegmentId, SealCause>,
     /// Failed seals, and when to retry them.
     retries: SortedMap<SegmentId, (Instant, Attempt)>,
-    /// A backfill continues after its job has ended, so that the slowest replica is completed too.
+    /// A backfill continues after its job has ended, so that the slowest replica is completed too. One with large
+    /// batches is left to repair instead, because other failovers may need its memory.
     backfills: SortedMap<u64, Backfill>,
     last_number: u64,
     log: LogThrottle,
@@ -61,6 +62,8 @@ struct SealJob {
     committing: Option<SealDecision>,
     /// The latest append time that any replica reported. The seal time is never earlier.
     last_append: WallTime,
+    /// The size in bytes of each replica when it was last fenced.
+    sizes: SortedMap<NodeId, u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -138,7 +141,8 @@ impl Failover {
         self.last_number += 1;
         let number = self.last_number;
         let last_append = WallTime::default();
-        self.jobs.insert(segment, SealJob { number, sealing, attempt, committing: None, last_append });
+        let sizes = SortedMap::new();
+        self.jobs.insert(segment, SealJob { number, sealing, attempt, committing: None, last_append, sizes });
         self.fencing.insert(segment, ctx.rt.now);
         ctx.rt.after(STRAGGLER_TIMEOUT, RepairTimer::Stragglers(segment));
         self.run(ctx, writer, segment, actions);
@@ -162,6 +166,9 @@ impl Failover {
                     self.last_number += 1;
                     let purpose = BackfillPurpose::Seal { job: job.number, round, number: self.last_number };
                     let mut backfill = Backfill::new(segment, purpose, (from.into(), to), (at, end), epoch);
+                    let missing = Span { records: end.since(at), bytes: job.bytes_missing_on(to) };
+                    backfill.largest_batch =
+                        Some(missing.largest_batch_bytes(&ctx.meta, segment.range.topic));
                     backfill.advance(ctx, None);
                     self.backfills.insert(self.last_number, backfill);
                 }
@@ -204,6 +211,9 @@ impl Failover {
             }
             FailoverStep::Backfill(id, step) => {
                 let backfill = self.backfills.get_mut(&id).expect("a backfill outlives its requests");
+                if job.is_none() && backfill.has_large_batches() {
+                    backfill.cancel();
+                }
                 let Some(result) = backfill.on_reply(ctx, None, step, reply) else { return };
                 let target = backfill.target();
                 self.backfills.remove(&id);
@@ -212,6 +222,18 @@ impl Failover {
         };
         if let Some(actions) = actions {
             self.run(ctx, writer, segment, actions);
+        }
+    }
+
+    /// Continues the backfills that wait for memory, and drops those whose job has ended.
+    pub(super) fn resume_backfills(&mut self, ctx: &mut Context) {
+        let jobs = &self.jobs;
+        let has_job = |backfill: &Backfill| {
+            jobs.get(&backfill.segment()).is_some_and(|job| backfill.is_for_seal_job(job.number))
+        };
+        self.backfills.retain(|_, backfill| !backfill.is_throttled() || has_job(backfill));
+        for backfill in self.backfills.values_mut().filter(|backfill| backfill.is_throttled()) {
+            backfill.advance(ctx, None);
         }
     }
 
@@ -290,6 +312,11 @@ impl Failover {
 }
 
 impl SealJob {
+    fn bytes_missing_on(&self, node: NodeId) -> u64 {
+        let longest = self.sizes.values().copied().max().unwrap_or(0);
+        longest - self.sizes.get(&node).copied().unwrap_or(0)
+    }
+
     fn on_fenced(
         &mut self,
         ctx: &mut Context,
@@ -300,6 +327,7 @@ impl SealJob {
     ) -> Vec<SealAction> {
         if let ReplicaResponse::Store(store::Reply::Fenced(extent)) = &reply {
             self.last_append = self.last_append.max(extent.last_append.unwrap_or_default());
+            self.sizes.insert(node, extent.bytes);
             let status = replica_status(extent);
             if status.health == Health::Damaged && !extent.rebuilding {
                 let step = FailoverStep::EndCheck(status);

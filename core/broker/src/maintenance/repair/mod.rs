@@ -186,6 +186,7 @@ impl Repair {
                 self.fail_over_lost_primaries(ctx, writer);
             }
             RepairTimer::Read => {
+                self.failover.resume_backfills(ctx);
                 self.queue.resume_throttled(ctx, &self.limits.reads);
                 self.patches.resume_throttled(ctx, &self.limits.reads);
             }

@@ -18,7 +18,8 @@ impl RateLimit {
     /// Whether a read may start now. If not, sets the timer for when it may.
     pub(super) fn admits(&self, ctx: &mut Context) -> bool {
         if self.next_read > ctx.rt.now {
-            ctx.rt.timers.set(RepairTimer::Read, self.next_read);
+            // A failover that waits for memory shares this timer, and must not be put off.
+            ctx.rt.timers.set_earliest(RepairTimer::Read, self.next_read);
         }
         self.next_read <= ctx.rt.now
     }

@@ -1,4 +1,7 @@
 //! The memory that a backfill, a patch or a gap copy reserves for a batch before it reads one.
+//!
+//! A job returns what it holds before it asks for more, and never waits for another job while it holds some. So a
+//! reservation cannot deadlock.
 
 use std::time::Duration;
 
@@ -6,7 +9,8 @@ use types::SegmentId;
 
 use crate::budget::Charge;
 use crate::context::Context;
-use crate::replica::largest_batch_bytes;
+use crate::metadata::Catalog;
+use crate::replica::{largest_batch_bytes, shrink_reservation};
 use crate::runtime::tags::maintenance::RepairTimer;
 
 /// A job that ends returns its memory without waking the others.
@@ -16,11 +20,23 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct ReadMemory(Charge);
 
 impl ReadMemory {
-    /// Whether the job has memory for a read now. If not, sets the timer for the next try.
+    /// Whether a repair has memory for a read now. If not, sets the timer for the next try.
     pub(super) fn reserve(&mut self, ctx: &mut Context, segment: SegmentId) -> bool {
         self.0 = Charge::default();
-        let bytes = ctx.meta.segment(segment).map_or(0, |row| largest_batch_bytes(&ctx.meta, segment, row));
-        let Some(charge) = ctx.replicas.copy_budget.reserve_for_repair(bytes) else {
+        let bytes = largest_sealed_batch(&ctx.meta, segment);
+        let charge = ctx.replicas.copy_budget.reserve_for_repair(bytes);
+        self.keep(ctx, charge)
+    }
+
+    /// Like [`reserve`](Self::reserve), for a copy that writes wait for.
+    pub(super) fn reserve_for_seal(&mut self, ctx: &mut Context, batch_bytes: usize) -> bool {
+        self.0 = Charge::default();
+        let charge = ctx.replicas.copy_budget.reserve_for_seal(batch_bytes);
+        self.keep(ctx, charge)
+    }
+
+    fn keep(&mut self, ctx: &mut Context, charge: Option<Charge>) -> bool {
+        let Some(charge) = charge else {
             ctx.rt.timers.set_earliest(RepairTimer::Read, ctx.rt.now.plus(RETRY_INTERVAL));
             return false;
         };
@@ -30,9 +46,13 @@ impl ReadMemory {
 
     /// Keeps at most `bytes`, and wakes the jobs that wait for the rest.
     pub(super) fn shrink(&mut self, ctx: &mut Context, bytes: usize) {
-        if bytes < self.0.amount() {
-            self.0.resize(bytes);
+        if shrink_reservation(&mut self.0, bytes) {
             ctx.rt.timers.set_earliest(RepairTimer::Read, ctx.rt.now);
         }
     }
+}
+
+/// An estimate in bytes, which is 0 unless the segment is sealed.
+pub(super) fn largest_sealed_batch(meta: &Catalog, segment: SegmentId) -> usize {
+    meta.segment(segment).map_or(0, |row| largest_batch_bytes(meta, segment, row))
 }

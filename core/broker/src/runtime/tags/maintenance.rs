@@ -51,7 +51,7 @@ pub(crate) enum RepairTimer {
     /// Checks for segments whose primary is disconnected.
     LostPrimaries,
     LostPrimariesStep,
-    /// The repair rate limit allows the next read.
+    /// The repair rate limit allows the next read, or there may be memory for one.
     Read,
     Pass,
     LocalRanges,

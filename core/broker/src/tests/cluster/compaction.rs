@@ -142,6 +142,35 @@ fn passes_run_at_once_unless_they_share_an_ancestor() {
 }
 
 #[test]
+fn passes_over_large_batches_take_turns() {
+    let cluster = &mut new_cluster(InMemory, 1);
+    configure(cluster, |config| {
+        config.compaction.passes_max = 2;
+        config.budget.replica_bytes = 8 << 20;
+    });
+    cluster.restart(0);
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
+    assert!(matches!(cluster.call(0, crate::tests::fixed_writes::grow(2)), Reply::Ok(_)));
+    for key in ["a", "b", "c", "d"] {
+        write(cluster, key.repeat(3 << 20).leak());
+    }
+    write(cluster, "a2 b2 c2 d2");
+    cluster.nodes[0].holds_tasks = true;
+    set(cluster, CLEANUP_POLICY, "compact");
+    cluster.wait_until("two passes run", |cluster| {
+        cluster.nodes[0].node.maintenance.compactor().pass_count() == 2
+    });
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.nodes[0].tasks.len(), 1);
+
+    cluster.nodes[0].holds_tasks = false;
+    settle(cluster);
+    let mut values = cluster.read_all(0, "t");
+    values.sort();
+    assert_eq!(values, ["a2", "b2", "c2", "d2"]);
+}
+
+#[test]
 fn passes_share_one_rate_limit() {
     let [serial, parallel] = [1, 3].map(|passes_max| {
         let cluster = &mut new_cluster(InMemory, 1);

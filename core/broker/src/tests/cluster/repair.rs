@@ -702,3 +702,51 @@ fn new_leader_immediately_seals_segments_of_a_lost_primary() {
         assert!(!segment_meta.is_active(), "after {seconds} s: {sealing:?}");
     }
 }
+
+#[test]
+fn failovers_of_large_batches_take_turns_and_wait_for_no_repair_or_upload() {
+    use peer::message::replica::{ReplicaRequest, Request::Append};
+    const TOPICS: [&str; 3] = ["t", "u", "v"];
+
+    let mut cluster = Cluster::with_nodes(3);
+    for node in 0..3 {
+        cluster.nodes[node].config.segment_bytes = 64 << 20;
+        cluster.nodes[node].config.budget.replica_bytes = 8 << 20;
+        cluster.restart(node);
+    }
+    cluster.wait_until("the nodes are ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    // The leadership first moves to its preferred node.
+    cluster.advance(Duration::from_secs(15));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let primary = (leader + 1) % 3;
+    let lagging = (leader + 2) % 3;
+    cluster.use_topics(&TOPICS);
+    cluster.hold(move |_, to, message| {
+        to == lagging
+            && matches!(message, peer::Message::Replica(ReplicaRequest { request: Append { .. }, .. }))
+    });
+    for topic in TOPICS {
+        let create = wire::Request::CreateFixedTopic {
+            topic: name(topic),
+            partitions: 1,
+            settings: Default::default(),
+            dry_run: false,
+            assignments: vec![vec![id(primary), id(leader), id(lagging)]],
+        };
+        assert_eq!(cluster.call(primary, create), Reply::DONE);
+        assert_eq!(cluster.call(primary, produce(topic, &[&"x".repeat(3 << 20)])), produced(1));
+    }
+    let budget = &mut cluster.nodes[leader].node.ctx.replicas.copy_budget;
+    let _repair = budget.reserve_for_repair(usize::MAX).unwrap();
+    let _upload = budget.reserve_for_upload(usize::MAX).unwrap();
+
+    cluster.isolate(primary);
+    cluster.held.clear();
+    cluster.wait_until("a batch is in flight", |cluster| !cluster.held.is_empty());
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.held.len(), 1);
+    cluster.release();
+    cluster.wait_until("all segments are sealed", |cluster| {
+        TOPICS.into_iter().all(|topic| !cluster.segments(leader, topic)[0].1.is_active())
+    });
+}
