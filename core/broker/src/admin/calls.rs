@@ -7,6 +7,7 @@ use peer::Message;
 use types::NodeId;
 
 use super::Admin;
+use super::awaited_seals::CompleteSeal;
 use super::capacity::TurnRequest;
 use super::explain::calls::{Explain, ExplainGroup};
 use super::growth::LearnGrowth;
@@ -38,6 +39,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         super::overview::AskNode::KIND => serve::<super::overview::AskNode>(job, body).await,
+        CompleteSeal::KIND => serve::<CompleteSeal>(job, body).await,
         AtRow::KIND => serve::<AtRow>(job, body).await,
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
         TurnRequest::KIND => serve::<TurnRequest>(job, body).await,

@@ -6,6 +6,7 @@
 
 mod accept_loss;
 mod acls;
+mod awaited_seals;
 mod backup;
 mod calls;
 mod capacity;
@@ -550,6 +551,9 @@ impl Admin {
                 deps.ctx.emit(InternalEvent::SummariesWanted);
             }
             InternalEvent::GroupTopicsWanted(group, user) => self.find_group_topics(deps, group, user),
+            InternalEvent::RetriesRefused(segment) => {
+                self.jobs.spawn(|job| awaited_seals::report(job, *segment))
+            }
             InternalEvent::TurnWanted => self.jobs.spawn(capacity::take_turns),
             InternalEvent::SummariesWanted => self.refresh_summaries(deps.ctx, |_| true),
             InternalEvent::ClusterChanged => {

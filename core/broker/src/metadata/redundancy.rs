@@ -7,7 +7,7 @@
 use metadata::cluster::NodeState;
 use metadata::vnode::Topic;
 use types::settings::{Source, TopicConfig};
-use types::{NodeId, RangeId};
+use types::{NodeId, RangeId, quorum};
 use wire::Reason;
 
 use super::{Catalog, assignments};
@@ -67,6 +67,11 @@ pub(crate) fn in_sync_min_of_appends(meta: &Catalog, range: RangeId) -> usize {
         usize::from(if has_arrived { assignment.current_factor() } else { assignment.stand_in_factor() })
     });
     in_sync_min_with(meta, row, factor)
+}
+
+/// How many of a sealed segment's `total` replicas must be complete before a retry of its records is acknowledged.
+pub(crate) fn complete_min(meta: &Catalog, range: RangeId, total: usize) -> usize {
+    quorum::ack_count(total.max(1)).max(in_sync_min(meta, range))
 }
 
 /// For the ranges without an assignment.

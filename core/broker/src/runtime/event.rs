@@ -120,6 +120,8 @@ pub(crate) enum InternalEvent {
     RangeAdvanced(RangeId),
     /// This primary cannot seal its segment cleanly. The result appears in the metadata.
     FailoverNeeded(SegmentId, SealCause),
+    /// This primary refuses retries until the sealed segment has more complete replicas. Repeated while it does.
+    RetriesRefused(SegmentId),
     /// A read of the local replica failed.
     ReadFailed(SegmentId),
     /// Verifying the local replica found corruption.
@@ -149,6 +151,8 @@ pub(crate) enum InternalEvent {
     GroupTopicsFound(GroupName, Arc<str>, Arc<tags::kafka_groups::GroupTopics>),
     /// A request has closed the topic in the metadata. Its reply must wait until no primary can write to it.
     TopicClosed(RequestId, TopicId, tags::admin::Closure),
+    /// A primary has told this vnode leader of a `RetriesRefused`.
+    SealAwaited(SegmentId),
     /// A request that adds topics or ranges waits for this node's turn.
     TurnWanted,
     /// The connection's user changed their own password, and keeps this session.

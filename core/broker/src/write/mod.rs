@@ -219,6 +219,11 @@ impl Writer {
         self.ranges.next_ids(ctx, scan)
     }
 
+    /// A sealed segment for whose replicas this node has refused a retry in the last few seconds.
+    pub(crate) fn awaited_seal(&self, ctx: &Context, id: RangeId) -> Option<range_writer::AwaitedSeal> {
+        self.ranges.awaited_seal(ctx.rt.now, id)
+    }
+
     pub(crate) fn primary_of(&self, ctx: &Context, id: RangeId) -> PrimaryLocation {
         self.ranges.primary_of(ctx, id)
     }

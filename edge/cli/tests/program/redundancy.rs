@@ -1,13 +1,13 @@
 //! The replication factor, `min.insync.replicas`, drains and late replicas, as Kafka's clients and an operator see them.
 
 use kafka::ErrorCode;
-use kafka::batch::{Codec, Record};
+use kafka::batch::{Codec, Producer, Record};
 use kafka::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
-use kafka::messages::create_topics_request::CreatableTopic;
+use kafka::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::{
-    AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, MetadataRequest, ProduceRequest,
-    TopicName,
+    AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, InitProducerIdRequest,
+    MetadataRequest, ProduceRequest, TopicName,
 };
 
 use crate::drill::replicas::{self, Replica};
@@ -23,7 +23,11 @@ fn create(port: u16, name: &'static str, factor: i16) -> i16 {
 }
 
 fn produce(port: u16, name: &'static str, acks: i16) -> i16 {
-    let batch = kafka::client::batch(&[Record::new(1, None, None)], Codec::None, None);
+    produce_as(None, port, name, acks)
+}
+
+fn produce_as(producer: Option<Producer>, port: u16, name: &'static str, acks: i16) -> i16 {
+    let batch = kafka::client::batch(&[Record::new(1, None, None)], Codec::None, producer);
     let partition = PartitionProduceData::default().with_records(Some(batch));
     let topic =
         TopicProduceData::default().with_name(TopicName(name.into())).with_partition_data(vec![partition]);
@@ -85,6 +89,32 @@ fn factor_and_min_insync_replicas_hold_while_a_node_is_down() {
     crate::backup::ok(fixture, "config set --topic t3 min.insync.replicas=2");
     wait_told(fixture, "cluster drain b --json", &["the drain waits for c"]);
     wait_told(fixture, "explain node b", &["the drain waits for c"]);
+}
+
+#[test]
+fn retry_succeeds_soon_after_one_of_two_replicas_is_killed() {
+    let [a, b, c] = three_nodes();
+    let (fixture, port) = with_kafka(a.fixture);
+    let nodes = [Node { fixture, ..a }, b, c];
+    let mut brokers = start_cluster(&nodes);
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
+    let on_a_and_c = CreatableReplicaAssignment::default().with_broker_ids(vec![BrokerId(1), BrokerId(3)]);
+    let topic = CreatableTopic::default()
+        .with_name(TopicName("t".into()))
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_assignments(vec![on_a_and_c]);
+    let create = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
+    assert_eq!(connect(port).call(create).unwrap().topics[0].error_code, 0);
+    let issued = connect(port).call(InitProducerIdRequest::default().with_transactional_id(None)).unwrap();
+    let producer = Producer { id: issued.producer_id.0, epoch: issued.producer_epoch, base_sequence: 0 };
+    wait_for("the first attempt", || produce_as(Some(producer), port, "t", -1) == 0);
+
+    brokers[2].take().unwrap().kill();
+    wait_for("a write to the next segment", || produce(port, "t", -1) == 0);
+    wait_for("the retry", || produce_as(Some(producer), port, "t", -1) == 0);
 }
 
 /// Idles for the minute that a failover waits for the late node.

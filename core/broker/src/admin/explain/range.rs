@@ -54,6 +54,8 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let cause = cause.outranked_by(cause_of_refused_transactions(view, id), &mut facts);
     let in_sync = cause_of_too_few_replicas(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(in_sync, &mut facts);
+    let retries = cause_of_refused_retries(view, id).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(retries, &mut facts);
     let producers = cause_of_refused_producers(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(producers, &mut facts);
     // A problem with writes is the more urgent one.
@@ -70,6 +72,36 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let import = explain_mirror(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(import, &mut facts);
     view.conclude(cause, facts)
+}
+
+fn cause_of_refused_retries(view: &View<'_>, id: RangeId) -> Option<Cause> {
+    let meta = &view.ctx.meta;
+    let awaited = view.writer.awaited_seal(view.ctx, id)?;
+    let segment = awaited.segment;
+    let replicas = &meta.segment(segment)?.replicas;
+    let needed = redundancy::complete_min(meta, segment.range, replicas.len());
+    let (reachable, unreachable): (Vec<NodeId>, Vec<NodeId>) =
+        replicas.iter().copied().partition(|node| view.is_up(*node));
+    let mut text = format!(
+        "producers' retries are refused until {needed} replicas have all of sealed segment {} of range {}",
+        segment.seq.0, segment.range.seq.0
+    );
+    if !unreachable.is_empty() {
+        text = format!("{text}; unreachable: {}", view.node_names(unreachable));
+    }
+    let mut spare = possible_replicas(view.ctx, &placement_rules::segment_rules(meta, id.topic));
+    spare.retain(|node| !replicas.contains(node));
+    let cause = if reachable.is_empty() || reachable.len() + spare.len() < needed {
+        Cause::stalled(
+            "completing_seal",
+            text,
+            "bring back a replica that `malachi segment ls` names, or add a node",
+        )
+    } else {
+        let next = "the vnode leader copies the segment at full speed; if this persists, see its log";
+        Cause::waiting("completing_seal", text, next)
+    };
+    Some(cause.since(Some(view.ctx.rt.now.since(awaited.since))))
 }
 
 fn cause_of_refused_producers(view: &View<'_>, id: RangeId) -> Option<Cause> {

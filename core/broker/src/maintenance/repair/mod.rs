@@ -44,7 +44,7 @@ use crate::metadata::{forced, nodes, placement_rules};
 use crate::replica::Source;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
-use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairTimer};
+use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairStep, RepairTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::Writer;
 use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_over};
@@ -52,7 +52,7 @@ use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_o
 pub(crate) use assigner::led_reassignments;
 pub(crate) use failover::SealProgress;
 
-/// Maximum number of segments being checked or repaired at once.
+/// Maximum number of segments being checked or repaired at once. As many again may be ones that producers wait for.
 pub(crate) const REPAIRS_MAX: usize = 16;
 /// Maximum number of queued segments. The next pass finds the rest.
 const REPAIR_QUEUE_MAX: usize = 8_192;
@@ -158,6 +158,7 @@ impl Repair {
             }
             InternalEvent::FailoverNeeded(segment, cause) => self.failover.start(ctx, writer, segment, cause),
             InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, writer, segment),
+            InternalEvent::SealAwaited(segment) => self.queue.expedite(ctx, &mut self.limits, segment),
             InternalEvent::VerificationFailed(segment) => self.patches.start(ctx, segment),
             _ => {}
         }
@@ -188,6 +189,7 @@ impl Repair {
             RepairTimer::Read => {
                 self.failover.resume_backfills(ctx);
                 self.queue.resume_throttled(ctx, &self.limits.reads);
+                self.queue.start_awaited_jobs(ctx, &mut self.limits);
                 self.patches.resume_throttled(ctx, &self.limits.reads);
             }
             RepairTimer::Pass => self.run_pass(ctx, writer, scrubber),
@@ -212,9 +214,12 @@ impl Repair {
             RepairIo::Failover { segment, job, round, step } => {
                 self.failover.on_reply(ctx, writer, source.expect_node(), (segment, job, round), step, reply)
             }
+            RepairIo::Job(segment, RepairStep::Probe)
+                if self.queue.take_abandoned_probe(segment, source.expect_node()) => {}
             RepairIo::Job(segment, step) => {
                 limits.is_throttle_full = self.queue.is_throttle_full(&ctx.meta, segment);
-                self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, source, step, reply))
+                self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, source, step, reply));
+                self.queue.start_awaited_jobs(ctx, limits);
             }
             RepairIo::Witness(segment) => witness::on_reply(ctx, segment, source.expect_node(), reply),
             RepairIo::Patch(segment) => self.patches.on_reply(ctx, reader, &mut limits.reads, segment, reply),
@@ -237,6 +242,7 @@ impl Repair {
         self.queue.advance(ctx, segment, |job, ctx| {
             if is_committed { job.on_committed(ctx) } else { Progress::Unresolved }
         });
+        self.queue.start_awaited_jobs(ctx, &mut self.limits);
     }
 
     /// Only the metadata decides, because another node may have sealed the segment first.

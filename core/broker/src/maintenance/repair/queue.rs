@@ -8,7 +8,7 @@ use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId};
 
 use super::rate_limit::RateLimit;
-use super::sealed_segment::{Progress, RepairJob};
+use super::sealed_segment::{Limits, Progress, RepairJob};
 use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX};
 use crate::context::Context;
 use crate::metadata::{Catalog, assignments, placement_rules};
@@ -22,6 +22,10 @@ const THROTTLED_MAX: usize = REPAIRS_MAX / 2;
 pub(super) struct RepairQueue {
     jobs: SortedMap<SegmentId, RepairJob>,
     waiting: VecDeque<SegmentId>,
+    /// Segments that producers wait for. They have slots of their own, because the others can be taken for hours.
+    awaited: SortedSet<SegmentId>,
+    /// The probes in flight that no job waits for any more.
+    abandoned_probes: Vec<(SegmentId, NodeId)>,
     /// Segments whose throttled copy found no slot.
     deferred: SortedSet<SegmentId>,
     /// Segments of locally led vnodes whose reachable replicas were all found complete, with the value of
@@ -52,7 +56,7 @@ impl RepairQueue {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.jobs.len() + self.waiting.len()
+        self.jobs.len() + self.waiting.len() + self.awaited.len()
     }
 
     pub(super) fn has_waiting(&self) -> bool {
@@ -101,12 +105,54 @@ impl RepairQueue {
         while self.jobs.len() < REPAIRS_MAX
             && let Some(segment) = self.waiting.pop_front()
         {
-            if !self.jobs.contains_key(&segment) {
-                let since = self.under_replicated.get(&segment).copied();
-                let job = RepairJob::start(ctx, segment, self.moves.remove(&segment), since);
-                self.jobs.extend(job.map(|job| (segment, job)));
-            }
+            self.start_job(ctx, segment);
         }
+    }
+
+    /// Does nothing if the segment has a job.
+    fn start_job(&mut self, ctx: &mut Context, segment: SegmentId) {
+        if !self.jobs.contains_key(&segment) {
+            let since = self.under_replicated.get(&segment).copied();
+            let job = RepairJob::start(ctx, segment, self.moves.remove(&segment), since);
+            self.jobs.extend(job.map(|job| (segment, job)));
+        }
+    }
+
+    /// Repairs a segment that producers wait for, ahead of all others.
+    pub(super) fn expedite(&mut self, ctx: &mut Context, limits: &mut Limits, segment: SegmentId) {
+        if self.jobs.contains_key(&segment) {
+            self.expedite_job(ctx, limits, segment);
+        } else if is_led(ctx, segment) && self.awaited.len() < REPAIR_QUEUE_MAX {
+            self.awaited.insert(segment);
+        }
+        self.start_awaited_jobs(ctx, limits);
+    }
+
+    /// Call this whenever a job may have ended.
+    pub(super) fn start_awaited_jobs(&mut self, ctx: &mut Context, limits: &mut Limits) {
+        while self.jobs.len() < 2 * REPAIRS_MAX
+            && let Some(segment) = self.awaited.pop_first()
+        {
+            self.healthy.remove(&segment);
+            self.start_job(ctx, segment);
+            self.expedite_job(ctx, limits, segment);
+        }
+    }
+
+    fn expedite_job(&mut self, ctx: &mut Context, limits: &mut Limits, segment: SegmentId) {
+        let Some(job) = self.jobs.get(&segment) else { return };
+        let silent = job.silent_nodes(ctx);
+        self.abandoned_probes.extend(silent.iter().map(|node| (segment, *node)));
+        self.advance(ctx, segment, |job, ctx| job.expedite(ctx, limits, &silent));
+    }
+
+    /// Whether a reply to a probe must be dropped. If a later job has probed that node too, it takes the other reply.
+    pub(super) fn take_abandoned_probe(&mut self, segment: SegmentId, node: NodeId) -> bool {
+        let Some(index) = self.abandoned_probes.iter().position(|probe| *probe == (segment, node)) else {
+            return false;
+        };
+        self.abandoned_probes.swap_remove(index);
+        true
     }
 
     /// Passes a result to the segment's job, and records its findings if that ends it.

@@ -14,6 +14,7 @@
 //! If a batch is intact nowhere, `with_gaps` counts a replica that has all the others as complete.
 
 mod assigned;
+mod awaited;
 mod claims;
 mod sources;
 mod throttled;
@@ -99,6 +100,12 @@ pub(super) struct RepairJob {
     assigned: Option<Vec<NodeId>>,
     /// Nodes that have not yet replied.
     awaiting: SortedSet<NodeId>,
+    /// Whether the replies that are awaited are those to the first probes.
+    is_probing: bool,
+    /// A primary has refused a retry of the segment's records.
+    is_awaited: bool,
+    /// That was for lack of complete replicas. See [`awaited`].
+    completes_seal: bool,
     conditions: SortedMap<NodeId, Condition>,
     /// Nodes outside the set that have a replica, because it was moved while they were down or was never
     /// added.
@@ -214,6 +221,9 @@ impl RepairJob {
             awaiting: replicas.iter().copied().chain(others).collect(),
             replicas,
             assigned: assignments::of(&ctx.meta, segment.range).map(|assignment| assignment.replicas.clone()),
+            is_probing: true,
+            is_awaited: false,
+            completes_seal: false,
             conditions: SortedMap::new(),
             strays: SortedSet::new(),
             claims: SortedMap::new(),
@@ -278,7 +288,8 @@ impl RepairJob {
                 if has_term_ended {
                     backfill.cancel();
                 }
-                match backfill.on_reply(ctx, Some(&mut limits.reads), step, reply) {
+                let limit = (!self.completes_seal).then_some(&mut limits.reads);
+                match backfill.on_reply(ctx, limit, step, reply) {
                     None => return Progress::Waiting,
                     Some(BackfillResult::Complete(status)) => RepairReply::Status(status),
                     Some(BackfillResult::SourceFailed) => RepairReply::SourceFailed,
@@ -305,7 +316,7 @@ impl RepairJob {
             copy.resume(ctx, limit);
         }
         if let Some(backfill) = self.backfill.as_mut().filter(|backfill| backfill.is_throttled()) {
-            backfill.advance(ctx, Some(limit));
+            backfill.advance(ctx, (!self.completes_seal).then_some(limit));
         }
     }
 
@@ -333,6 +344,7 @@ impl RepairJob {
             ReplicaResponse::Unreachable | ReplicaResponse::NoReply => Condition::Unreachable,
         };
         self.awaiting.remove(&node);
+        self.is_probing = !self.awaiting.is_empty();
         if condition != Condition::Unreachable && ask_if_witness(ctx, self.segment, node) {
             self.awaits_witness = true;
         }
@@ -353,6 +365,11 @@ impl RepairJob {
     /// Repairs the next target, or chooses the new replica set if none is left.
     fn repair_next_replica(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         if self.is_superseded(ctx) {
+            return Progress::Unresolved;
+        }
+        self.update_urgency(ctx);
+        // The next pass does the rest, so that no slow copy takes a slot that producers may need.
+        if self.is_awaited && !self.completes_seal {
             return Progress::Unresolved;
         }
         let Some(target) = self.targets.pop_front() else { return self.choose_replica_set(ctx, limits) };
@@ -403,7 +420,8 @@ impl RepairJob {
                 let mut backfill =
                     Backfill::new(segment, BackfillPurpose::Repair, (from, to), (at, end), epoch);
                 backfill.obeys_throttles = self.obeys_throttles();
-                self.backfill.insert(backfill).advance(ctx, Some(&limits.reads));
+                let limit = (!self.completes_seal).then_some(&limits.reads);
+                self.backfill.insert(backfill).advance(ctx, limit);
                 return Progress::Waiting;
             }
             RepairAction::Complete => return self.on_repaired(ctx, limits, None),
@@ -493,12 +511,16 @@ impl RepairJob {
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         let segment = self.segment;
-        let view = nodes::node_view(&ctx.rt, &ctx.meta);
+        let mut view = nodes::node_view(&ctx.rt, &ctx.meta);
+        for node in self.given_up_replicas() {
+            view.lost.insert(node);
+            view.eligible.remove(&node);
+        }
         let rf = self.redundancy(&ctx.meta).wanted;
         let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
         // Only the topic or its policy lowers the factor of existing segments. A default may be a mistake.
         let may_shrink = ctx.meta.config(segment.range.topic).replicas.is_chosen();
-        let replace_failing = self.is_overdue(ctx.rt.now);
+        let replace_failing = self.completes_seal || self.is_overdue(ctx.rt.now);
         let is_broken = |node: &NodeId| {
             self.is(*node, Condition::Broken)
                 || (replace_failing && self.is(*node, Condition::Failed) && self.replicas.contains(node))
@@ -581,7 +603,8 @@ impl RepairJob {
             return self.repair_next_replica(ctx, limits);
         }
         let new_count = set.iter().filter(|node| !self.replicas.contains(node)).count();
-        let is_short = self.complete_in_set() < 2 || self.replicas.len() + new_count <= rf;
+        let is_short =
+            self.completes_seal || self.complete_in_set() < 2 || self.replicas.len() + new_count <= rf;
         if !enough && new_count > 0 && is_short {
             // No replica may leave yet, but the set needs the new ones now.
             set.retain(|node| self.is(*node, Condition::Complete));

@@ -48,6 +48,7 @@ use crate::runtime::{InternalEvent, ReplicaResponse};
 
 pub(crate) use append_times::ended_before;
 pub(crate) use data_loss::{Gaps, log_data_loss, replica_records_max};
+pub(crate) use idempotence::AwaitedSeal;
 pub(super) use idempotence::ChunkEvent;
 pub(crate) use meter::{Meter, Rate};
 pub(crate) use range::{InFlightAppend, OpenSegment, PendingAppend, RangeWriter, WriterState};

@@ -9,9 +9,10 @@ use crate::maintenance::repair::throttle::Transfer;
 use crate::metadata::{Catalog, assignments};
 
 impl RepairJob {
-    /// A segment that failures have left with one complete replica is repaired at full speed.
+    /// A segment that failures have left with one complete replica is repaired at full speed. So is one that
+    /// producers wait for.
     pub(super) fn obeys_throttles(&self) -> bool {
-        self.complete_in_set() >= self.replicas.len().min(2)
+        !self.completes_seal && self.complete_in_set() >= self.replicas.len().min(2)
     }
 
     pub(super) fn would_be_throttled(&self, meta: &Catalog, to: NodeId) -> bool {

@@ -40,6 +40,7 @@ pub(super) use self::kafka_limit::KafkaLimit;
 use self::kafka_recovery::KafkaProducers;
 use self::kafka_table::{SentBatch, Status};
 pub(super) use self::newcomers::Newcomers;
+pub(crate) use self::quorum::AwaitedSeal;
 pub(super) use self::quorum::QuorumChecks;
 pub(super) use self::snapshots::SnapshotScans;
 use self::state_recovery::StateRecovery;
@@ -208,7 +209,7 @@ impl RangeWriter {
         }
         let mut replicated = Ok(());
         for segment in segments_with_original(&env.ctx.meta, self.id, &sequence, &status) {
-            replicated = replicated.and(env.shared.quorum_checks.check(env.ctx, segment));
+            replicated = replicated.and(env.shared.quorum_checks.check(env.ctx, self.id, segment));
         }
         probe!("write: a duplicate's original is not known to be on a quorum", replicated.is_err());
         if let Err(error) = replicated {
@@ -320,7 +321,7 @@ impl RangeWriter {
                     .map(|(segment, _)| segment);
                 probe!("kafka: a duplicate's original is in a sealed segment", sealed.is_some());
                 if let Some(segment) = sealed
-                    && let Err(error) = env.shared.quorum_checks.check(env.ctx, segment)
+                    && let Err(error) = env.shared.quorum_checks.check(env.ctx, self.id, segment)
                 {
                     env.complete(&request, Err(error));
                 } else {
