@@ -177,8 +177,11 @@ pub async fn append(writer: &mut Writer<'_, impl Store>, topics: Vec<Topic>) -> 
     let store = writer.store;
     let upload = writer.name;
     let sizes = writer.sizes;
-    let has_share_groups = topics.iter().any(|topic| topic.export.version() >= Version::SHARE_GROUPS);
-    let version = if has_share_groups { object::SHARE_GROUPS_VERSION } else { object::VERSION };
+    let version = match topics.iter().map(|topic| topic.export.version()).max() {
+        Some(needed) if needed >= Version::RELEASE_0_6 => object::RELEASE_0_6_VERSION,
+        Some(needed) if needed >= Version::SHARE_GROUPS => object::SHARE_GROUPS_VERSION,
+        _ => object::VERSION,
+    };
     let encode =
         move || (topics.to_bytes(), topics.iter().map(Topic::totals).fold(Totals::default(), Totals::plus));
     let (bytes, totals) = store.compute(encode).await;

@@ -1,6 +1,7 @@
 //! Reads a Kafka group's offsets, which are spread over the vnodes of its topics. A census asks each of them
 //! once, so no topic is loaded. For selected partitions it also reads the group's stored row, which tells whether
 //! a split has interrupted the group. If that may depend on another topic, a second census includes it.
+//! A selected partition that was added while the group had offsets gets its first retained offset too.
 //!
 //! While a topic migrates, neither vnode accepts commits for it, so whichever has it can answer.
 
@@ -83,7 +84,8 @@ struct Row {
     committed: Offsets,
     leader_epoch: u32,
     id: Option<TopicId>,
-    /// The first retained offsets of the other partitions.
+    /// The first retained offsets of the other partitions. A marked partition is in both tables, which keeps the
+    /// encoding that release 0.5 reads.
     starts: SortedMap<u32, u64>,
     /// 0 for a fixed topic.
     partition_count: u32,
@@ -91,6 +93,19 @@ struct Row {
     unstable: SortedSet<u32>,
     /// From [`Vnode::offsets_to_hide`].
     trashed: SortedMap<TopicId, u64>,
+}
+
+impl Row {
+    /// Takes the marked partitions out of both tables, and returns their first retained offsets.
+    fn take_marked(&mut self) -> SortedMap<u32, u64> {
+        let mut marked = SortedMap::new();
+        for (partition, start) in std::mem::take(&mut self.starts) {
+            let table =
+                if self.committed.remove(&partition).is_some() { &mut marked } else { &mut self.starts };
+            table.insert(partition, start);
+        }
+        marked
+    }
 }
 
 #[derive(Debug, Default)]
@@ -238,11 +253,16 @@ impl Admin {
                 so_far.hidden.insert(name);
                 continue;
             }
+            let mut starts = row.take_marked();
             if selected.is_some() && !row.starts.is_empty() && replays(&name, &row) {
                 self.log_replay(ctx, &group, &name, row.partition_count);
-                let starts = row.starts.iter().map(|(at, it)| (*at, CommittedOffset::new(it.cast_signed())));
-                row.committed.extend(starts);
-                so_far.replays.insert(name.clone(), row.starts);
+                starts.extend(std::mem::take(&mut row.starts));
+            }
+            if selected.is_some() && !starts.is_empty() {
+                for (partition, start) in &starts {
+                    row.committed.insert(*partition, CommittedOffset::new(start.cast_signed()));
+                }
+                so_far.replays.insert(name.clone(), starts);
             }
             if !row.unstable.is_empty() {
                 so_far.unstable.insert(name.clone(), row.unstable);
@@ -440,6 +460,9 @@ fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterat
             && let Some(chain) = live.chain(partition)
         {
             row.starts.insert(partition, start_of(live, chain));
+            if state.is_marked(topic, group, partition) {
+                row.committed.insert(partition, CommittedOffset::none());
+            }
         }
     }
     row

@@ -1,5 +1,6 @@
 //! Creates, pins, seals and deletes topics, and adds, splits and merges their ranges.
 
+use metadata::machine::Version;
 use metadata::vnode::{
     Attribution, Command, CreateTopic, Footprint, ImportStart, Life, Refusal, Reply as Applied, Settings,
 };
@@ -146,10 +147,19 @@ pub(super) fn add_partitions(
         let ranges = u64::from(total).saturating_sub(row.partition_count() as u64);
         return rehearse(ctx, Footprint { topics: 0, ranges });
     }
+    // The vnode follows a finalized cluster in a moment. Until then, it would mark nothing for the groups.
+    if ctx.meta.cluster().version() >= Version::RELEASE_0_6 && !ctx.meta.has_group_commands(topic) {
+        return Err(Reason::Unavailable);
+    }
     capacity.mutations.admit(ctx, session, (total as usize).saturating_sub(row.partition_count()))?;
     let change = TopicChange::Grow(row.name.clone());
     let by = attribution(ctx, session);
-    capacity.propose(ctx, id, session, Command::AddPartitions { topic, total, by, assignments }, change)
+    let command = if ctx.meta.has_group_commands(topic) {
+        Command::GrowTopic { topic, total, by, assignments }
+    } else {
+        Command::AddPartitions { topic, total, by, assignments }
+    };
+    capacity.propose(ctx, id, session, command, change)
 }
 
 pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {

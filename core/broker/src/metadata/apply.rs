@@ -445,9 +445,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
             InternalEvent::TopicTrashed(topic, name().unwrap_or_default())
         }
         Command::Trash { step: TrashStep::Undelete { .. }, .. } => InternalEvent::TopicCreated(name()?),
-        Command::AddPartitions { topic, .. } | Command::GrowImport { topic, .. } => {
-            InternalEvent::PartitionsAdded(topic)
-        }
+        Command::AddPartitions { topic, .. }
+        | Command::GrowTopic { topic, .. }
+        | Command::GrowImport { topic, .. } => InternalEvent::PartitionsAdded(topic),
         Command::SplitRange { range } | Command::SplitByLoad { range } | Command::ForceSplit { range } => {
             InternalEvent::RangesReplaced(vec![range])
         }

@@ -70,6 +70,9 @@ pub enum Command {
         /// The nodes of each added partition, or empty.
         assignments: Vec<Vec<types::NodeId>>,
     } = 43,
+    /// Like `AddPartitions`, and marks the added partitions for each consumer group that has offsets in the topic.
+    GrowTopic { topic: TopicId, total: u32, by: super::Attribution, assignments: Vec<Vec<types::NodeId>> } =
+        46,
     /// Replaces the assignments of partitions, unless one of them has changed since the proposer read it.
     Assign { topic: TopicId, changes: types::collections::SortedMap<RangeSeq, super::AssignmentChange> } =
         190,
@@ -209,6 +212,7 @@ impl Command {
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),
             Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
+            Self::GrowTopic { .. } => Version::RELEASE_0_6,
             _ => Version::FIRST,
         }
     }

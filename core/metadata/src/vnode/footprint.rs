@@ -124,7 +124,9 @@ impl Vnode {
             Command::RestoreTopic(export) | Command::RestoreStaged { export, .. } => {
                 topic_with(export.ranges().filter(|(_, range)| range.is_leaf()).count())
             }
-            Command::AddPartitions { topic, total, .. } | Command::GrowImport { topic, total, .. } => {
+            Command::AddPartitions { topic, total, .. }
+            | Command::GrowTopic { topic, total, .. }
+            | Command::GrowImport { topic, total, .. } => {
                 ranges((*total as usize).saturating_sub(self.leaf_count_of(*topic)))
             }
             Command::SplitRange { .. } | Command::ForceSplit { .. } | Command::SplitByLoad { .. } => {

@@ -43,8 +43,8 @@ impl Inventory {
 impl Vnode {
     /// Takes over the topics and deletions of a newer partial `view`, and keeps the committed positions.
     pub fn update_from_view(&mut self, view: &Self) {
-        let positions = self.tables.positions.clone();
-        let pending_offsets = self.tables.pending_offsets.clone();
+        let surviving = self.tables.clone();
+        let Tables { positions, pending_offsets, .. } = &surviving;
         self.is_partial = true;
         view.tombstones.keys().for_each(|topic| self.evict(*topic));
         self.merge(view);
@@ -52,7 +52,7 @@ impl Vnode {
         for topic in view.topic_ids() {
             // An entry that was never committed may have deleted the topic, or split it differently.
             self.tombstones.remove(&topic);
-            self.tables.pending_offsets.copy_topic(&pending_offsets, topic);
+            self.tables.pending_offsets.copy_topic(pending_offsets, topic);
             for group in positions.groups(topic) {
                 let mut committed = positions.get(topic, group).expect("the group is listed").clone();
                 committed.narrow(self.tables.topics.get(topic).expect("merged above"));
@@ -62,6 +62,7 @@ impl Vnode {
             }
         }
         self.version = self.version.max(self.tables.version());
+        self.mark_recovered_growth(&surviving);
     }
 
     /// Catches up with the ring, as the vnode `id`. `partner` is the other vnode of a pending change that
@@ -202,6 +203,7 @@ impl Vnode {
     /// Topics that the `partner` has too must stay identical to its copies.
     pub fn adopt_replicas(&mut self, inventory: &Inventory, partner: Option<&Self>) -> SortedSet<SegmentId> {
         let mut contradictions = SortedSet::new();
+        let surviving = self.tables.clone();
         let own = inventory
             .best
             .iter()
@@ -219,6 +221,7 @@ impl Vnode {
             self.tables.use_up(*id, found);
             self.tables.recover_mark(id.range.topic, found, inventory.now);
         }
+        self.mark_recovered_growth(&surviving);
         contradictions
     }
 

@@ -17,6 +17,7 @@ use types::codec::Codec;
 use types::collections::{SharedSort, SortedMap};
 use types::{GroupName, KeySpan, TopicId, TopicName, WallTime, limits};
 
+use super::added_partitions::Marks;
 use super::kind::fixed_span;
 use super::overlay::{overlay, without};
 use super::position::GroupPositions;
@@ -199,6 +200,11 @@ impl KafkaOffsets {
         if let Some((_, offset, order)) = std::mem::take(&mut self.offsets).remove(&0) {
             self.insert(fixed_span(0), offset, order);
         }
+    }
+
+    /// Whether the partition with this span is stored as having no offset.
+    pub(super) fn is_blank(&self, span: KeySpan) -> bool {
+        self.last_overlapping(span).is_some_and(|(_, offset, _)| *offset == CommittedOffset::none())
     }
 
     fn last_overlapping(&self, span: KeySpan) -> Option<&(KeySpan, CommittedOffset, CommitOrder)> {
@@ -391,10 +397,15 @@ impl Vnode {
             kafka.is_transactional |= changes.transaction.is_some();
             for (span, offset) in sent {
                 kafka.remove(span);
+                row.marks.clear(span);
                 offset.into_iter().for_each(|offset| kafka.insert(span, offset, order));
             }
             kafka.is_partial = (kafka.is_partial || is_partial)
                 && kafka.offsets.values().any(|(_, offset, _)| *offset != CommittedOffset::none());
+            // A group whose offsets are all deleted starts again, whether or not its row must stay.
+            if !row.marks.is_empty() && !row.has_offsets() {
+                row.marks = Marks::default();
+            }
         });
         Ok(())
     }

@@ -28,6 +28,7 @@
 //! - A group's positions are sorted, disjoint and coalesced, and each is within the span of the range it
 //!   names.
 
+mod added_partitions;
 mod assignment;
 mod chain;
 mod command;
@@ -340,6 +341,9 @@ impl Vnode {
                 let reply =
                     self.writable_tables(topic)?.add_partitions(topic, total.into(), by, assignments)?;
                 Ok(self.tables.start_producers_if_marked(reply))
+            }
+            Command::GrowTopic { topic, total, by, assignments } => {
+                self.grow_topic(topic, total, by, assignments)
             }
             Command::MergeRanges { a, b } => {
                 self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Manual)

@@ -19,6 +19,7 @@ use types::codec::{Codec, Reader, Writer};
 use types::collections::SortedMap;
 use types::{GroupName, KeySpan, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
+use super::added_partitions::Marks;
 use super::expired::{Expired, within};
 use super::kafka_offsets::{KafkaOffsets, OffsetChanges};
 use super::kind::fixed_span;
@@ -79,6 +80,9 @@ pub(super) struct GroupPositions {
     /// Set in the row of a share group. It is stored in [`Positions::SHARE_SECTION`].
     #[codec(absent = None)]
     pub(super) share: Option<Box<ShareRuns>>,
+    /// The added partitions in which it has yet to commit. They are stored in [`Positions::MARK_SECTION`].
+    #[codec(absent = Marks::default())]
+    pub(super) marks: Marks,
 }
 
 impl GroupPositions {
@@ -105,6 +109,12 @@ impl GroupPositions {
     /// Whether every key of `span` has a position.
     pub(super) fn has_position_for(&self, span: KeySpan) -> bool {
         within(&self.positions, span).map(|at| at.span.size()).sum::<u64>() == span.size()
+    }
+
+    /// Whether a Kafka client finds an offset in any partition. A deleted one may have left its position behind.
+    pub(super) fn has_offsets(&self) -> bool {
+        let Some(kafka) = &self.kafka else { return true };
+        self.positions.iter().any(|at| !kafka.is_blank(at.span))
     }
 
     pub(super) fn is_transactional(&self) -> bool {
@@ -135,6 +145,9 @@ impl GroupPositions {
         }
         self.committed_at = self.committed_at.max(at);
         self.kafka.iter_mut().for_each(|kafka| kafka.on_native_commit(positions));
+        for position in positions {
+            self.marks.clear(position.span);
+        }
         if let Some(share) = &mut self.share {
             for position in positions {
                 share.remove(position.span);
@@ -150,12 +163,14 @@ impl GroupPositions {
         let key = TopicId::BYTES_MIN + group.encoded_len();
         let floor = if self.floor > ResetEpoch::ZERO { key + self.floor.encoded_len() } else { 0 };
         let share = self.share.as_ref().map_or(0, |share| key + share.encoded_bytes());
-        key + Self::BYTES_MIN + positions + kafka + floor + share
+        let marks = if self.marks.is_empty() { 0 } else { key + self.marks.encoded_bytes() };
+        key + Self::BYTES_MIN + positions + kafka + floor + share + marks
     }
 
     fn offset_bytes(&self) -> usize {
         self.kafka.as_deref().map_or(0, KafkaOffsets::bytes)
             + self.share.as_deref().map_or(0, ShareRuns::bytes)
+            + self.marks.bytes()
     }
 }
 
@@ -165,7 +180,7 @@ pub struct PositionUsage {
     pub groups: usize,
     /// Span positions, summed over the groups.
     pub positions: usize,
-    /// Estimated memory of Kafka's offsets, their metadata, the runs of share groups and long group names.
+    /// Estimated memory of Kafka's offsets, their metadata, marks, the runs of share groups and long group names.
     pub offset_bytes: usize,
 }
 

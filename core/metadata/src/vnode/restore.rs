@@ -72,8 +72,14 @@ impl Export {
     /// Takes the group positions that the topic had in an earlier state, which may be none.
     pub fn use_positions_in(&mut self, earlier: &Vnode) {
         let (id, _) = self.topic();
+        let state = self.clone().into_vnode();
         self.tables.positions = Default::default();
         self.tables.positions.copy_topic(&earlier.tables.positions, id);
+        for group in earlier.tables.positions.groups(id) {
+            self.tables
+                .positions
+                .update(id, group, |row| state.cover_added_partitions(id, group, row, &earlier.tables));
+        }
         self.tables.narrow_positions(id);
     }
 
@@ -109,8 +115,11 @@ impl Export {
             ..root
         };
         for group in groups {
-            if let Some(row) = earlier.and_then(|export| export.tables.positions.get(id, group)) {
-                self.tables.positions.set(id, group.clone(), row.clone());
+            if let Some(earlier) = earlier
+                && let Some(mut row) = earlier.tables.positions.get(id, group).cloned()
+            {
+                state.cover_added_partitions(id, group, &mut row, &earlier.tables);
+                self.tables.positions.set(id, group.clone(), row);
                 continue;
             }
             // The row stays if it can, because a Kafka consumer without one might start at the end.

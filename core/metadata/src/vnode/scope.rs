@@ -66,6 +66,7 @@ impl Command {
             | Self::MakeFixed { topic, .. }
             | Self::MakeElastic { topic }
             | Self::AddPartitions { topic, .. }
+            | Self::GrowTopic { topic, .. }
             | Self::TrimImport { topic, .. }
             | Self::TrimRanges { topic, .. }
             | Self::BeginReplay { topic, .. } => Scope::Client(*topic),

@@ -32,13 +32,15 @@ macro_rules! tables {
 
         impl Tables {
             pub(super) fn has_section(number: u16) -> bool {
-                [$(<$table>::SECTION,)* Positions::FLOOR_SECTION, Positions::SHARE_SECTION].contains(&number)
+                let of_groups = [Positions::FLOOR_SECTION, Positions::SHARE_SECTION, Positions::MARK_SECTION];
+                [$(<$table>::SECTION),*].contains(&number) || of_groups.contains(&number)
             }
 
             pub(super) fn encode(&self, out: &mut BytesMut) {
                 $(put_table(out, &self.$name);)*
                 self.positions.put_floor_section(out);
                 self.positions.put_share_section(out);
+                self.positions.put_mark_section(out);
             }
 
             pub(super) fn decode(sections: &Sections) -> Result<Self, Error> {
@@ -46,6 +48,7 @@ macro_rules! tables {
                 $(read_table::<$table>(sections, &mut tables)?;)*
                 tables.positions.read_floor_section(sections)?;
                 tables.read_share_section(sections)?;
+                tables.positions.read_mark_section(sections)?;
                 Ok(tables)
             }
 
@@ -62,6 +65,9 @@ macro_rules! tables {
                 })*
                 if !self.positions.shares().is_empty() {
                     version = version.max(Version::SHARE_GROUPS);
+                }
+                if self.positions.has_marks() {
+                    version = version.max(Version::RELEASE_0_6);
                 }
                 version
             }

@@ -46,13 +46,23 @@ pub(super) async fn check_dead_letter_topics(
     Ok(())
 }
 
-/// Fails if the restore needs share groups, and the cluster does not offer them yet.
+/// Fails if the restore needs share groups or a later machine version, and the cluster does not offer them yet.
 pub(super) async fn check_version(cluster: &Cluster, backup: &Backup<'_>, is_named: bool) -> Result<()> {
     let Some(user) = first_use(backup, is_named) else { return Ok(()) };
     let Payload::UpgradeStatus(status) = cluster.call(wire::Request::UpgradeStatus { stop: None }).await?
     else {
         return Err(Error::bad_response());
     };
+    let offered = Version(status.machine_version).max(Version::SHARE_GROUPS);
+    if let Some(newer) = backup.topics.values().find(|topic| topic.export.version() > offered) {
+        let (_, row) = newer.export.topic();
+        return Err(Error::Target(format!(
+            "topic {} needs machine version {}, which the cluster has once it runs this release and you have run \
+             `malachi upgrade finalize`; nothing was changed",
+            row.name,
+            newer.export.version().0
+        )));
+    }
     if Version(status.machine_version) >= Version::SHARE_GROUPS {
         return Ok(());
     }

@@ -63,6 +63,8 @@ mod import;
 #[cfg(feature = "server")]
 mod kafka_clients;
 #[cfg(feature = "server")]
+mod kafka_offsets;
+#[cfg(feature = "server")]
 mod kafka_producers;
 #[cfg(feature = "server")]
 mod large_records;

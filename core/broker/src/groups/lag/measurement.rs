@@ -605,9 +605,11 @@ impl Measurement {
             let RangeBacklog { range: seq, position, .. } = row.backlog;
             let Some(range) = topic.range(seq) else { continue };
             let has_no_position = positions::overlapping(&self.positions, range.span).is_empty();
+            // Only a fixed topic has marks, and there a range is the partition of its number.
+            let is_marked = topic.vnode().is_marked(topic.id(), group, seq.0 as u32);
             let is_queued = range.parents.iter().any(|parent| unfinished.contains(parent));
             let unread = match row.unread() {
-                Unread::Yes if may_start_at_end && has_no_position => Unread::IfAppended,
+                Unread::Yes if may_start_at_end && has_no_position && !is_marked => Unread::IfAppended,
                 Unread::Yes if is_queued => Unread::Maybe,
                 Unread::Yes if share::is_occupied(ctx, &self.key, range.span, row.records()) => Unread::Maybe,
                 unread => unread,

@@ -255,6 +255,11 @@ impl Catalog {
         self.cluster().version() >= Version::SHARE_GROUPS
     }
 
+    /// Whether the topic's vnode is known to apply the commands that release 0.6 has added for consumer groups.
+    pub(crate) fn has_group_commands(&self, topic: TopicId) -> bool {
+        self.state_for(topic).version() >= Version::RELEASE_0_6
+    }
+
     /// The settings in effect for a topic. One that is unknown has the cluster's.
     pub(crate) fn config(&self, topic: TopicId) -> Arc<TopicConfig> {
         match self.stored(topic) {

@@ -256,6 +256,30 @@ fn deletion_covers_all_topics_and_groups_with_only_offsets_and_frees_the_name() 
     assert_eq!([client.offsets("a b", "t"), client.offsets("a b", "u")], [[3, 3], [-1, -1]]);
 }
 
+#[test]
+fn added_partition_starts_at_its_first_offset_for_a_group_that_had_offsets() {
+    let mut client = Client::start();
+    client.broker.native(Native::CreateTopic { topic: name("v"), keyspace_bits: 0 });
+    for group in ["commits", "deletes"] {
+        assert_eq!(client.codes(9, commit_of(group, "v", &[(0, 0, "")])), [0]);
+    }
+    let grow = Native::AddPartitions { topic: name("v"), total: 2, dry_run: false, assignments: Vec::new() };
+    assert_eq!(client.broker.native(grow), Reply::DONE);
+    client.broker.produce_native("v", 0..32);
+    assert_eq!(client.codes(9, commit_of("later", "v", &[(0, 0, "")])), [0]);
+    let groups = ["commits", "deletes", "later"];
+    assert_eq!(groups.map(|group| client.offsets(group, "v")[1]), [0, 0, -1]);
+    let listed = client.call(7, fetch_of("commits", "v").with_topics(None));
+    assert_eq!(listed.topics[0].partitions.len(), 1, "a mark is no commit");
+
+    assert_eq!(client.codes(9, commit_of("commits", "v", &[(1, 1, "")])), [0]);
+    let topic = OffsetDeleteRequestTopic::default()
+        .with_name(messages::TopicName(string("v")))
+        .with_partitions(vec![OffsetDeleteRequestPartition::default().with_partition_index(1)]);
+    client.call(0, OffsetDeleteRequest::default().with_group_id(id("deletes")).with_topics(vec![topic]));
+    assert_eq!(groups.map(|group| client.offsets(group, "v")[1]), [1, -1, -1]);
+}
+
 const KEPT: [i64; 2] = [0, 0];
 const DELETED: [i64; 2] = [-1, -1];
 

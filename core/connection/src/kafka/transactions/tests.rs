@@ -259,7 +259,7 @@ fn plain_topic_grows_after_a_transaction() {
         .with_assignments(None);
     let grow = messages::CreatePartitionsRequest::default().with_topics(vec![topic]);
     assert_eq!(fixture.broker.call(fixture.client, 3, grow).results[0].error_code, 0);
-    assert_eq!(fixture.offsets(true), [(7, 0), (-1, 0)]);
+    assert_eq!(fixture.offsets(true), [(7, 0), (0, 0)], "the added partition starts at its first offset");
     assert_eq!(fixture.add(3, &[1]), [None]);
 }
 

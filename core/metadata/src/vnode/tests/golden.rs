@@ -292,10 +292,31 @@ fn share_commands_and_their_section_match_golden_file() {
     assert_golden("vnode/golden/share.hex", commands.iter().map(Command::encode).chain([section.freeze()]));
 }
 
+fn group_commands() -> Vec<Command> {
+    vec![super::added_partitions::grow(3)]
+}
+
+#[test]
+fn group_commands_and_the_section_of_marks_match_golden_file() {
+    let mut vnode = super::added_partitions::with_offset();
+    range_removal::apply(&mut vnode, super::added_partitions::grow(3));
+    let mut section = bytes::BytesMut::new();
+    vnode.tables.positions.put_mark_section(&mut section);
+    let commands = group_commands();
+    assert_golden("vnode/golden/groups.hex", commands.iter().map(Command::encode).chain([section.freeze()]));
+}
+
 #[test]
 fn every_kind_of_command_has_golden_bytes() {
-    let pinned =
-        [commands(), kafka_commands(), compaction_commands(), other_commands(), share_commands()].concat();
+    let pinned = [
+        commands(),
+        kafka_commands(),
+        compaction_commands(),
+        other_commands(),
+        group_commands(),
+        share_commands(),
+    ]
+    .concat();
     for kind in crate::vnode::command::Kind::ALL {
         assert!(pinned.iter().any(|command| command.kind() == kind), "add {kind:?} to `other_commands`");
     }

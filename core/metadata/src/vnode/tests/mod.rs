@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod added_partitions;
 mod chains;
 mod checks;
 mod compaction;

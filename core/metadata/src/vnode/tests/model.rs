@@ -170,6 +170,7 @@ impl Model {
             | Command::GrowImport { .. }
             | Command::ReportImport { .. }
             | Command::AddPartitions { .. }
+            | Command::GrowTopic { .. }
             | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }
             | Command::Compact { .. }

@@ -388,10 +388,11 @@ impl World {
                 let partition = found.partition_index;
                 let offset = found.committed_offset;
                 let number = found.metadata.as_ref().and_then(|number| number.parse().ok());
-                // After a split, a partition without a commit may get its first retained offset. The member
-                // starts there, so the delivery checks cover that.
+                // After a split, or if it was added, a partition without a commit may get its first retained
+                // offset. The member starts there, so the delivery checks cover that.
                 let Consumer { topic, group, group_name, .. } = *world.consumer(index);
-                let is_start = number.is_none() && (topic != super::FIXED_TOPIC || group != group_name);
+                let is_original = topic == super::FIXED_TOPIC && partition < super::FIXED_PARTITIONS;
+                let is_start = number.is_none() && (!is_original || group != group_name);
                 world.commits_of(index).check_fetched(
                     number,
                     if is_start { -1 } else { offset },

@@ -49,6 +49,8 @@ use crate::invariants::Violation;
 use crate::invariants::kafka::Offsets;
 
 const FIXED_TOPIC: usize = 1;
+/// The partitions that it is created with.
+const FIXED_PARTITIONS: i32 = 2;
 /// When topic 0 may have its first Kafka write, and its first growth, in microseconds.
 const FIRST_WRITE: std::ops::Range<u64> = 4_000_000..12_000_000;
 const FIRST_GROWTH: u64 = 15_000_000;

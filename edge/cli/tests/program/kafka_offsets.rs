@@ -1,0 +1,53 @@
+//! A Kafka group with `auto.offset.reset=latest` skips wherever it finds no offset.
+
+use std::net::TcpStream;
+
+use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest, TopicName};
+
+use crate::backup::ok;
+use crate::process::{Fixture, wait_for};
+use crate::security::authentication::kafka_port::{Client, connect, with_kafka};
+
+/// Commits offset 0 in partition 0 of `t`.
+fn commit(client: &mut Client<TcpStream>, group: &'static str) {
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(TopicName("t".into()))
+        .with_partitions(vec![OffsetCommitRequestPartition::default()]);
+    let request =
+        OffsetCommitRequest::default().with_group_id(GroupId(group.into())).with_topics(vec![topic]);
+    wait_for("the commit", || {
+        client.call_in(8, request.clone()).unwrap().topics[0].partitions[0].error_code == 0
+    });
+}
+
+fn offset(client: &mut Client<TcpStream>, group: &'static str, partition: i32) -> i64 {
+    let topic = OffsetFetchRequestTopic::default()
+        .with_name(TopicName("t".into()))
+        .with_partition_indexes(vec![partition]);
+    let request =
+        OffsetFetchRequest::default().with_group_id(GroupId(group.into())).with_topics(Some(vec![topic]));
+    let mut found = None;
+    wait_for("the offset", || {
+        let response = client.call_in(7, request.clone()).unwrap();
+        found = (response.error_code == 0).then(|| response.topics[0].partitions[0].committed_offset);
+        found.is_some()
+    });
+    found.unwrap()
+}
+
+#[test]
+fn group_with_offsets_starts_an_added_partition_at_its_beginning_even_after_a_restart() {
+    let (fixture, port) = with_kafka(Fixture::new().with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
+    let broker = fixture.start();
+    ok(&fixture, "topic create t --partitions 1");
+    commit(&mut connect(port), "before");
+    ok(&fixture, "topic alter t --partitions 2");
+    commit(&mut connect(port), "after");
+    broker.kill();
+    let _broker = fixture.start();
+    let mut client = connect(port);
+    assert_eq!(offset(&mut client, "before", 1), 0);
+    assert_eq!(offset(&mut client, "after", 1), -1);
+}
