@@ -209,6 +209,13 @@ impl Change {
     pub fn from_request(request: &Request) -> Option<Self> {
         match request {
             Request::Wire(request) | Request::AtLeader(request) => Self::from_wire(request),
+            Request::DeleteCheckedGroup { topic, group, .. } => {
+                Self::from_wire(&wire::Request::DeleteGroup {
+                    topic: topic.clone(),
+                    group: group.clone(),
+                    force: false,
+                })
+            }
             Request::Kafka(request) => Self::from_kafka(request),
             // The actor is the target.
             Request::SetPassword { change: NewPassword::Own { .. }, .. } => Some(Self::password_changed(b"")),

@@ -260,7 +260,7 @@ impl Admin {
             }
             Request::AtLeader(request) => return self.serve(id, move |job| leader::forward(job, request)),
             Request::CheckAdmin => return ready(Payload::Empty),
-            Request::CheckDeleteGroup { .. } => {
+            Request::CheckDeleteGroup { .. } | Request::DeleteCheckedGroup { .. } => {
                 return deps.delegate(|groups, deps| groups.on_request(deps, id, session, request));
             }
             Request::DefinePolicy { name, policy } => return policies::define(ctx, id, name, policy),

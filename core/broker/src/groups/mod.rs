@@ -149,10 +149,13 @@ impl Groups {
                 self.reset_partition(deps, id, session, &reset, partition, offset)
             }
             Request::Wire(wire::Request::DeleteGroup { topic, group, .. }) => {
-                return self.delete_group(deps, id, (topic.as_ref(), group.as_ref()), false);
+                return self.delete_group(deps, id, (topic.as_ref(), group.as_ref()), None, false);
             }
             Request::CheckDeleteGroup { topic, group } => {
-                return self.delete_group(deps, id, (topic.as_ref(), group.as_ref()), true);
+                return self.delete_group(deps, id, (topic.as_ref(), group.as_ref()), None, true);
+            }
+            Request::DeleteCheckedGroup { topic, group, basis } => {
+                return self.delete_group(deps, id, (topic.as_ref(), group.as_ref()), Some(*basis), false);
             }
             Request::Fetch(request) => group_fetch(deps, &mut self.members, id, session, request),
             Request::Wire(wire::Request::Commit(request))

@@ -6,10 +6,11 @@
 //! Invariants:
 //! - Only a forced reset changes a group that has members, and nothing changes one with Kafka members,
 //!   which cannot be made to seek.
+//! - A deletion removes the group only as it was before the checks, so a late one cannot hit a successor.
 //! - Each request gets exactly one reply.
 
 use bytes::Bytes;
-use metadata::vnode::{Command, Live};
+use metadata::vnode::{Command, GroupBasis, Live, Refusal};
 use peer::Message;
 use peer::message::group;
 use peer::message::group::{GroupKey, MembersReply};
@@ -37,7 +38,7 @@ use crate::metadata::{Catalog, MetadataError};
 use crate::native::positions;
 use crate::read::Reader;
 use crate::runtime::tags::groups::{GroupsCall, GroupsProposal, KafkaAnswer, KafkaQuery, LagRequester};
-use crate::runtime::{CallError, CallResult, VnodeResult};
+use crate::runtime::{CallError, CallResult, ProposalError, VnodeResult};
 use crate::write::Writer;
 
 /// An operation that needs information from the group's coordinator.
@@ -50,6 +51,7 @@ pub(super) enum GroupOperation {
         mode: ResetMode,
     },
     Delete {
+        basis: GroupBasis,
         dry_run: bool,
     },
     /// Reports the group's lag and commit rate.
@@ -147,12 +149,15 @@ impl Groups {
         deps: &mut Deps<'_>,
         id: RequestId,
         (topic, group): (Option<&Bytes>, Option<&Bytes>),
+        checked: Option<GroupBasis>,
         dry_run: bool,
     ) {
-        match resolve_group(deps.ctx, topic, group) {
-            Err(reason) => deps.ctx.reply(id, Err(reason)),
-            Ok(key) => self.probe_readers(deps, id, key, GroupOperation::Delete { dry_run }),
-        }
+        let key = match resolve_group(deps.ctx, topic, group) {
+            Ok(key) => key,
+            Err(reason) => return deps.ctx.reply(id, Err(reason)),
+        };
+        let basis = checked.unwrap_or_else(|| basis_of(deps.ctx, &key));
+        self.probe_readers(deps, id, key, GroupOperation::Delete { basis, dry_run });
     }
 
     /// Gets the commit rate from the coordinator, then measures the group's lag and replies.
@@ -280,11 +285,10 @@ impl Groups {
                 kafka.into_iter().for_each(|group| add_members(&mut info, *group));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
             }
-            GroupOperation::Delete { dry_run: true } => deps.ctx.reply(id, Reply::DONE),
-            GroupOperation::Delete { dry_run: false } => {
-                let delete = Command::ResetGroup(new_commit(deps.ctx, &key, Vec::new()));
-                deps.ctx.propose(&delete, GroupsProposal(id));
+            GroupOperation::Delete { basis, dry_run: true } => {
+                deps.ctx.reply(id, Reply::GroupChecked(Box::new(basis)))
             }
+            GroupOperation::Delete { basis, dry_run: false } => propose_deletion(deps.ctx, id, key, basis)?,
             GroupOperation::Reset { positions, dry_run, .. } => {
                 let before = positions_of(deps.ctx, &key);
                 let after = positions::resolve_in(topic, &positions, before, &[topic.full_span()]);
@@ -329,16 +333,43 @@ impl Groups {
     }
 }
 
+fn basis_of(ctx: &Context, key: &GroupKey) -> GroupBasis {
+    GroupBasis {
+        last_reset: ctx.meta.last_reset(key),
+        committed_at: ctx.positions.committed_at(&ctx.meta, key),
+        positions: positions_of(ctx, key).to_vec(),
+    }
+}
+
+fn propose_deletion(
+    ctx: &mut Context,
+    id: RequestId,
+    key: GroupKey,
+    basis: GroupBasis,
+) -> Result<(), Reason> {
+    let command = if ctx.meta.has_group_commands(key.topic) {
+        Command::DeleteGroup { topic: key.topic, group: key.group, basis }
+    } else if basis == basis_of(ctx, &key) {
+        // The vnode cannot repeat this check before machine version 6.
+        Command::ResetGroup(new_commit(ctx, &key, Vec::new()))
+    } else {
+        return Err(Reason::Unavailable);
+    };
+    ctx.propose(&command, GroupsProposal(id));
+    Ok(())
+}
+
 /// Answers a request to delete a group.
 pub(super) fn on_group_deleted(ctx: &mut Context, id: RequestId, result: VnodeResult) {
     let reply = match result {
         Ok(_) => Reply::DONE,
+        // A client that still waits can ask again, which checks the group as it is now.
+        Err(ProposalError::Refused(Refusal::GroupNotIdle)) => Reply::Failed(Reason::Unavailable),
         Err(error) => Reply::Failed(match error.into() {
             MetadataError::NoSuchTopic => Reason::NoSuchTopic,
             MetadataError::Migrating => Reason::Migrating,
             MetadataError::Unavailable => Reason::Unavailable,
             MetadataError::Unknown => Reason::Timeout,
-            // The command's idle check always passes, so the only possible refusal is a missing group.
             MetadataError::Refused => Reason::NoSuchGroup,
             _ => Reason::InternalError,
         }),

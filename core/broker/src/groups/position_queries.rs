@@ -135,7 +135,8 @@ impl Groups {
                 (&stream.consumer.topic, &stream.consumer.group, &None)
             }
             Request::Wire(R::Commit(Commit { topic, group, .. }) | R::DeleteGroup { topic, group, .. })
-            | Request::CheckDeleteGroup { topic, group } => (topic, group, &None),
+            | Request::CheckDeleteGroup { topic, group }
+            | Request::DeleteCheckedGroup { topic, group, .. } => (topic, group, &None),
             Request::Wire(R::ResetPartition { reset, .. }) => {
                 (&reset.topic, &reset.group, &reset.source_group)
             }
@@ -154,7 +155,7 @@ impl Groups {
         let must_wait = match request {
             // Commits are not pipelined, so no later one of the same connection can overtake it.
             Request::Wire(R::Commit(_)) => may_be_new,
-            Request::Wire(_) | Request::CheckDeleteGroup { .. } => true,
+            Request::Wire(_) | Request::CheckDeleteGroup { .. } | Request::DeleteCheckedGroup { .. } => true,
             // A read fetches its positions later, but only an existing group may have an invalid name.
             _ => may_be_new && !is_valid_name(group),
         };

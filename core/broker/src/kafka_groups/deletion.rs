@@ -3,6 +3,9 @@
 //! The client's connection deletes the offsets topic by topic, between `BeginDelete` and `Delete`. Meanwhile the
 //! group answers joins and commits with a retriable error, so a consumer finds all offsets or none. The group's row
 //! records this, so a retry can finish the deletion at the next coordinator.
+//!
+//! The request that was retried may still be running, and the name may have a new group by then. So each of its steps
+//! first reads the group's state on the topics, then sends `ContinueDelete`, and then deletes only that state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +42,33 @@ impl KafkaGroups {
         restart_timeout(ctx, name);
         self.advance(ctx, name);
         Ok(())
+    }
+
+    /// Replies once a stored change has shown that no other coordinator has ended the deletion.
+    pub(super) fn continue_deletion(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        name: &GroupName,
+    ) -> Result<(), GroupError> {
+        let group = self.groups.get_mut(name).filter(|group| group.is_deleting);
+        let group = group.ok_or(GroupError::Unavailable)?;
+        if group.exists() {
+            group.mark_changed(ctx.rt.wall);
+        }
+        self.begin_deletion(ctx, id, name)
+    }
+
+    pub(super) fn finish_deletion(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        name: &GroupName,
+    ) -> Result<(), GroupError> {
+        if self.group(name).is_some_and(|group| !group.is_deleting) {
+            return Err(GroupError::Unavailable);
+        }
+        self.delete(ctx, name, Some((id, GroupReply::Done)))
     }
 
     pub(super) fn is_deleting(&self, name: &GroupName) -> bool {

@@ -110,9 +110,10 @@ impl KafkaGroups {
             matches!(request.op, GroupOp::Join(_) | GroupOp::ConsumerHeartbeat(_) | GroupOp::Commit { .. })
                 || matches!(&request.op, GroupOp::Share(op) if op.enters());
         let mut is_permitted = match request.op {
-            GroupOp::BeginDelete | GroupOp::Delete | GroupOp::DeleteOffsets { .. } => {
-                access::may_delete(ctx, session, name)
-            }
+            GroupOp::BeginDelete
+            | GroupOp::ContinueDelete
+            | GroupOp::Delete
+            | GroupOp::DeleteOffsets { .. } => access::may_delete(ctx, session, name),
             GroupOp::Describe if auth::monitors_group(ctx, session, name.as_bytes()) => true,
             GroupOp::Share(ref op) => self.may_use_share(ctx, session, name, op),
             _ => self.may_take_part(ctx, session, name),
@@ -160,9 +161,12 @@ impl KafkaGroups {
             GroupOp::CheckFetch { member, epoch } => {
                 self.check_fetch(name, member.as_deref(), epoch).map(|()| ctx.reply(id, GroupReply::Done))
             }
-            GroupOp::BeginDelete | GroupOp::Delete if !is_permitted => Err(GroupError::Denied),
+            GroupOp::BeginDelete | GroupOp::ContinueDelete | GroupOp::Delete if !is_permitted => {
+                Err(GroupError::Denied)
+            }
             GroupOp::BeginDelete => self.begin_deletion(ctx, id, name),
-            GroupOp::Delete => self.delete(ctx, name, Some((id, GroupReply::Done))),
+            GroupOp::ContinueDelete => self.continue_deletion(ctx, id, name),
+            GroupOp::Delete => self.finish_deletion(ctx, id, name),
             GroupOp::ConsumerHeartbeat(beat) => self.consumer_heartbeat(ctx, id, session, name, beat),
             GroupOp::Share(_) if !is_permitted => Err(GroupError::Denied),
             GroupOp::Share(op) => self.on_share_request(ctx, id, session, name, op),

@@ -471,6 +471,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::ResetGroup(to) if to.positions.is_empty() => {
             InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }
         }
+        Command::DeleteGroup { topic, group, .. } => InternalEvent::GroupDeleted { topic, group },
         Command::SkipRecord(skip) => InternalEvent::RecordSkipped { topic: skip.topic, group: skip.group },
         Command::StoreOutcomes(outcomes) if outcomes.has_dead_records() => {
             InternalEvent::RecordsDied(GroupKey { topic: outcomes.topic, group: outcomes.group })

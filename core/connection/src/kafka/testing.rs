@@ -45,6 +45,8 @@ pub(super) struct Broker {
     pub(super) failure: Option<wire::Reason>,
     /// Changes those replies, as if the node had peers.
     pub(super) edit: fn(Reply) -> Reply,
+    /// A connection whose task does not run. Its replies wait for it.
+    pub(super) paused: Option<ConnectionId>,
     raft: Disk,
     events: VecDeque<Event>,
     wake_at: Option<Instant>,
@@ -84,6 +86,7 @@ impl Broker {
             settings: SETTINGS,
             failure: None,
             edit: |reply| reply,
+            paused: None,
             raft: Disk::default(),
             events: [Event::Start].into(),
             wake_at: None,
@@ -251,7 +254,8 @@ impl Broker {
 
     /// Moves to the next deadline, but not beyond `until`.
     fn move_clock(&mut self, until: Instant) {
-        let deadlines = self.connections.values().filter_map(|(connection, _)| connection.deadline());
+        let running = self.connections.iter().filter(|(id, _)| Some(**id) != self.paused);
+        let deadlines = running.filter_map(|(_, (connection, _))| connection.deadline());
         self.now = deadlines.chain(self.wake_at).fold(until, Instant::min).max(self.now);
         self.events.extend(self.wake_at.take_if(|at| *at <= self.now).map(|_| Event::Timer));
     }
@@ -277,6 +281,9 @@ impl Broker {
 
     fn step_connections(&mut self) {
         self.connections.retain(|&id, (connection, session)| {
+            if Some(id) == self.paused {
+                return true;
+            }
             loop {
                 match connection.step(self.now) {
                     Step::Blocked => break,

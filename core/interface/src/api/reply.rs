@@ -28,6 +28,8 @@ pub enum Reply {
     Acked,
     /// The session may produce to the topic, and its requests can be partitioned with these routes.
     Routes(Routes),
+    /// The group could be deleted in this state.
+    GroupChecked(Box<metadata::vnode::GroupBasis>),
     Credentials(Credentials),
     Authenticated(Session),
     Policy(Box<TopicPolicy>),
@@ -63,7 +65,7 @@ impl Reply {
             Self::Kafka(reply) => {
                 super::kafka::import::payload(*reply).map_or_else(Response::Error, Response::Ok)
             }
-            Self::Subscribed | Self::Acked | Self::Routes(_) | Self::Overview(_) => {
+            Self::Subscribed | Self::Acked | Self::Routes(_) | Self::GroupChecked(_) | Self::Overview(_) => {
                 return None;
             }
             // The handshake consumes all login replies.

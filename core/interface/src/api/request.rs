@@ -60,10 +60,17 @@ pub enum Request {
     CheckProduce {
         topic: Option<Bytes>,
     },
-    /// Makes the checks of [`wire::Request::DeleteGroup`], and deletes nothing.
+    /// Makes the checks of [`wire::Request::DeleteGroup`], and deletes nothing. Success is
+    /// [`Reply::GroupChecked`](crate::Reply::GroupChecked).
     CheckDeleteGroup {
         topic: Option<Bytes>,
         group: Option<Bytes>,
+    },
+    /// Like [`wire::Request::DeleteGroup`], but fails with `Unavailable` if the group has changed since its check.
+    DeleteCheckedGroup {
+        topic: Option<Bytes>,
+        group: Option<Bytes>,
+        basis: Box<metadata::vnode::GroupBasis>,
     },
     SetPassword {
         change: NewPassword,

@@ -125,6 +125,8 @@ pub enum Command {
     } = 7,
     /// Sets a consumer group's positions, or deletes it if there are none. Earlier reads can no longer commit.
     ResetGroup(Commit) = 33,
+    /// Like `ResetGroup` without positions, unless the group has changed since the proposer saw `basis`.
+    DeleteGroup { topic: TopicId, group: types::GroupName, basis: super::GroupBasis } = 47,
     /// Moves a consumer group past one record, unless it has moved since the proposer found that record.
     SkipRecord(super::SkipRecord) = 120,
     /// Deletes the positions of an idle consumer group.
@@ -212,7 +214,7 @@ impl Command {
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),
             Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
-            Self::GrowTopic { .. } => Version::RELEASE_0_6,
+            Self::GrowTopic { .. } | Self::DeleteGroup { .. } => Version::RELEASE_0_6,
             _ => Version::FIRST,
         }
     }

@@ -41,6 +41,7 @@ mod expired;
 mod fold;
 mod footprint;
 mod forced;
+mod group_deletion;
 mod import;
 mod kafka_offsets;
 mod kind;
@@ -106,6 +107,7 @@ pub use erasure::Erased;
 pub use fold::Fold;
 pub use footprint::Footprint;
 pub use forced::Inventory;
+pub use group_deletion::GroupBasis;
 pub use import::Origin;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
 pub use kind::{Attribution, RangeKind};
@@ -401,6 +403,9 @@ impl Vnode {
                 self.writable_tables(forget.range.topic)?.forget_producers(forget)
             }
             Command::ResetGroup(to) => self.reset_group(to),
+            Command::DeleteGroup { topic, group, basis } => {
+                self.delete_group_if_unchanged(topic, &group, &basis)
+            }
             Command::SkipRecord(skip) => self.skip_record(skip),
             Command::CommitPositions { commits } => {
                 let commit = |commit: Commit| self.commit_or_hold(commit);

@@ -67,6 +67,7 @@ impl Command {
             | Self::MakeElastic { topic }
             | Self::AddPartitions { topic, .. }
             | Self::GrowTopic { topic, .. }
+            | Self::DeleteGroup { topic, .. }
             | Self::TrimImport { topic, .. }
             | Self::TrimRanges { topic, .. }
             | Self::BeginReplay { topic, .. } => Scope::Client(*topic),

@@ -211,6 +211,39 @@ fn delayed_commit_does_not_undo_a_deletion() {
 }
 
 #[test]
+fn delayed_deletion_of_a_group_undoes_no_later_commit() {
+    for is_retried in [true, false] {
+        let mut cluster = cluster_with_kafka_port();
+        assert_eq!(commit_offset(&mut cluster, "g", 1), STORED);
+        let delete = wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false };
+        cluster.hold(|from, _, message| from == OUTSIDER && matches!(message, Message::Propose(_)));
+        let delayed = cluster.nodes[OUTSIDER].send(delete.clone());
+        cluster.wait_until("the deletion is in flight", |cluster| !cluster.held.is_empty());
+        if is_retried {
+            assert_eq!(cluster.call(0, delete), Reply::DONE);
+        }
+        assert_eq!(commit_offset(&mut cluster, "g", 2), STORED);
+        cluster.release();
+        assert_eq!(cluster.await_reply(OUTSIDER, delayed), failed(Reason::Unavailable));
+        assert_eq!(offset_in(cluster.call(0, query("g", true))), Some(2));
+    }
+}
+
+#[test]
+fn delayed_deletion_of_offsets_leaves_the_next_group_alone() {
+    let (mut cluster, leader, group) = cluster_with_remote_coordinator();
+    let node = coordinator(&cluster, &group);
+    cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
+    let delete = GroupOp::DeleteOffsets { topic: topic(), partitions: (0..4).collect() };
+    cluster.nodes[node].send(request(&group, delete.clone()));
+    cluster.wait_until("the deletion is in flight", |cluster| !cluster.held.is_empty());
+    cluster.hold = None;
+    assert_eq!(ask(&mut cluster, node, request(&group, delete)), STORED);
+    assert_eq!(commit_offset(&mut cluster, &group, 2), STORED);
+    assert_eq!(deliver_commit(&mut cluster, leader, &group), [Some(2); 2]);
+}
+
+#[test]
 fn deletion_keeps_consumers_out_across_a_failover_until_it_ends_or_is_abandoned() {
     let mut cluster = cluster_with_outsider();
     let old = coordinator(&cluster, "g");
@@ -338,6 +371,7 @@ fn empty_group_is_only_for_the_consumers_of_its_topics() {
     let member = start_group(&mut cluster, "left");
     ask(&mut cluster, node, request("left", GroupOp::Leave(vec![(member, None)])));
     assert_eq!(commit_offset(&mut cluster, "restored", 1), STORED);
+    ask(&mut cluster, node, request("restored", GroupOp::BeginDelete));
     assert_eq!(ask(&mut cluster, node, request("restored", GroupOp::Delete)), GroupReply::Done);
     for (topic, group) in [("t", "native"), ("u", "left"), ("u", "restored")] {
         commit_natively(&mut cluster, topic, group, 1);
@@ -389,6 +423,7 @@ fn offsets_in_the_trash_keep_strangers_out_of_their_group() {
     }
     let node = coordinator(&cluster, "restored");
     assert_eq!(commit_offset(&mut cluster, "restored", 1), STORED);
+    ask(&mut cluster, node, request("restored", GroupOp::BeginDelete));
     assert_eq!(ask(&mut cluster, node, request("restored", GroupOp::Delete)), GroupReply::Done);
     cluster.succeed(node, super::deletion::delete());
     let reply = cluster.call_as(node, stranger, request("restored", join(Default::default())));

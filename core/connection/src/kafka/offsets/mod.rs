@@ -224,7 +224,7 @@ async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
         Err(GroupError::NonEmpty) if is_resumed => {}
         checked => checked?,
     }
-    let description = begin_deletion(cx, group).await?;
+    let description = keep_consumers_out(cx, group, GroupOp::BeginDelete).await?;
     finish_deletion(cx, group, description).await.map_err(|error| match error {
         GroupError::NotCoordinator => error,
         _ => GroupError::Unavailable,
@@ -233,20 +233,20 @@ async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
 
 /// Fails if the user may not delete the group on one of its topics, or else if it has native consumers.
 async fn check_topics(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
-    let check = |topic, group| interface::Request::CheckDeleteGroup { topic, group };
     let mut is_active = false;
     for topics in topics_of(cx, group).await?.chunks(FAN_OUT) {
-        match ask_topics(cx, group, topics, check).await {
+        match prepare_deletions(cx, group, topics).await {
+            Ok(_) => {}
             Err(GroupError::NonEmpty) => is_active = true,
-            checked => checked?,
+            Err(error) => return Err(error),
         }
     }
     if is_active || native_groups::has_members(cx, group).await? { Err(GroupError::NonEmpty) } else { Ok(()) }
 }
 
 /// Has the coordinator keep consumers out for a limited time. Each further call restarts that time.
-async fn begin_deletion(cx: &Call, group: &GroupId) -> Result<Description, GroupError> {
-    match ask(cx, group, GroupOp::BeginDelete).await {
+async fn keep_consumers_out(cx: &Call, group: &GroupId, op: GroupOp) -> Result<Description, GroupError> {
+    match ask(cx, group, op).await {
         GroupReply::Described { description } => Ok(description),
         GroupReply::Failed(error) => Err(error),
         _ => Err(GroupError::Unavailable),
@@ -257,11 +257,11 @@ async fn begin_deletion(cx: &Call, group: &GroupId) -> Result<Description, Group
 async fn finish_deletion(cx: &Call, group: &GroupId, description: Description) -> Result<(), GroupError> {
     // A first commit that is still in flight has no row yet, so the search below would miss its topic.
     fence_commits(cx, group, description).await?;
-    let delete =
-        |topic, group| interface::Request::Wire(wire::Request::DeleteGroup { topic, group, force: false });
     for topics in topics_of(cx, group).await?.chunks(FAN_OUT) {
-        begin_deletion(cx, group).await?;
-        ask_topics(cx, group, topics, delete).await?;
+        let deletions = prepare_deletions(cx, group, topics).await?;
+        // This shows that the checks have seen the group that is being deleted, and no successor.
+        keep_consumers_out(cx, group, GroupOp::ContinueDelete).await?;
+        ask_topics(cx, deletions).await?;
     }
     if let GroupReply::Failed(error) = ask(cx, group, GroupOp::Delete).await { Err(error) } else { Ok(()) }
 }
@@ -272,27 +272,46 @@ async fn topics_of(cx: &Call, group: &GroupId) -> Result<Vec<TopicName>, GroupEr
     Ok(fetched.hidden.into_iter().chain(fetched.topics.into_keys()).collect())
 }
 
-/// Sends the native deletion of the group, or its check, for each topic. `NonEmpty` hides no other error.
-async fn ask_topics(
+/// Checks the native deletion on each topic, and returns the requests that delete exactly what it has found.
+async fn prepare_deletions(
     cx: &Call,
     group: &GroupId,
     topics: &[TopicName],
-    request: fn(wire::Str, wire::Str) -> interface::Request,
-) -> Result<(), GroupError> {
-    let replies = topics.iter().map(|topic| {
-        cx.send(request(Some(topic.as_str().to_owned().into()), Some(group.0.clone().into_bytes())))
-    });
-    let mut outcome = Ok(());
-    for result in join_all(replies).await {
+) -> Result<Vec<interface::Request>, GroupError> {
+    let group: wire::Str = Some(group.0.clone().into_bytes());
+    let topics: Vec<wire::Str> = topics.iter().map(|topic| Some(topic.as_str().to_owned().into())).collect();
+    let checks = topics
+        .iter()
+        .map(|topic| interface::Request::CheckDeleteGroup { topic: topic.clone(), group: group.clone() });
+    let replies = ask_topics(cx, checks.collect()).await?;
+    let mut deletions = Vec::new();
+    for (topic, reply) in topics.into_iter().zip(replies) {
+        if let Some(interface::Reply::GroupChecked(basis)) = reply {
+            deletions.push(interface::Request::DeleteCheckedGroup { topic, group: group.clone(), basis });
+        }
+    }
+    Ok(deletions)
+}
+
+/// Sends native deletions of a group, or their checks. A reply is `None` where the group is gone. `NonEmpty` hides no
+/// other error.
+async fn ask_topics(
+    cx: &Call,
+    requests: Vec<interface::Request>,
+) -> Result<Vec<Option<interface::Reply>>, GroupError> {
+    let mut replies = Vec::new();
+    let mut is_active = false;
+    for result in join_all(requests.into_iter().map(|request| cx.send(request))).await {
         match result {
+            Ok(reply) => replies.push(Some(reply)),
             // A name that only Kafka allows is invalid once its group is gone.
-            Ok(_) | Err(Reason::NoSuchTopic | Reason::NoSuchGroup | Reason::InvalidGroup) => {}
-            Err(Reason::GroupActive) => outcome = Err(GroupError::NonEmpty),
+            Err(Reason::NoSuchTopic | Reason::NoSuchGroup | Reason::InvalidGroup) => replies.push(None),
+            Err(Reason::GroupActive) => is_active = true,
             Err(Reason::PermissionDenied) => return Err(GroupError::Denied),
             Err(_) => return Err(GroupError::Unavailable),
         }
     }
-    outcome
+    if is_active { Err(GroupError::NonEmpty) } else { Ok(replies) }
 }
 
 /// Has every topic that the group may have used refuse its earlier commits.
@@ -306,7 +325,7 @@ async fn fence_commits(cx: &Call, group: &GroupId, description: Description) -> 
     }
     let fence = |topic| GroupOp::DeleteOffsets { topic, partitions: SortedSet::new() };
     for topics in Vec::from_iter(used).chunks(FAN_OUT) {
-        begin_deletion(cx, group).await?;
+        keep_consumers_out(cx, group, GroupOp::ContinueDelete).await?;
         let fenced = join_all(topics.iter().map(|topic| change(cx, group, topic.as_str(), fence))).await;
         let retriable = [GroupError::NotCoordinator, GroupError::Unavailable];
         if let Some(error) = retriable.into_iter().find(|it| fenced.contains(&Err(code(*it)))) {

@@ -353,6 +353,29 @@ fn retry_finishes_an_interrupted_deletion_before_a_consumer_joins() {
 }
 
 #[test]
+fn deletion_that_its_retry_has_overtaken_leaves_the_next_group_alone() {
+    let mut overtaken = 0;
+    at_each_step_of_a_deletion(|client, Deletion { group, connection, ticket, .. }| {
+        client.broker.paused = Some(connection);
+        let has_begun = client.commit(&group, "t", 0) == ErrorCode::CoordinatorNotAvailable.code();
+        if has_begun {
+            assert_eq!(client.delete(&group), 0, "{group}");
+            assert_eq!([client.commit(&group, "t", 7), client.commit(&group, "u", 7)], [0, 0]);
+        }
+        client.broker.paused = None;
+        client.broker.receive(&ticket);
+        if has_begun {
+            overtaken += 1;
+            assert_eq!(first_offsets(client, &group), [7, 7], "{group}");
+            let described = client.call(5, DescribeGroupsRequest::default().with_groups(vec![id(&group)]));
+            assert_eq!(&*described.groups[0].group_state, "Empty", "{group}");
+            assert_eq!(client.commit(&group, "t", 8), 0, "{group}");
+        }
+    });
+    assert!(overtaken > 3);
+}
+
+#[test]
 fn deletion_that_a_native_consumer_stops_is_refused_only_if_it_has_deleted_nothing() {
     for member in [name("m"), None] {
         let mut refusals = 0;

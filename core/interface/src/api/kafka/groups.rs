@@ -69,9 +69,10 @@ impl Request {
                 group,
                 op: GroupOp::Describe | GroupOp::DescribeConsumers | GroupOp::CheckFetch { .. },
             }) => Needs::on(Operation::Describe, Resource::Group(group)),
-            Self::Group(GroupRequest { group, op: GroupOp::BeginDelete | GroupOp::Delete }) => {
-                Needs::on(Operation::Delete, Resource::Group(group))
-            }
+            Self::Group(GroupRequest {
+                group,
+                op: GroupOp::BeginDelete | GroupOp::ContinueDelete | GroupOp::Delete,
+            }) => Needs::on(Operation::Delete, Resource::Group(group)),
             Self::Group(GroupRequest { group, op: GroupOp::Share(op) }) => {
                 Needs::on(op.operation(), Resource::Group(group))
             }
@@ -124,7 +125,9 @@ pub enum GroupOp {
     /// Keeps joins and commits out of an empty group until `Delete`, or for a limited time, which each repetition
     /// restarts. Answered with [`GroupReply::Described`].
     BeginDelete,
-    /// Forgets an empty group, but not its offsets.
+    /// Like a repetition of `BeginDelete`, but fails with `Unavailable` if that deletion has ended or was abandoned.
+    ContinueDelete,
+    /// Forgets a group whose deletion has begun, but not its offsets.
     Delete,
 }
 

@@ -24,7 +24,7 @@ impl Request {
                 on_topic(Write, &produce.topic).existing(Existing::Writable(Some(produce)))
             }
             Self::CheckProduce { topic } => on_topic(Write, topic).existing(Existing::Writable(None)),
-            Self::CheckDeleteGroup { topic, group } => {
+            Self::CheckDeleteGroup { topic, group } | Self::DeleteCheckedGroup { topic, group, .. } => {
                 to_change_group(Access::DeleteGroup(bytes(group)), topic)
             }
             // Readers wait for a missing topic, and run their own barrier when they give up.

@@ -293,7 +293,10 @@ fn share_commands_and_their_section_match_golden_file() {
 }
 
 fn group_commands() -> Vec<Command> {
-    vec![super::added_partitions::grow(3)]
+    let positions = vec![span_position(0, 8, 9)];
+    let basis = GroupBasis { last_reset: types::ResetEpoch(1), committed_at: Some(WallTime(2)), positions };
+    let group = GroupName::new(b"g").unwrap();
+    vec![super::added_partitions::grow(3), Command::DeleteGroup { topic: TOPIC, group, basis }]
 }
 
 #[test]

@@ -171,6 +171,7 @@ impl Model {
             | Command::ReportImport { .. }
             | Command::AddPartitions { .. }
             | Command::GrowTopic { .. }
+            | Command::DeleteGroup { .. }
             | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }
             | Command::Compact { .. }
