@@ -365,6 +365,30 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_group_offsets_expiry_seconds{job="malachi",instance="a",topic="t",group="g"}
+        values: 90000x9 80000x60
+      - series: malachi_group_expired_with_lag_total{job="malachi",instance="a"}
+        values: 0x19 1x60
+    alert_rule_test:
+      - { eval_time: 14m, alertname: MalachiConsumerOffsetsAboutToExpire }
+      - eval_time: 16m
+        alertname: MalachiConsumerOffsetsAboutToExpire
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, topic: t, group: g }
+            exp_annotations:
+              summary: g lags on t, and its offsets expire within a day
+              runbook: docs/operators/alerts.md#malachiconsumeroffsetsabouttoexpire
+      - { eval_time: 16m, alertname: MalachiConsumerOffsetsExpired }
+      - eval_time: 22m
+        alertname: MalachiConsumerOffsetsExpired
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a }
+            exp_annotations:
+              summary: a has deleted the expired offsets of a lagging Kafka group
+              runbook: docs/operators/alerts.md#malachiconsumeroffsetsexpired
+
+  - interval: 1m
+    input_series:
       - series: malachi_group_blocked_seconds{job="malachi",instance="a",topic="t",group="g"}
         values: 30+60x20
     alert_rule_test:

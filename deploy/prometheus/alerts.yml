@@ -192,6 +192,21 @@ groups:
           summary: "{{ $labels.group }} will lose records of {{ $labels.topic }} within an hour"
           runbook: docs/operators/alerts.md#malachiconsumerabouttoloserecords
 
+      - alert: MalachiConsumerOffsetsAboutToExpire
+        expr: min by (job, topic, group) (malachi_group_offsets_expiry_seconds) < 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }} lags on {{ $labels.topic }}, and its offsets expire within a day"
+          runbook: docs/operators/alerts.md#malachiconsumeroffsetsabouttoexpire
+
+      - alert: MalachiConsumerOffsetsExpired
+        expr: increase(malachi_group_expired_with_lag_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has deleted the expired offsets of a lagging Kafka group"
+          runbook: docs/operators/alerts.md#malachiconsumeroffsetsexpired
+
       - alert: MalachiConsumerLostRecords
         expr: max by (job, topic, group) (malachi_group_lost_records) > 0
         labels: { severity: warning }

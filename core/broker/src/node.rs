@@ -588,6 +588,7 @@ impl Node {
                 }
                 Proposal::Mark(tag) => self.kafka.produces.kinds.on_proposal(ctx, tag, result),
                 Proposal::Groups(tag) => self.groups.on_proposal(deps!(self, groups), tag, result),
+                Proposal::OffsetsExpiry(tag) => crate::groups::on_offsets_expired(ctx, tag, &result),
                 Proposal::Maintenance(tag) => {
                     self.maintenance.on_proposal(deps!(self, maintenance), tag, result)
                 }

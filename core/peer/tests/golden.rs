@@ -473,6 +473,13 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         ),
         (Message::KafkaGroupReply(KafkaGroupReply::Group("g".into())), "000000000167".to_owned()),
         (
+            Message::KafkaGroupReply(KafkaGroupReply::EmptyGroup {
+                group: "g".into(),
+                since: types::WallTime(5),
+            }),
+            "0300000001670000000000000005".to_owned(),
+        ),
+        (
             Message::Transaction(Box::new(peer::message::transaction::Question {
                 producer: types::ProducerId(1),
                 topic: types::TopicId(2),

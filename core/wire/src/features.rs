@@ -93,6 +93,9 @@ pub const THROTTLE_NOTICES: u64 = 1 << 59;
 /// The requests of an import or a restore may exceed the frame limit, to carry the largest Kafka batch. Only the
 /// client advertises it.
 pub const LARGE_BATCHES: u64 = 1 << 60;
+/// [`Headroom::Expiring`](crate::response::Headroom::Expiring) in a group's progress. Only the client advertises it.
+/// Other clients get the earlier time without its cause.
+pub const OFFSETS_EXPIRY: u64 = 1 << 62;
 
 /// What every broker announces after the login, and so what our clients require. A client must check for each bit
 /// that a later release adds.

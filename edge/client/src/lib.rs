@@ -65,13 +65,13 @@ pub use wire::request::{
 };
 pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,
-    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupState, Hello, ImportInfo, KafkaGroup,
-    KafkaMember, LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged,
-    NodeHealth, NodeState, Page, Preview, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo,
-    RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth, ReplicaInfo, Resharding, RingPage,
-    RingStep, SegmentInfo, SegmentPage, ShareGroup, TopicInfo, TopicState, TopicSummaries, TopicSummary,
-    UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo,
-    VnodeMove,
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupState, Headroom, HeadroomCause, Hello,
+    ImportInfo, KafkaGroup, KafkaMember, LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords,
+    NodeBuild, NodeChanged, NodeHealth, NodeState, Page, Preview, RaftGroupStatus, RaftMemberInfo,
+    RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth, ReplicaInfo,
+    Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, ShareGroup, TopicInfo, TopicState,
+    TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage, UserPage,
+    UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::transactions::{Transaction, TransactionList, Withheld, WithheldPartition};
 pub use wire::trash::{TrashPage, TrashedTopic};

@@ -187,8 +187,11 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             tracing::info!(to = shown, "changing the log level");
             crate::telemetry::set_level(level.as_deref());
         }
-        LogEvent::OffsetsExpired { topic, group } => {
+        LogEvent::OffsetsExpired { topic, group, lag: 0 } => {
             tracing::info!(topic, group, "deleting the offsets of an expired Kafka group")
+        }
+        LogEvent::OffsetsExpired { topic, group, lag } => {
+            tracing::warn!(topic, group, lag, "offsets of a lagging Kafka group have expired")
         }
         LogEvent::SeedFailed { detail } => tracing::warn!(reason = detail, "failed to create default users"),
         LogEvent::SegmentSealed { segment, end, cause } => {
@@ -463,6 +466,7 @@ pub(crate) fn count(event: &LogEvent, metrics: &Metrics) {
         LogEvent::AccountLocked { .. } => {
             metrics.lockouts.inc();
         }
+        LogEvent::OffsetsExpired { lag: 1.., .. } => metrics.maintenance.expiries_with_lag.inc(),
         LogEvent::Maintenance(event) => metrics.record_maintenance(event),
         _ => {}
     }

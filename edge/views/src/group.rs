@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use utoipa::ToSchema;
 use wire::request::Subject;
-use wire::response::{self, GroupInfo, GroupLag, GroupProgress, GroupRow, MemberInfo};
+use wire::response::{self, GroupInfo, GroupLag, GroupProgress, GroupRow, Headroom, MemberInfo};
 
 use crate::explain::facts;
 use crate::share_group::ShareGroup;
@@ -24,6 +24,11 @@ wire_enum! {
     GroupState: CaughtUp, Progressing, Unknown, FallingBehind, Blocked, Stalled, LostRecords
 }
 
+wire_enum! {
+    /// Why a consumer group will lose records: retention deletes them, or its offsets expire.
+    HeadroomCause: Retention, OffsetsExpiry
+}
+
 /// A consumer group's measured state and rates.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Progress {
@@ -37,9 +42,13 @@ pub struct Progress {
     /// Estimated time until the lag is zero; null unless the group progresses and its lag shrinks.
     #[schema(required)]
     pub catch_up_ms: Option<u64>,
-    /// Estimated time until retention deletes uncommitted records; null if no loss is expected.
+    /// Estimated time until retention deletes uncommitted records, or until the group's offsets expire if that is
+    /// earlier; null if no loss is expected.
     #[schema(required)]
     pub retention_headroom_ms: Option<u64>,
+    /// Which of the two that is.
+    #[schema(required)]
+    pub headroom_cause: Option<HeadroomCause>,
     /// Records that retention deleted before the group committed them. They count until an hour after the group has
     /// moved past them, or until it is reset.
     pub lost_records: u64,
@@ -54,7 +63,7 @@ impl Progress {
     pub fn new(measured: Option<&GroupProgress>, lag: Option<&GroupLag>) -> Self {
         let fallback = GroupProgress {
             commit_rate: lag.and_then(|lag| lag.commit_rate),
-            retention_headroom_ms: lag.and_then(|lag| lag.retention_headroom_ms),
+            headroom: Headroom::new(lag.and_then(|lag| lag.retention_headroom_ms), None),
             ..GroupProgress::default()
         };
         let measured = measured.unwrap_or(&fallback);
@@ -63,7 +72,8 @@ impl Progress {
             appended_records_per_s: measured.append_rate.map(per_second),
             committed_records_per_s: measured.commit_rate.map(per_second),
             catch_up_ms: measured.catch_up_ms.map(capped),
-            retention_headroom_ms: measured.retention_headroom_ms.map(capped),
+            retention_headroom_ms: measured.headroom.ms().map(capped),
+            headroom_cause: measured.headroom.cause().map(HeadroomCause::from),
             lost_records: capped(measured.lost_records),
             troubled_ranges: measured.ranges.clone(),
             withheld_records: capped(measured.withheld),
@@ -175,6 +185,27 @@ pub struct RangeLag {
     pub oldest_age_ms: Option<u64>,
     #[schema(required)]
     pub retention_headroom_ms: Option<u64>,
+    #[schema(required)]
+    pub headroom_cause: Option<HeadroomCause>,
+}
+
+impl RangeLag {
+    /// `offsets_ms` is the time until the group's offsets expire.
+    fn new(range: &response::RangeLag, offsets_ms: Option<u64>) -> Self {
+        let headroom = Headroom::new(range.retention_headroom_ms, offsets_ms.filter(|_| range.records > 0));
+        let offsets = range.offsets.unwrap_or_default();
+        Self {
+            range: range.range,
+            partition: range.offsets.map(|_| range.range as u32),
+            committed_offset: offsets.committed.map(|offset| offset.to_string()),
+            end_offset: offsets.end.map(|offset| offset.to_string()),
+            lag: range.records,
+            lag_exact: range.exact,
+            oldest_age_ms: range.oldest_ms,
+            retention_headroom_ms: headroom.ms().map(capped),
+            headroom_cause: headroom.cause().map(HeadroomCause::from),
+        }
+    }
 }
 
 impl Group {
@@ -229,19 +260,8 @@ impl Group {
         // Any number of its members can read one partition.
         let is_share = share.is_some() || kafka.as_ref().is_some_and(|it| it.protocol == "share");
         let assigned: usize = info.members.iter().map(|member| member.ranges as usize).sum();
-        let range = |range: &response::RangeLag| RangeLag {
-            range: range.range,
-            partition: range.offsets.map(|_| range.range as u32),
-            committed_offset: range
-                .offsets
-                .and_then(|offsets| offsets.committed)
-                .map(|offset| offset.to_string()),
-            end_offset: range.offsets.and_then(|offsets| offsets.end).map(|offset| offset.to_string()),
-            lag: range.records,
-            lag_exact: range.exact,
-            oldest_age_ms: range.oldest_ms,
-            retention_headroom_ms: range.retention_headroom_ms.map(capped),
-        };
+        let progress = source.group_progress(topic, group).await;
+        let offsets_ms = progress.as_ref().and_then(|progress| progress.headroom.offsets_ms());
         Self {
             topic: topic.to_owned(),
             group: lossy(group),
@@ -249,7 +269,7 @@ impl Group {
             lag: lag.records,
             lag_exact: lag.exact,
             oldest_age_ms: lag.oldest_ms,
-            progress: Progress::new(source.group_progress(topic, group).await.as_ref(), Some(lag)),
+            progress: Progress::new(progress.as_ref(), Some(lag)),
             members: info.members.iter().enumerate().map(member).collect(),
             // A new coordinator has assigned nothing yet.
             idle_members: if assigned == 0 || is_share {
@@ -257,7 +277,7 @@ impl Group {
             } else {
                 info.members.len().saturating_sub(assigned)
             },
-            ranges: lag.ranges.iter().map(range).collect(),
+            ranges: lag.ranges.iter().map(|range| RangeLag::new(range, offsets_ms)).collect(),
             kafka: kafka.map(|it| KafkaGroup {
                 state: it.state,
                 protocol: it.protocol,
@@ -330,6 +350,8 @@ pub struct ConsumerGroup {
     pub committed_records_per_s: Option<f64>,
     #[schema(required)]
     pub retention_headroom_ms: Option<u64>,
+    #[schema(required)]
+    pub headroom_cause: Option<HeadroomCause>,
     /// Sorted by name.
     pub topics: Vec<GroupSummary>,
 }
@@ -348,6 +370,7 @@ impl ConsumerGroup {
             oldest_age_ms: sum.oldest_age_ms,
             committed_records_per_s: sum.progress.committed_records_per_s,
             retention_headroom_ms: sum.progress.retention_headroom_ms,
+            headroom_cause: sum.progress.headroom_cause,
             topics: rows.iter().map(GroupSummary::from).collect(),
         }
     }
@@ -362,7 +385,10 @@ pub fn total(rows: &[GroupRow]) -> GroupRow {
         lag: all.iter().map(|topic| topic.lag).fold(0, u64::saturating_add),
         lag_exact: all.iter().all(|topic| topic.lag_exact),
         commit_rate: all.iter().filter_map(|topic| topic.commit_rate).reduce(u64::saturating_add),
-        retention_headroom_ms: all.iter().filter_map(|topic| topic.retention_headroom_ms).min(),
+        headroom: Headroom::new(
+            all.iter().filter_map(|topic| topic.headroom.retention_ms()).min(),
+            all.iter().filter_map(|topic| topic.headroom.offsets_ms()).min(),
+        ),
         ..GroupProgress::default()
     };
     GroupRow {

@@ -74,7 +74,7 @@ impl GroupTruth {
         let agrees = (said.state, said.lag, said.lost_records) == (self.state, self.lag, self.lost)
             && self.catch_up_ms.is_none_or(is_near)
             // The topic has an age limit.
-            && (self.state != GroupState::FallingBehind || said.retention_headroom_ms.is_some());
+            && (self.state != GroupState::FallingBehind || said.headroom.retention_ms().is_some());
         ensure(agrees, "VERDICT-GROUP", || format!("the truth is {self:?}, but a node reports {said:?}"))
     }
 

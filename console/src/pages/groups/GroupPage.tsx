@@ -22,7 +22,7 @@ import { formatDuration, formatRate, plural } from "@/lib/format";
 import { partitionPath, topicPath, transactionsPath, useUrlState } from "@/lib/url";
 import { DeleteGroup, EvictMember, ResetGroup, type GroupPath } from "./dialogs";
 import { LagCharts } from "./LagCharts";
-import { formatLag, headroom, lagColumns, timeLag } from "./lag";
+import { formatLag, headroom, headroomHint, lagColumns, timeLag } from "./lag";
 import { NextRecords } from "./NextRecords";
 import { ShareStats } from "./ShareStats";
 import { TopicTable } from "./tables";
@@ -234,7 +234,7 @@ export function GroupPage() {
           <Stat label="Lag in records" value={formatLag(group)} hint="stored, but not committed" />
           <Stat label="Lag in time" value={formatDuration(timeLag(group))} hint="age of the oldest of them" />
           <Stat label="Commit rate" value={formatRate(group.committed_records_per_s)} hint="records" />
-          <Stat label="Time until data loss" {...headroom(group)} hint="when retention overtakes the group" />
+          <Stat label="Time until data loss" {...headroom(group)} hint={headroomHint(group)} />
         </Stats>
       )}
       {group?.share && <ShareStats share={group.share} />}

@@ -3,7 +3,10 @@ import type { Schema } from "@/api/client";
 import { numberColumn, sortedBy, Status, type Tone } from "@/components";
 import { formatCount, formatDuration } from "@/lib/format";
 
-type Lag = Pick<Schema<"GroupSummary">, "lag" | "lag_exact" | "oldest_age_ms" | "retention_headroom_ms">;
+type Lag = Pick<
+  Schema<"GroupSummary">,
+  "lag" | "lag_exact" | "oldest_age_ms" | "retention_headroom_ms" | "headroom_cause"
+>;
 
 const HOUR_MS = 3_600_000;
 
@@ -20,6 +23,11 @@ export function headroom({ lag, retention_headroom_ms: ms }: Lag): { value: stri
     tone: ms < HOUR_MS ? "bad" : ms < 24 * HOUR_MS ? "warn" : undefined,
   };
 }
+
+export const headroomHint = ({ headroom_cause }: Lag) =>
+  headroom_cause === "offsets_expiry"
+    ? "when the offsets of this empty group expire"
+    : "when retention overtakes the group";
 
 export function lagColumns<Row extends Lag>(): ColumnDef<Row>[] {
   return [
@@ -38,7 +46,8 @@ export function lagColumns<Row extends Lag>(): ColumnDef<Row>[] {
       ),
       cell({ row }) {
         const { value, tone } = headroom(row.original);
-        return tone ? <Status tone={tone}>{value}</Status> : value;
+        const text = row.original.headroom_cause === "offsets_expiry" ? `${value} (offsets expire)` : value;
+        return tone ? <Status tone={tone}>{text}</Status> : text;
       },
     },
   ];

@@ -208,9 +208,12 @@ fn offset_changes(
 pub(super) fn check_idle(result: CallResult) -> Result<(), Reason> {
     let is_idle = match result {
         Ok((_, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup))) => true,
-        Ok((_, Message::KafkaGroupReply(KafkaGroupReply::Group(group)))) => {
-            KafkaGroup::from_bytes(group).is_ok_and(|group| group.members.is_empty())
-        }
+        Ok((
+            _,
+            Message::KafkaGroupReply(
+                KafkaGroupReply::Group(group) | KafkaGroupReply::EmptyGroup { group, .. },
+            ),
+        )) => KafkaGroup::from_bytes(group).is_ok_and(|group| group.members.is_empty()),
         _ => return Err(Reason::Unavailable),
     };
     if is_idle { Ok(()) } else { Err(Reason::GroupActive) }

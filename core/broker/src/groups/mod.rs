@@ -71,6 +71,7 @@ use crate::runtime::{CallResult, InternalEvent, ProposalError, ReplicaResponse, 
 
 pub(crate) use crate::native::consume::Deps;
 pub(crate) use coordinator::MemberStatus;
+pub(crate) use kafka::on_offsets_expired;
 pub(crate) use members::has_positions;
 pub(crate) use peer::message::group::GroupKey;
 pub(crate) use skip::Task as SkipTask;
@@ -341,7 +342,7 @@ impl Groups {
             GroupsTimer::CatchUp => self.catch_up(deps.ctx),
             GroupsTimer::Heartbeats => self.members.send_due_heartbeats(deps.ctx),
             GroupsTimer::Measurement(number) => self.lags.on_measurement_timeout(deps, number),
-            GroupsTimer::KafkaExpiry => self.expiry.step(deps.ctx),
+            GroupsTimer::KafkaExpiry => self.expire_offsets(deps),
             GroupsTimer::LagSweep => self.lags.tick_lag_sweep(deps, &self.members.coordinator),
         }
         self.settle(deps);

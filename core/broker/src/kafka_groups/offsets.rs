@@ -37,7 +37,7 @@ use crate::api::kafka::transactions::{self, InTransaction};
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
-use crate::groups::kafka::{expiry_interval, has_expired};
+use crate::groups::kafka::{expiry_interval, forecasts_expiry, has_expired};
 use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::runtime::CallResult;
@@ -432,7 +432,13 @@ impl KafkaGroups {
             ctx.meta.vnode_state(vnode).coordinator(&coordinator).and_then(|(_, rows)| rows.group(name));
         let leads = leadership::leadership(ctx, &coordinator).is_some();
         Message::KafkaGroupReply(match self.group(name) {
-            Some(group) if leads => KafkaGroupReply::Group(describe(ctx, group, topic).to_bytes()),
+            Some(group) if leads => {
+                let described = describe(ctx, group, topic).to_bytes();
+                match group.empty_since().filter(|_| forecasts_expiry(&ctx.meta)) {
+                    Some(since) => KafkaGroupReply::EmptyGroup { group: described, since },
+                    None => KafkaGroupReply::Group(described),
+                }
+            }
             None if leads && row.is_none() => KafkaGroupReply::NoSuchGroup,
             _ => KafkaGroupReply::NotCoordinator { hint: ctx.raft.leader_hint(&ctx.meta, vnode) },
         })

@@ -89,7 +89,7 @@ fn group_at_half_the_write_rate_falls_behind_with_the_time_until_loss_by_age() {
     broker.run_group(50, 40, &[Some("m")], 20);
     let (progress, text) = broker.expect_group(GroupState::FallingBehind, "falling_behind");
     // At second 1,200 it reads what was written at second 600.
-    assert_near(progress.retention_headroom_ms, 1_150_000);
+    assert_near(progress.headroom.ms(), 1_150_000);
     assert_near(progress.append_rate, 40_000);
     assert_near(progress.commit_rate, 20_000);
     assert!(text.contains("at this rate, retention will delete unread records in about 1"), "{text}");
@@ -103,7 +103,7 @@ fn time_until_loss_by_size_comes_true() {
         config.retention.interval = Duration::from_secs(1);
     });
     broker.run_group(50, 40, &[Some("m")], 20);
-    let left = broker.expect_group(GroupState::FallingBehind, "falling_behind").0.retention_headroom_ms;
+    let left = broker.expect_group(GroupState::FallingBehind, "falling_behind").0.headroom.ms();
     let mut seconds = 0;
     while broker.explain_group("g").cause == "falling_behind" && seconds < 1000 {
         broker.run_group(1, 40, &[Some("m")], 20);
@@ -117,10 +117,7 @@ fn time_until_loss_by_size_comes_true() {
 fn group_falls_behind_also_without_retention() {
     let mut broker = broker_with(|config| config.retention.age_ms_max = None);
     broker.run_group(50, 4, &[None], 2);
-    assert_eq!(
-        broker.expect_group(GroupState::FallingBehind, "falling_behind").0.retention_headroom_ms,
-        None
-    );
+    assert_eq!(broker.expect_group(GroupState::FallingBehind, "falling_behind").0.headroom.ms(), None);
 }
 
 #[test]

@@ -63,6 +63,14 @@ impl<H: Host> Connection<H> {
             Reply::Ok(Payload::Group(info)) if !self.has_feature(features::MEMBER_PROGRESS) => {
                 info.clients.clear()
             }
+            Reply::Ok(Payload::GroupProgress(progress)) if !self.has_feature(features::OFFSETS_EXPIRY) => {
+                progress.headroom = progress.headroom.without_cause();
+            }
+            Reply::Ok(Payload::GroupRows(page)) if !self.has_feature(features::OFFSETS_EXPIRY) => {
+                for progress in page.rows.iter_mut().filter_map(|row| row.progress.as_mut()) {
+                    progress.headroom = progress.headroom.without_cause();
+                }
+            }
             Reply::Subscribed => {
                 self.streams.insert(number, slot.correlation_id, slot.operation == ApiKey::Subscribe);
                 self.host.on_streaming(true);

@@ -284,6 +284,8 @@ pub enum LogEvent {
     OffsetsExpired {
         topic: String,
         group: String,
+        /// The records that it has not committed. An upper bound in the ranges whose primary has answered.
+        lag: u64,
     },
     /// Users could not be seeded.
     SeedFailed {

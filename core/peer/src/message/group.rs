@@ -175,6 +175,11 @@ pub enum KafkaGroupReply {
         hint: Option<NodeId>,
     } = 1,
     NoSuchGroup = 2,
+    /// Like `Group`, for one that has no members on any topic. From machine version 6 on.
+    EmptyGroup {
+        group: Bytes,
+        since: types::WallTime,
+    } = 3,
 }
 
 /// The outcome of a [`MemberCommit`] or an [`OffsetCommit`].

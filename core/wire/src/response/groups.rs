@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use types::codec::Codec;
 
+use super::Headroom;
 use crate::formats::NonNull;
 
 /// One page of the consumer groups that have members or committed positions.
@@ -153,7 +154,7 @@ pub struct GroupLag {
     /// Recent commit rate, in thousandths of a record per second. `None` if not yet known.
     pub commit_rate: Option<u64>,
     /// Estimated milliseconds until retention deletes uncommitted records, at current rates. `None` if no
-    /// loss is expected.
+    /// such loss is expected. [`GroupProgress::headroom`] also covers the expiry of the group's offsets.
     pub retention_headroom_ms: Option<u64>,
     /// One page of the ranges the group is reading or has yet to reach, sorted by number.
     pub ranges: Vec<RangeLag>,
@@ -200,8 +201,8 @@ pub struct GroupProgress {
     pub commit_rate: Option<u64>,
     /// Estimated milliseconds until the lag is zero. `None` unless the group progresses and its lag shrinks.
     pub catch_up_ms: Option<u64>,
-    /// See [`GroupLag::retention_headroom_ms`].
-    pub retention_headroom_ms: Option<u64>,
+    /// The time until the group loses records, to retention or to the expiry of its offsets.
+    pub headroom: Headroom,
     /// For how many milliseconds a stalled range has had unread records and no commit, at least.
     pub stalled_ms: Option<u64>,
     /// Records that were deleted before the group committed them. They count until an hour after the group has

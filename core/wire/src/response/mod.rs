@@ -10,6 +10,7 @@
 mod batches;
 mod cluster;
 mod groups;
+mod headroom;
 mod hello;
 mod inspect;
 mod login;
@@ -35,6 +36,7 @@ pub use groups::{
     GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupRows, GroupState, KafkaGroup, KafkaMember,
     LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, Preview, RangeLag, RecordLock, ShareGroup,
 };
+pub use headroom::{Headroom, HeadroomCause};
 pub use hello::Hello;
 pub use inspect::{Explanation, RemoteInfo, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
 pub use login::LoginRefusal;

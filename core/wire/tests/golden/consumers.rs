@@ -58,7 +58,7 @@ fn progress() {
         append_rate: Some(2),
         commit_rate: Some(3),
         catch_up_ms: Some(4),
-        retention_headroom_ms: Some(5),
+        headroom: wire::response::Headroom::Retention { ms: 5 },
         stalled_ms: Some(6),
         lost_records: 7,
         ranges: vec![8],

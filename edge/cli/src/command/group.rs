@@ -315,6 +315,7 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
         ("catch_up_ms", progress.catch_up_ms.map(|left| left.to_string())),
         ("lost_records", (progress.lost_records > 0).then(|| progress.lost_records.to_string())),
         ("retention_headroom_ms", progress.retention_headroom_ms.map(|headroom| headroom.to_string())),
+        ("headroom_cause", progress.headroom_cause.map(|cause| cause.name().to_owned())),
         ("generation", Some(group.generation.to_string())),
         ("kafka_state", group.kafka.as_ref().map(|kafka| kafka.state.clone())),
         ("kafka_protocol", group.kafka.as_ref().map(|kafka| or_dash(Some(kafka.protocol.clone())))),

@@ -82,7 +82,7 @@ fn groups_are_listed_and_described() {
     let described = run_ok(&fake, &["group", "describe", "t", "workers"]);
     assert_eq!(
         described,
-        "state\tunknown\nlag\t1\noldest_age_ms\t1500\ncommitted_records_per_s\t2.5\nretention_headroom_ms\t60000\ngeneration\t1\nm1\t1\t5\t-\t-\t-\t-\n0\t1\t1500\t-\n1\t1\t1500\t-\n"
+        "state\tunknown\nlag\t1\noldest_age_ms\t1500\ncommitted_records_per_s\t2.5\nretention_headroom_ms\t60000\nheadroom_cause\tretention\ngeneration\t1\nm1\t1\t5\t-\t-\t-\t-\n0\t1\t1500\t-\n1\t1\t1500\t-\n"
     );
     let json = run_ok(&fake, &["group", "describe", "t", "workers", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();

@@ -6,7 +6,8 @@ use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, Offse
 use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest, TopicName};
 
-use crate::backup::ok;
+use crate::backup::{json, ok};
+use crate::process::hostile::metric;
 use crate::process::{Fixture, wait_for};
 use crate::security::authentication::kafka_port::{Client, connect, with_kafka};
 
@@ -50,4 +51,28 @@ fn group_with_offsets_starts_an_added_partition_at_its_beginning_even_after_a_re
     let mut client = connect(port);
     assert_eq!(offset(&mut client, "before", 1), 0);
     assert_eq!(offset(&mut client, "after", 1), -1);
+}
+
+#[test]
+fn expiry_of_a_lagging_group_is_its_headroom_and_then_a_warning() {
+    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+    let (fixture, port) = with_kafka(Fixture::new().with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
+    let broker = fixture.start();
+    ok(&fixture, "topic create t --partitions 1 --retention 30d");
+    ok(&fixture, "produce t --sample 3");
+    commit(&mut connect(port), "g");
+    let group = json(&fixture, "group describe t g");
+    for shown in [&group, &group["ranges"][0]] {
+        assert!(shown["retention_headroom_ms"].as_u64().unwrap() <= WEEK_MS, "{group}");
+        assert_eq!(shown["headroom_cause"], "offsets_expiry", "{group}");
+    }
+
+    broker.kill();
+    let fixture = fixture
+        .with("MALACHI_KAFKA_GROUP_RETENTION_MS", "500")
+        .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false");
+    let mut broker = fixture.start();
+    broker.allow_log("offsets of a lagging Kafka group have expired");
+    broker.wait_for_output("offsets of a lagging Kafka group have expired");
+    wait_for("the counter", || metric(&fixture, "malachi_group_expired_with_lag_total") == 1);
 }

@@ -286,6 +286,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::RECORD_IDS
         | features::THROTTLE_NOTICES
         | features::LARGE_BATCHES
+        | features::OFFSETS_EXPIRY
         | discovery
 }
 

@@ -233,7 +233,7 @@ impl Sort {
             Self::TimeLag if known?.lag == 0 => 0,
             Self::TimeLag => figures.oldest_ms?,
             Self::Rate => known?.commit_rate?,
-            Self::Headroom => known?.retention_headroom_ms.unwrap_or(u64::MAX),
+            Self::Headroom => known?.headroom.ms().unwrap_or(u64::MAX),
         };
         Some(figure.into())
     }

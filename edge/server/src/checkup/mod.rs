@@ -130,9 +130,20 @@ impl Checkup {
     }
 }
 
-/// Warns of a consumer group that retention has overtaken, or will unless the group reads faster.
+/// Warns of a consumer group that has lost records, or will unless it reads faster.
 fn retention_of_group(LaggingGroup { topic, group, progress, .. }: &LaggingGroup) -> Vec<Finding> {
-    let detail = match (progress.state, progress.retention_headroom_ms) {
+    if progress.state != GroupState::LostRecords
+        && progress.headroom.cause() == Some(wire::response::HeadroomCause::OffsetsExpiry)
+    {
+        let left = progress.headroom.ms().unwrap_or(0) / 1000;
+        let detail = format!(
+            "group {group} of topic {topic} has a lag of {} and no members, and its offsets expire in about {left} s",
+            progress.lag
+        );
+        let fix = "start a consumer, raise MALACHI_KAFKA_GROUP_RETENTION_MS, or delete the group if it is not needed";
+        return Check::single("retention", Status::Warn, detail, fix);
+    }
+    let detail = match (progress.state, progress.headroom.ms()) {
         (GroupState::LostRecords, _) => format!("has lost {} record(s)", progress.lost_records),
         (state @ (GroupState::FallingBehind | GroupState::Blocked | GroupState::Stalled), Some(left)) => {
             format!(

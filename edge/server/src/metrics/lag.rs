@@ -19,7 +19,7 @@ type AggregateSeries = (&'static str, &'static str, fn(&GroupLags) -> f64);
 /// Labels of the per-group series.
 pub(super) const LABELS: [&str; 2] = ["topic", "group"];
 
-pub(super) const PER_GROUP: [Series; 7] = [
+pub(super) const PER_GROUP: [Series; 8] = [
     (
         "malachi_group_lag_records",
         "Records after the consumer group's committed position; exported by the topic's vnode leader for \
@@ -40,9 +40,14 @@ pub(super) const PER_GROUP: [Series; 7] = [
     ),
     (
         "malachi_group_retention_headroom_seconds",
-        "Estimated time until retention deletes records that the consumer group has not committed; \
-         absent if no loss is projected",
-        |group| group.progress.retention_headroom_ms.map(seconds),
+        "Estimated time until retention deletes records that the consumer group has not committed, or until its \
+         offsets expire if that is earlier; absent if no loss is projected",
+        |group| group.progress.headroom.ms().map(seconds),
+    ),
+    (
+        "malachi_group_offsets_expiry_seconds",
+        "Time until the offsets of a Kafka group expire; absent unless it has a lag and no members",
+        |group| group.progress.headroom.offsets_ms().map(seconds),
     ),
     (
         "malachi_group_stalled_seconds",
@@ -109,13 +114,14 @@ fn seconds(ms: u64) -> f64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use prometheus::{Encoder, TextEncoder};
-    use wire::response::{GroupLag, GroupProgress};
+    use wire::response::{GroupLag, GroupProgress, Headroom};
 
     use super::*;
 
     fn group(name: &str, lag: GroupLag) -> LaggingGroup {
         let GroupLag { retention_headroom_ms, records: lost_records, .. } = lag;
-        let progress = GroupProgress { retention_headroom_ms, lost_records, ..GroupProgress::default() };
+        let headroom = Headroom::new(retention_headroom_ms, retention_headroom_ms.map(|ms| ms * 2));
+        let progress = GroupProgress { headroom, lost_records, ..GroupProgress::default() };
         LaggingGroup { topic: "orders".to_owned(), group: name.to_owned(), lag, progress }
     }
 
@@ -146,6 +152,7 @@ mod tests {
                 r#"malachi_group_lag_seconds{topic="orders",group="idle"} 0"#,
                 r#"malachi_group_records_per_second{topic="orders",group="bill\"ing"} 2.5"#,
                 r#"malachi_group_retention_headroom_seconds{topic="orders",group="bill\"ing"} 60"#,
+                r#"malachi_group_offsets_expiry_seconds{topic="orders",group="bill\"ing"} 120"#,
                 r#"malachi_group_lost_records{topic="orders",group="bill\"ing"} 7"#,
                 "malachi_group_lag_other_groups 3",
                 "malachi_group_lag_other_records 12",

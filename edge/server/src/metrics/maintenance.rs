@@ -15,6 +15,7 @@ use crate::disk::DURATION_BOUNDS;
 pub(crate) struct MaintenanceSeries {
     pub(crate) clock_skew: Gauge,
     pub(crate) retention_held: IntGauge,
+    pub(crate) expiries_with_lag: IntCounter,
     sweep_seconds: Histogram,
     sweeps_skipped: IntCounter,
     expire_failures: IntCounterVec,
@@ -59,6 +60,10 @@ impl MaintenanceSeries {
                 "malachi_retention_held",
                 "1 while this node expires nothing by age, because no majority of clocks agrees or a single \
                  node's clock has jumped",
+            ),
+            expiries_with_lag: registrar.counter(
+                "malachi_group_expired_with_lag_total",
+                "Times that the offsets of a Kafka group expired on a topic in which it had unread records",
             ),
             sweep_seconds: registrar.histogram(
                 "malachi_retention_sweep_duration_seconds",

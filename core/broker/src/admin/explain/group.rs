@@ -145,7 +145,8 @@ fn lag_facts(lag: &GroupLag, progress: &GroupProgress) -> Facts {
     facts.extend(progress.append_rate.map(|rate| ("append_rate", per_second(rate))));
     facts.extend(progress.commit_rate.map(|rate| ("commit_rate", per_second(rate))));
     facts.extend(progress.catch_up_ms.map(|left| ("catch_up_ms", left.to_string())));
-    facts.extend(progress.retention_headroom_ms.map(|left| ("retention_headroom_ms", left.to_string())));
+    facts.extend(progress.headroom.ms().map(|left| ("retention_headroom_ms", left.to_string())));
+    facts.extend(progress.headroom.cause().map(|cause| ("headroom_cause", cause.name().to_owned())));
     facts.extend((progress.lost_records > 0).then(|| ("lost_records", progress.lost_records.to_string())));
     facts
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use types::cursor::SpanPosition;
 use types::{RangeId, VnodeId};
-use wire::response::{GroupProgress, GroupState, ShareGroup, Verdict};
+use wire::response::{GroupProgress, GroupState, HeadroomCause, ShareGroup, Verdict};
 
 use super::cause::{Cause, Facts, join_names};
 use super::gaps::cause_of_stopped_reads;
@@ -200,9 +200,17 @@ impl Evidence<'_> {
     }
 
     fn forecast(&self) -> String {
-        let left = self.progress().retention_headroom_ms.map(time);
-        left.map(|left| format!("; at this rate, retention will delete unread records in about {left}"))
-            .unwrap_or_default()
+        let headroom = self.progress().headroom;
+        let left = time(headroom.ms().unwrap_or(0));
+        match headroom.cause() {
+            Some(HeadroomCause::Retention) => {
+                format!("; at this rate, retention will delete unread records in about {left}")
+            }
+            Some(HeadroomCause::OffsetsExpiry) => format!(
+                "; its offsets expire in about {left}, and `auto.offset.reset=latest` then skips the unread records"
+            ),
+            None => String::new(),
+        }
     }
 
     fn progressing(&self) -> Cause {

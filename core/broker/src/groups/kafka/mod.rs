@@ -12,23 +12,25 @@ use metadata::vnode::{self, OffsetChanges};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
 use types::collections::SharedSort;
-use types::{Codec, NodeId, TopicId};
+use types::{Codec, NodeId, TopicId, WallTime};
 use wire::response::{GroupInfo, KafkaGroup, MemberClient, MemberInfo};
 use wire::{Payload, Reason};
 
-use super::Groups;
 use super::commit::new_commit;
+use super::{Deps, Groups};
 use crate::api::event::CallId;
 use crate::api::reply::Reply;
 use crate::budget::Table;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
-use crate::runtime::tags::groups::{GroupEvidence, GroupsCall, KafkaAnswer, KafkaQuery};
+use crate::runtime::tags::groups::{
+    GroupEvidence, GroupsCall, KafkaAnswer, KafkaQuery, LagRequester, Measured,
+};
 use crate::runtime::{CallResult, Completion};
 
-pub(super) use expiry::Expiry;
-pub(crate) use expiry::{expiry_interval, has_expired};
+pub(super) use expiry::{Expiry, forecast_expiry, may_lose_lag};
+pub(crate) use expiry::{expiry_interval, forecasts_expiry, has_expired, on_offsets_expired};
 
 /// Metadata up to this size is never refused for lack of room. Kafka Streams commits a few bytes of it.
 const SMALL_METADATA_BYTES: usize = 64;
@@ -83,6 +85,13 @@ impl Groups {
         self.commits.admit_group(ctx, user, key)
     }
 
+    /// Measures the next idle groups. Their Kafka coordinators are asked afterwards, so that the answers are fresh.
+    pub(super) fn expire_offsets(&mut self, deps: &mut Deps<'_>) {
+        for key in self.expiry.step(deps.ctx) {
+            self.measure_lag(deps, key, LagRequester::Expiry).expect("only queries are limited");
+        }
+    }
+
     pub(super) fn on_kafka_group(
         &mut self,
         ctx: &mut Context,
@@ -90,16 +99,28 @@ impl Groups {
         query: KafkaQuery,
         result: CallResult,
     ) {
-        let kafka: KafkaAnswer = match result {
-            Ok((_, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup))) => Ok(None),
-            Ok((_, Message::KafkaGroupReply(KafkaGroupReply::Group(group)))) => Codec::from_bytes(group)
-                .map(|it| Some(with_ranges(&ctx.meta, key.topic, it)))
-                .map_err(|_| Reason::Unavailable),
-            _ => Err(Reason::Unavailable),
+        let reply = match result {
+            Ok((_, Message::KafkaGroupReply(reply))) => Some(reply),
+            _ => None,
         };
-        let is_mixed = self.members.coordinator.has_members(&key)
-            && matches!(&kafka, Ok(Some(group)) if !group.members.is_empty());
+        let has_native_members = self.members.coordinator.has_members(&key);
+        let empty_since = reply.as_ref().and_then(empty_since).filter(|_| !has_native_members);
+        let kafka: KafkaAnswer = match reply {
+            Some(KafkaGroupReply::NoSuchGroup) => Ok(None),
+            Some(KafkaGroupReply::Group(group) | KafkaGroupReply::EmptyGroup { group, .. }) => {
+                Codec::from_bytes(group)
+                    .map(|group| Some(with_ranges(&ctx.meta, key.topic, group)))
+                    .map_err(|_| Reason::Unavailable)
+            }
+            Some(KafkaGroupReply::NotCoordinator { .. }) | None => Err(Reason::Unavailable),
+        };
+        let is_mixed = has_native_members && matches!(&kafka, Ok(Some(group)) if !group.members.is_empty());
         self.lags.on_kafka_group(&key, &kafka, is_mixed);
+        // Without an answer, the forecasts that rest on the last one stand.
+        let is_answered = kafka.is_ok();
+        if is_answered {
+            self.lags.set_empty_since(ctx, &key, empty_since);
+        }
         match query {
             KafkaQuery::Owners => {}
             KafkaQuery::Describe(id) => {
@@ -111,10 +132,32 @@ impl Groups {
             KafkaQuery::Operation(id) => self.ask_native_coordinator(ctx, id, kafka),
             KafkaQuery::Explain { job, mut report } => {
                 report.assessment.decide_state(is_mixed);
+                if is_answered {
+                    forecast_expiry(ctx, &key, empty_since, &mut report.assessment.progress);
+                }
                 ctx.rt.complete_job(job, GroupEvidence::Ok((report, kafka)));
             }
-            KafkaQuery::Expiry => self.expiry.on_answer(ctx, &self.members.coordinator, &key, kafka),
+            KafkaQuery::Progress { job, mut progress } => {
+                if is_answered {
+                    forecast_expiry(ctx, &key, empty_since, &mut progress);
+                }
+                ctx.rt.complete_job(job, Measured::Progress(progress));
+            }
+            KafkaQuery::Expiry { lag } => {
+                let is_abandoned = kafka == Ok(None) && !has_native_members;
+                self.expiry.on_answer(ctx, &key, is_abandoned, lag);
+            }
         }
+    }
+}
+
+/// Since when the group has had no Kafka members. `None` if it has some, or if the reply does not tell.
+fn empty_since(reply: &KafkaGroupReply) -> Option<WallTime> {
+    match reply {
+        KafkaGroupReply::EmptyGroup { since, .. } => Some(*since),
+        // Only the time of its last commit is left to count from.
+        KafkaGroupReply::NoSuchGroup => Some(WallTime(0)),
+        KafkaGroupReply::Group(_) | KafkaGroupReply::NotCoordinator { .. } => None,
     }
 }
 

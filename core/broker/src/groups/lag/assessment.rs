@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use peer::message::group::GroupKey;
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, RangeSeq, ResetEpoch, limits};
-use wire::response::{GroupLag, GroupProgress, GroupState, KafkaMember};
+use types::{Instant, RangeSeq, ResetEpoch, WallTime, limits};
+use wire::response::{GroupLag, GroupProgress, GroupState, Headroom, KafkaMember};
 
 use super::progress::{History, Movement, Observation, Owner, Unread, scale};
 use crate::context::Context;
+use crate::groups::kafka::forecast_expiry;
 use crate::runtime::tags::groups::Assessment;
 
 /// Ranges that a [`GroupProgress`] names.
@@ -37,6 +38,8 @@ pub(super) struct Tracked {
     pub(super) kafka_owners: SortedMap<RangeSeq, Owner>,
     /// Whether the group then had members of both protocols.
     pub(super) is_mixed: bool,
+    /// Since when it had then been without members. `None` if it had some, or if its lag is not at risk.
+    pub(super) empty_since: Option<WallTime>,
 }
 
 impl TrackedGroups {
@@ -74,6 +77,7 @@ impl TrackedGroups {
                 record_bytes: None,
                 kafka_owners: SortedMap::new(),
                 is_mixed: false,
+                empty_since: None,
             }
         };
         let tracked = old.filter(|old| old.reset == reset).unwrap_or_else(new);
@@ -93,6 +97,13 @@ impl TrackedGroups {
         if let Some(tracked) = self.groups.get_mut(key) {
             tracked.is_mixed = is_mixed;
             tracked.latest.decide_state(is_mixed);
+        }
+    }
+
+    pub(super) fn set_empty_since(&mut self, ctx: &Context, key: &GroupKey, empty_since: Option<WallTime>) {
+        if let Some(tracked) = self.groups.get_mut(key) {
+            tracked.empty_since = empty_since;
+            forecast_expiry(ctx, key, empty_since, &mut tracked.latest.progress);
         }
     }
 
@@ -170,7 +181,7 @@ impl Assessment {
             append_rate: movement.append_rate,
             commit_rate: movement.commit_rate,
             catch_up_ms: surplus.filter(|_| state == GroupState::Progressing).and_then(time_to_read),
-            retention_headroom_ms: lag.retention_headroom_ms.filter(|_| !is_healthy),
+            headroom: Headroom::new(lag.retention_headroom_ms.filter(|_| !is_healthy), None),
             stalled_ms: movement.stalled_for.map(|time| time.as_millis() as u64),
             lost_records: seen.lost_records,
             ranges: ranges.into_iter().take(RANGES_NAMED_MAX).collect(),

@@ -28,7 +28,7 @@ use crate::context::Context;
 use crate::groups::Deps;
 use crate::groups::bounds_check::is_past_end;
 use crate::groups::coordinator::Coordinator;
-use crate::groups::kafka::query_kafka_group;
+use crate::groups::kafka::{forecast_expiry, may_lose_lag, query_kafka_group};
 use crate::groups::skip::overlap;
 use crate::metadata::{Catalog, retention_rules};
 use crate::native::positions;
@@ -218,7 +218,7 @@ impl LagTracker {
             rows: Vec::new(),
             next_row: 0,
             reading: SortedMap::new(),
-            reads_left: if shared_round.is_some() && !is_sparse {
+            reads_left: if (shared_round.is_some() || requester == LagRequester::Expiry) && !is_sparse {
                 SURVEY_READS_MAX
             } else {
                 limits::LAG_READS_MAX
@@ -254,7 +254,7 @@ impl LagTracker {
     /// none.
     fn refresh_lag_watermarks(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
         let Ok(topic) = deps.ctx.meta.resolve(measurement.key.topic) else {
-            return self.abandon(deps.ctx, number, measurement.requester);
+            return self.abandon(deps.ctx, number, &measurement);
         };
         let ranges = topic.ranges().map(|(id, _)| id);
         let needs_refresh = |id: &RangeId| {
@@ -419,14 +419,18 @@ impl LagTracker {
     }
 
     /// Ends a measurement whose topic is absent. A lag of 0 would say that the group has read everything.
-    fn abandon(&mut self, ctx: &mut Context, number: u64, requester: LagRequester) {
+    fn abandon(&mut self, ctx: &mut Context, number: u64, measurement: &Measurement) {
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
-        match requester {
+        match measurement.requester {
             LagRequester::Client { id, .. } => ctx.reply(id, Err(Reason::Unavailable)),
             LagRequester::Job(tag) => ctx.rt.complete_job(tag, Measured::Unavailable),
             LagRequester::Explain(tag) => ctx.rt.complete_job(tag, GroupEvidence::Err(Reason::Unavailable)),
             LagRequester::Survey => self.continue_survey(ctx),
             LagRequester::Sweep => ctx.rt.timers.set(GroupsTimer::LagSweep, ctx.rt.now),
+            // Nothing expires on an absent topic, but the expiry waits for its answer.
+            LagRequester::Expiry => {
+                query_kafka_group(ctx, measurement.key.clone(), KafkaQuery::Expiry { lag: None })
+            }
         }
     }
 
@@ -434,16 +438,18 @@ impl LagTracker {
         let past_end = position_past_end(deps, &measurement);
         let ctx = &mut *deps.ctx;
         let Ok(topic) = ctx.meta.resolve(measurement.key.topic) else {
-            return self.abandon(ctx, number, measurement.requester);
+            return self.abandon(ctx, number, &measurement);
         };
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         measurement.rows.shared_sort_by_key(|row| row.backlog.range);
         measurement.settle_unread(ctx, topic);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, seen, has_native_members, .. } = measurement;
+        let may_expire = !has_native_members && may_lose_lag(&ctx.meta, &key, &assessment.progress);
         if requester == LagRequester::Survey
             && let Some(tracked) = self.tracked.get(&key)
             && (tracked.is_mixed
+                || may_expire
                 || topic.has_kafka_commit(&key.group) && (has_native_members || tracked.needs_owners()))
         {
             query_kafka_group(ctx, key.clone(), KafkaQuery::Owners);
@@ -465,11 +471,19 @@ impl LagTracker {
                 let report = Box::new(LagReport { lag, assessment, past_end });
                 query_kafka_group(ctx, key, KafkaQuery::Explain { job, report });
             }
+            LagRequester::Job(job) if may_expire => {
+                let progress = Box::new(assessment.progress);
+                query_kafka_group(ctx, key, KafkaQuery::Progress { job, progress });
+            }
             LagRequester::Job(tag) => {
                 ctx.rt.complete_job(tag, Measured::Progress(Box::new(assessment.progress)));
             }
             LagRequester::Survey => self.on_group_surveyed(ctx, key, &assessment.progress),
             LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag, assessment.progress),
+            LagRequester::Expiry => {
+                let is_known = lag.records > 0 || seen.appended.is_some();
+                query_kafka_group(ctx, key, KafkaQuery::Expiry { lag: is_known.then_some(lag.records) });
+            }
         }
     }
 
@@ -495,6 +509,11 @@ impl LagTracker {
             measurement.has_native_members && tracked.as_ref().is_some_and(|tracked| tracked.is_mixed),
         );
         if let Some(tracked) = tracked {
+            // The surveys ask the Kafka coordinator only about groups at risk, so its last answer would go stale.
+            if measurement.has_native_members || !may_lose_lag(&ctx.meta, key, &assessment.progress) {
+                tracked.empty_since = None;
+            }
+            forecast_expiry(ctx, key, tracked.empty_since, &mut assessment.progress);
             (tracked.latest, tracked.record_bytes) = (assessment.clone(), measurement.record_bytes);
         }
         // A measurement that another has overtaken reports the later one's result.
@@ -517,7 +536,7 @@ impl LagTracker {
 
 /// Whether someone waits for the result.
 fn is_query(requester: LagRequester) -> bool {
-    !matches!(requester, LagRequester::Survey | LagRequester::Sweep)
+    !matches!(requester, LagRequester::Survey | LagRequester::Sweep | LagRequester::Expiry)
 }
 
 /// A position that is beyond the end of its range. Only the positions from the start of the measurement

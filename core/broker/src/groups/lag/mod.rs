@@ -98,6 +98,11 @@ impl LagTracker {
         }
     }
 
+    /// Notes since when the group has had no members, or with `None` that it has some.
+    pub(super) fn set_empty_since(&mut self, ctx: &Context, key: &GroupKey, empty_since: Option<WallTime>) {
+        self.tracked.set_empty_since(ctx, key, empty_since);
+    }
+
     /// The commit rate of a locally coordinated group, in thousandths of a record per second.
     pub(super) fn commit_rate_of(&self, key: &GroupKey) -> Option<u64> {
         self.tracked.get(key)?.latest.progress.commit_rate

@@ -54,8 +54,17 @@ pub(crate) enum KafkaQuery {
         job: super::JobTag,
         report: Box<LagReport>,
     },
-    Expiry,
-    /// The lag sweep wants to know which ranges share a member.
+    /// The progress of a group whose offsets may expire.
+    Progress {
+        job: super::JobTag,
+        progress: Box<GroupProgress>,
+    },
+    /// Whether a group's offsets can be deleted now.
+    Expiry {
+        /// `None` if it is unknown whether the group lags.
+        lag: Option<u64>,
+    },
+    /// The lag sweep wants to know which ranges share a member, or since when there is none.
     Owners,
 }
 
@@ -104,6 +113,10 @@ pub(crate) struct GroupsIo {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupsProposal(pub(crate) RequestId);
 
+/// The expiry of a Kafka group's offsets on a topic, with what is reported once it has happened.
+#[derive(Debug)]
+pub(crate) struct ExpiryProposal(pub(crate) Box<crate::api::action::LogEvent>);
+
 /// The result of a lag measurement for a job.
 #[derive(Debug, Codec)]
 #[repr(u8)]
@@ -130,4 +143,6 @@ pub(crate) enum LagRequester {
     Survey,
     /// The sweep's full measurement of the groups that the metrics name.
     Sweep,
+    /// The last look at a Kafka group before its offsets expire. It reads as little as a survey.
+    Expiry,
 }

@@ -118,6 +118,7 @@ by_owner! {
         Ledger(write::LedgerProposal),
         Lookup(read::LookupProposal),
         Groups(groups::GroupsProposal),
+        OffsetsExpiry(groups::ExpiryProposal),
         KafkaGroups(kafka_groups::KafkaGroupsProposal),
         Transactions(transactions::TransactionsProposal),
         Maintenance(maintenance::MaintenanceProposal),

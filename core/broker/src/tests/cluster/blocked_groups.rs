@@ -134,7 +134,7 @@ fn withheld_records_have_a_retention_forecast_once_they_block_the_group() {
         let swept = cluster.nodes[leader].node.group_lags().groups[0].clone();
         assert_eq!(swept.progress.state, state);
         // The metric takes the first, and `doctor` the second.
-        for headroom in [swept.lag.retention_headroom_ms, swept.progress.retention_headroom_ms] {
+        for headroom in [swept.lag.retention_headroom_ms, swept.progress.headroom.ms()] {
             assert_eq!(headroom.is_some(), has_forecast, "{swept:?}");
         }
     }

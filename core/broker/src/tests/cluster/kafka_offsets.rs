@@ -290,6 +290,49 @@ fn member_joins_only_after_an_accepted_deletion_of_offsets() {
     assert!(matches!(joined, Some(GroupReply::Joined(_))), "{joined:?}");
 }
 
+fn time_until_expiry(cluster: &mut Cluster, group: &str) -> Option<Duration> {
+    let request = wire::Request::GroupProgress { topic: name("t"), group: Some(group.to_owned().into()) };
+    let Reply::Ok(Payload::GroupProgress(progress)) = cluster.call(OUTSIDER, request) else { panic!() };
+    progress.headroom.offsets_ms().map(Duration::from_millis)
+}
+
+#[test]
+fn expiry_of_a_lagging_group_is_forecast_from_its_last_member_and_then_reported() {
+    const RETENTION: Duration = Duration::from_secs(100);
+    let (mut cluster, _, group) = cluster_with_remote_coordinator();
+    // Each clock has started at the same reading when its node joined, and the forecast compares two of them.
+    let wall = cluster.nodes[0].wall;
+    for node in &mut cluster.nodes {
+        node.wall = wall;
+        node.node.ctx.rt.config.kafka.group_retention = RETENTION;
+    }
+    let member = start_group(&mut cluster, &group);
+    cluster.advance(Duration::from_secs(30));
+    assert_eq!(time_until_expiry(&mut cluster, &group), None, "it has a member");
+
+    let node = coordinator(&cluster, &group);
+    ask(&mut cluster, node, request(&group, GroupOp::Leave(vec![(member, None)])));
+    let left = time_until_expiry(&mut cluster, &group).unwrap();
+    assert!(left.abs_diff(RETENTION) < Duration::from_secs(2), "{left:?}");
+    cluster.advance(Duration::from_secs(40));
+    let leader = cluster.leader(cluster.nodes[0].node.ctx.meta.vnode_for_name(&topic())).unwrap();
+    let swept = cluster.nodes[leader].node.groups.group_lags();
+    let passed = left - Duration::from_millis(swept.groups[0].progress.headroom.ms().unwrap());
+    assert!((20..=40).contains(&passed.as_secs()), "{passed:?}");
+    let subject = Subject::Group { topic: name("t"), group: Some(group.clone().into()) };
+    let explanation = super::explain::as_explanation(cluster.call(OUTSIDER, wire::Request::Explain(subject)));
+    let cause = explanation.facts.iter().find(|(name, _)| name == "headroom_cause");
+    assert!(cause.is_some_and(|(_, value)| value == "offsets_expiry"), "{explanation:?}");
+
+    // The searches for expired groups have set their timers under the default retention.
+    cluster.advance(Duration::from_secs(700));
+    let expiries = cluster.nodes.iter().flat_map(|node| &node.log_events).filter_map(|event| match event {
+        LogEvent::OffsetsExpired { lag, .. } => Some(*lag),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(expiries), [36]);
+}
+
 /// Sends a commit of offset 2, and holds back its first or second attempt.
 fn delay_commit(cluster: &mut Cluster, group: &str, attempts: usize) {
     let node = coordinator(cluster, group);

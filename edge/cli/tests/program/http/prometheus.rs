@@ -17,7 +17,7 @@ const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "deploy/prometheus/alerts.test.yml";
 const TOKEN: &str = "the-scrape-token-of-this-test";
 /// Series that exist only after an error, or once a consumer loses records or is about to, or with TLS or mirrors.
-const ABSENT_WHILE_HEALTHY: [&str; 9] = [
+const ABSENT_WHILE_HEALTHY: [&str; 10] = [
     "malachi_group_blocked_seconds",
     "malachi_mirror_age_seconds",
     "malachi_mirror_stopped",
@@ -27,6 +27,7 @@ const ABSENT_WHILE_HEALTHY: [&str; 9] = [
     "malachi_tls_reload_failing",
     "malachi_retention_skips_total",
     "malachi_group_retention_headroom_seconds",
+    "malachi_group_offsets_expiry_seconds",
 ];
 
 fn repository(path: &str) -> PathBuf {
