@@ -72,6 +72,7 @@ fn start(
                 bytes_max,
                 span,
                 continues: false,
+                turn: 0,
             }];
             // Without a wait, the reply would be empty until the records are downloaded.
             let wait =

@@ -68,7 +68,6 @@ pub(crate) struct Reader {
     long_polls: LongPolls<ReadTag>,
     /// Counts wake-ups, so that a caller whose wake-up was queued can tell that it has missed another.
     wakes: u64,
-    rotation: usize,
 }
 
 /// The readable offsets of a range: `start..committed`.
@@ -89,7 +88,6 @@ impl Reader {
             searches: Searches::default(),
             long_polls: LongPolls::new(config.long_polls_max),
             wakes: 0,
-            rotation: 0,
         }
     }
 
@@ -250,12 +248,6 @@ impl Reader {
         request: WatermarkRequest,
     ) {
         self.publisher.on_watermark_request(ctx, writer, node, call, request);
-    }
-
-    /// Rotates the range that a read starts with if it does not follow a full page of the same consumer.
-    pub(crate) fn next_rotation(&mut self) -> usize {
-        self.rotation = self.rotation.wrapping_add(1);
-        self.rotation
     }
 
     /// Issues a freshness ticket. A high watermark is fresh for it if it was requested afterwards.

@@ -8,7 +8,7 @@ use types::{GroupName, Instant, KeySpan, ResetEpoch};
 
 use super::calls::{
     Acquire, Acquired, Action, GRANTS_MAX, Grant, Holder, Item, OldestLock, PartitionStatus, QueueStatus,
-    Settlement, Stretch,
+    Readable, Settlement, Stretch,
 };
 use super::locks::{Held, Locks, NotHeld, Step, Ticket};
 use crate::kafka::fetch::start_of;
@@ -20,8 +20,8 @@ pub(super) struct Queue {
     /// The topic's when the queue was opened. A later reset of the group ends all locks.
     pub(super) reset_epoch: ResetEpoch,
     partitions: SortedMap<u32, Partition>,
-    /// Counts fetches, so that each begins at another partition.
-    turn: usize,
+    /// Counts fetches. Of the partitions that have waited equally long, each begins at another.
+    turn: u64,
 }
 
 #[derive(Debug)]
@@ -29,6 +29,8 @@ struct Partition {
     /// A split ends the locks, because their holders were given the keys of both halves.
     span: KeySpan,
     locks: Locks,
+    /// The queue's turn when it last had offsets locked, or 0. A fetch begins with the lowest.
+    turn: u64,
 }
 
 /// The replicated state of a group, and the circumstances of a change.
@@ -92,8 +94,10 @@ pub(super) struct Acquisition {
 }
 
 impl Queue {
-    pub(super) fn new(reset_epoch: ResetEpoch) -> Self {
-        Self { reset_epoch, partitions: SortedMap::new(), turn: 0 }
+    /// A queue without locks is dropped, so a slow worker may meet a new one each time. `random` keeps it from always
+    /// beginning at the same partition.
+    pub(super) fn new(reset_epoch: ResetEpoch, random: u32) -> Self {
+        Self { reset_epoch, partitions: SortedMap::new(), turn: random.into() }
     }
 
     /// The partition's locks, brought up to date with the replicated state.
@@ -102,7 +106,11 @@ impl Queue {
             probe!("share: a split ends the locks of a partition");
             self.partitions.remove(&number);
         }
-        let open = || Partition { span: stored.span, locks: Locks::new(stored.state, step.now, step.rules) };
+        let open = || Partition {
+            span: stored.span,
+            locks: Locks::new(stored.state, step.now, step.rules),
+            turn: 0,
+        };
         let locks = &mut self.partitions.entry(number).or_insert_with(open).locks;
         locks.prune(stored.state.start, step.now);
         locks
@@ -126,6 +134,7 @@ impl Queue {
         for grant in &grants {
             let partition = self.partitions.get_mut(&grant.partition).expect("a candidate has its locks");
             partition.locks.lock(grant.stretch, &holder, view.step);
+            partition.turn = self.turn;
         }
         grants.shared_sort_by_key(|grant| (grant.partition, grant.stretch.start));
         result.acquired.has_more = offered > count(&grants);
@@ -133,11 +142,21 @@ impl Queue {
         result
     }
 
+    /// Puts the partitions first that have waited longest. A rotation alone could stay in step with a worker that
+    /// asks two brokers in turn, for different partitions.
+    fn in_turn(&self, partitions: &[Readable]) -> Vec<Readable> {
+        let mut ordered = partitions.to_vec();
+        ordered.rotate_left((self.turn % partitions.len().max(1) as u64) as usize);
+        ordered.shared_sort_by_key(|readable| {
+            self.partitions.get(&readable.partition).map_or(0, |known| known.turn)
+        });
+        ordered
+    }
+
     fn find_candidates(&mut self, view: View<'_>, request: &Acquire, result: &mut Acquisition) -> Candidates {
         let mut candidates = Candidates::default();
-        self.turn = self.turn.wrapping_add(1);
-        let (later, first) = request.partitions.split_at(self.turn % request.partitions.len().max(1));
-        for readable in first.iter().chain(later) {
+        self.turn += 1;
+        for readable in self.in_turn(&request.partitions) {
             let partition = readable.partition;
             let Some(stored) = view.partition(partition).filter(|it| it.span == readable.span) else {
                 result.acquired.stale.push(partition);
@@ -229,7 +248,7 @@ impl Queue {
 
     pub(super) fn in_flight(&self) -> InFlight {
         let mut in_flight = InFlight::default();
-        for Partition { span, locks } in self.partitions.values().filter(|it| !it.locks.is_empty()) {
+        for Partition { span, locks, .. } in self.partitions.values().filter(|it| !it.locks.is_empty()) {
             in_flight.offsets.insert(span.start(), locks.locked() + locks.backing_off());
             let newest = locks.held().map(|(_, held)| held.since).max();
             in_flight.delivered_at = in_flight.delivered_at.max(newest);

@@ -107,7 +107,9 @@ impl Queues {
             topic.remove(&key.group);
         }
         // The entry's own charge is taken out meanwhile, because its user and its size may change.
-        let mut entry = topic.remove(&key.group).unwrap_or_else(|| Entry::new(live.reset_epoch()));
+        let mut entry = topic
+            .remove(&key.group)
+            .unwrap_or_else(|| Entry::new(live.reset_epoch(), ctx.rt.random() as u32));
         if let Some(user) = user {
             entry.user = user.clone();
         }
@@ -267,9 +269,9 @@ struct Sweep {
 }
 
 impl Entry {
-    fn new(reset_epoch: types::ResetEpoch) -> Self {
+    fn new(reset_epoch: types::ResetEpoch, random: u32) -> Self {
         Self {
-            queue: Queue::new(reset_epoch),
+            queue: Queue::new(reset_epoch, random),
             user: Arc::default(),
             stored: 0,
             locked: 0,

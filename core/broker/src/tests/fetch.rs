@@ -100,6 +100,30 @@ fn ranges_take_turns_whatever_other_consumers_read() {
     }
 }
 
+/// The connection remembers only the last page, which is always that of the other consumer.
+#[test]
+fn ranges_take_turns_for_two_consumers_that_alternate() {
+    let mut broker = TestBroker::with_topic();
+    assert!(matches!(broker.call(split(0)), Reply::Ok(_)));
+    assert_eq!(broker.call(create("u")), Reply::DONE);
+    let keyspace = types::Keyspace::from_bits(16).unwrap();
+    let half = |key: &str| keyspace.position(types::keyspace::KeyHash::Xxh32, key.as_bytes()).0 >> 15;
+    let keys = [0, 1].map(|range| (0..1000).map(|n| format!("k{n}")).find(|key| half(key) == range).unwrap());
+    for key in &keys {
+        assert_eq!(broker.call(produce_keyed("t", &[(key.as_str(), key.as_str()); 20])), produced(20));
+    }
+    let mut cursor = None;
+    let mut values = Vec::new();
+    for _ in 0..20 {
+        let page = broker.fetch_page(Fetch { max: 1, cursor, ..fetch("t") });
+        cursor = Some(page.cursor);
+        values.extend(page.values);
+        broker.fetch_page(fetch("u"));
+    }
+    // The first page begins in the parent range.
+    assert!(keys.iter().all(|key| values[1..].contains(key)), "{values:?}");
+}
+
 #[test]
 fn a_response_stays_below_the_frame_limit_but_never_empty() {
     let mut broker = TestBroker::with(|config| config.frame_bytes_max = 1300);

@@ -16,6 +16,7 @@ pub(super) fn at(broker: &TestBroker, offset: u64) -> PartitionFetch {
         bytes_max: 1 << 20,
         span: None,
         continues: false,
+        turn: 0,
     }
 }
 

@@ -308,7 +308,7 @@ impl Streams {
         let group = Some(key.group.clone());
         let caller = Caller::new(tag(id), stream.session.client(), stream.frame_bytes);
         let mut read =
-            CursorRead::new(topic, group, positions.clone(), deps.reader.next_rotation(), count, caller);
+            CursorRead::new(topic, group, positions.clone(), deps.ctx.rt.random() as usize, count, caller);
         read.continue_after(stream.filled_by);
         (read.member, read.reset_epoch) = (member.clone(), *reset_epoch);
         read.stops_at_loss = stream.stops_at_loss;

@@ -21,7 +21,7 @@ use crate::kafka::Deps;
 use crate::payload::{Frames, Projection};
 use crate::probe::probe;
 use crate::read::{Batches, Caller, Found, Gap};
-use crate::runtime::tags::read::{ReadError, ReadTag};
+use crate::runtime::tags::read::ReadError;
 use crate::skips::SkipTracker;
 
 /// Clients ask for 50 MB, but a larger reply is no faster. This also bounds what one reply filters.
@@ -34,6 +34,7 @@ pub(super) struct Partition {
     pub(super) asked: PartitionFetch,
     /// The index of its topic in the fetch.
     pub(super) topic: usize,
+    pub(super) rank: Rank,
     pub(super) caller: Caller,
     pub(super) state: State,
     /// The keys that the client takes the partition to have.
@@ -52,6 +53,14 @@ pub(super) struct Partition {
     idle_in: Option<RangeSeq>,
     /// The high watermark when this fetch first found records.
     first_end: Option<u64>,
+}
+
+/// A partition's place in the order of its fetch. The lowest comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) turn: u64,
+    /// Unique in the fetch.
+    pub(super) tiebreak: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,8 +109,11 @@ pub(super) struct Totals {
     /// The store reads in flight, and their size.
     reads: usize,
     reserved: usize,
-    /// The first partition with records. It gets a batch of any size, even if its read is not the fastest.
-    first: Option<ReadTag>,
+    /// The first partition that has taken records so far. One before it still gets a batch of any size, because it
+    /// would starve if its reads are always slower.
+    first: Option<Rank>,
+    /// Whether the reply has a batch above a limit.
+    has_oversized: bool,
     has_overflowed: bool,
 }
 
@@ -134,6 +146,28 @@ impl Totals {
                 && !is_nearly_used(self.bytes + self.reserved, self.bytes_max)
     }
 
+    /// Whether only partitions after this one have taken records, or none.
+    fn leads(&self, rank: Rank) -> bool {
+        self.first.is_none_or(|first| rank < first)
+    }
+
+    /// Counts a batch of `bytes` for a partition that had `room` left. The batches of all other partitions must go if
+    /// the reply cannot hold them too, or would have two oversized ones.
+    fn add(&mut self, rank: Rank, bytes: usize, room: usize) {
+        let exceeds_reply = bytes > self.bytes_max.saturating_sub(self.bytes);
+        let exceeds_partition = bytes > room;
+        if exceeds_reply || (exceeds_partition && self.has_oversized) {
+            probe!("kafka: an oversized batch displaces those of other partitions", !self.is_empty());
+            self.bytes = 0;
+            self.has_overflowed = true;
+        }
+        self.has_oversized |= exceeds_reply || exceeds_partition;
+        self.bytes += bytes;
+        if bytes > 0 && self.leads(rank) {
+            self.first = Some(rank);
+        }
+    }
+
     /// Whether the partition just visited took an oversized batch, for which all others must make room.
     pub(super) fn take_overflow(&mut self) -> bool {
         std::mem::take(&mut self.has_overflowed)
@@ -150,7 +184,7 @@ struct Place {
 }
 
 impl Partition {
-    pub(super) fn new(asked: PartitionFetch, topic: usize, mut caller: Caller) -> Self {
+    pub(super) fn new(asked: PartitionFetch, topic: usize, rank: Rank, mut caller: Caller) -> Self {
         (caller.needs_whole_batches, caller.announces_end) = (true, !asked.continues);
         caller.skips_downloads = true;
         let state = State::Unconfirmed;
@@ -158,6 +192,7 @@ impl Partition {
         Self {
             asked,
             topic,
+            rank,
             caller,
             state,
             span: asked.span,
@@ -330,7 +365,6 @@ impl Partition {
         } else if !totals.has_slot() {
             return ControlFlow::Break(State::Queued);
         }
-        totals.first.get_or_insert(self.caller.tag);
         let room = totals.bytes_max.saturating_sub(totals.bytes + totals.reserved);
         self.caller.window_bytes = window(self.room().min(room).min(self.wanted_bytes()));
         ControlFlow::Continue(self.caller.window_bytes)
@@ -363,6 +397,7 @@ impl Partition {
         };
         let allowance = &mut self.caller.allowance;
         allowance.sibling_bytes = totals.memory + totals.reserved - allowance.memory.amount();
+        allowance.is_overtaken = !totals.is_empty() && totals.leads(self.rank);
         let result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..Offset(u64::MAX));
         totals.bytes_max = totals.bytes_max.min(self.caller.allowance.bytes_max);
         let Poll::Ready(result) = result else {
@@ -419,8 +454,7 @@ impl Partition {
         let mut unpaid = batches.shared_bytes();
         let mut bytes = 0;
         while !self.is_discarded && !self.is_complete() {
-            let is_first = totals.is_empty()
-                || (totals.first == Some(self.caller.tag) && self.caller.allowance.bytes == 0);
+            let is_first = totals.leads(self.rank);
             let room = self.room().min(totals.bytes_max.saturating_sub(totals.bytes));
             let accepts = |batch: &Batch| {
                 bytes = projection.served_bytes(batch, zstd);
@@ -429,15 +463,11 @@ impl Partition {
                 is_first || (bytes <= room && !(totals.is_full && converted.is_some()))
             };
             let Some(batch) = batches.next_whole_if(accepts) else { break };
-            if bytes > room {
-                probe!("kafka: an oversized batch displaces those of other partitions", !totals.is_empty());
-                (totals.bytes, totals.has_overflowed) = (0, true);
-            }
+            totals.add(self.rank, bytes, self.room());
             let memory = std::mem::take(&mut unpaid) + projection.converted_bytes(batch, zstd).unwrap_or(0);
             self.caller.allowance.add(memory + size_of::<(Projection, Batch)>());
             totals.memory += memory + size_of::<(Projection, Batch)>();
             self.caller.allowance.bytes += bytes;
-            totals.bytes += bytes;
             self.next = link.partition_offset(batch.header.end_offset());
             let batch = batch.clone();
             if !batches.is_aborted(&batch) {

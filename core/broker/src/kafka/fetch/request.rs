@@ -16,7 +16,7 @@ use types::collections::SortedMap;
 use types::{KeySpan, TopicId, limits};
 
 use super::idle::IdlePartitions;
-use super::partition::{Partition, State, Totals};
+use super::partition::{Partition, Rank, State, Totals};
 use crate::api::event::RequestId;
 use crate::api::kafka::fetch::{Error, Fetch, Fetched, Idle, PartitionFetch, Reply, Woken, keys_of};
 use crate::api::session::Session;
@@ -118,9 +118,7 @@ impl ActiveFetch {
             }
         }
         fetch.add_idle(deps.ctx, &request.idle);
-        // A counter could stay in step with a client that rotates its partitions too.
-        let first = (deps.ctx.rt.random() % fetch.due.len().max(1) as u128) as usize;
-        fetch.due.rotate_left(first);
+        fetch.break_ties(deps.ctx);
         let wait = request.wait.min(Duration::from_millis(limits::FETCH_WAIT_MS_MAX.into()));
         deps.ctx.rt.after(wait, FetchTimer(id));
         if wait.is_zero() || request.bytes_min == 0 || fetch.topics.iter().any(|it| it.error.is_some()) {
@@ -129,6 +127,15 @@ impl ActiveFetch {
         // A denial needs a read barrier, unless the permission is withdrawn during the fetch.
         fetch.check_access(deps.ctx, Error::Unresolved);
         fetch
+    }
+
+    /// Starts at a random one of the partitions with equal turns, as all are on a new connection.
+    fn break_ties(&mut self, ctx: &mut Context) {
+        let count = self.partitions.len();
+        let shift = (ctx.rt.random() % count.max(1) as u128) as usize;
+        for (index, partition) in self.partitions.iter_mut().enumerate() {
+            partition.rank.tiebreak = (index + count - shift) % count;
+        }
     }
 
     fn add_topic(&mut self, ctx: &mut Context, id: TopicId) -> usize {
@@ -142,7 +149,8 @@ impl ActiveFetch {
         let mut caller = Caller::new(tag, self.session.client(), usize::MAX);
         caller.ticket = self.ticket;
         caller.reads_uncommitted = !self.is_committed;
-        self.partitions.push(Partition::new(asked, topic, caller));
+        let rank = Rank { turn: asked.turn, tiebreak: index };
+        self.partitions.push(Partition::new(asked, topic, rank, caller));
         self.topics[topic].partitions.push(index);
         self.due.push_back(index);
     }
@@ -261,6 +269,7 @@ impl ActiveFetch {
     }
 
     fn visit_due(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) {
+        self.due.make_contiguous().sort_by_key(|index| self.partitions[*index].rank);
         while let Some(index) =
             self.due.pop_front().or_else(|| self.totals.has_slot().then(|| self.queued.pop_front())?)
         {

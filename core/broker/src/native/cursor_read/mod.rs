@@ -97,7 +97,8 @@ pub(crate) struct CursorRead {
 }
 
 impl CursorRead {
-    /// Creates a reader at `positions` that starts with the one at index `rotation`, modulo their number.
+    /// Creates a reader at `positions` that starts with the one at index `rotation`, modulo their number. That
+    /// should be random: a counter could stay in step with consumers that alternate, and leave out a range for good.
     pub(crate) fn new(
         (name, topic): (Bytes, TopicId),
         group: Option<GroupName>,

@@ -166,7 +166,7 @@ impl Fetches {
         let mut caller = Caller::new((self.tag)(id), client, frame_bytes);
         (caller.ticket, caller.waits) = (reader.next_ticket(), deadline > ctx.rt.now);
         let mut read =
-            CursorRead::new((name, topic), group, positions, reader.next_rotation(), count, caller);
+            CursorRead::new((name, topic), group, positions, ctx.rt.random() as usize, count, caller);
         read.continue_after(authorized.filled_by);
         read.knows_stall = authorized.knows_stall;
         // A member that does not commit the gap would get it again at once.

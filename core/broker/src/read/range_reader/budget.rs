@@ -77,6 +77,9 @@ pub(crate) struct Allowance {
     metered_bytes: usize,
     /// Whether the reader has been queued in this pass, and so goes ahead of those still waiting.
     pub(crate) was_queued: bool,
+    /// Whether readers that should have followed it in the same reply have been faster. It then keeps its read in
+    /// flight even if they have used up the quota.
+    pub(crate) is_overtaken: bool,
 }
 
 impl Allowance {
@@ -92,6 +95,7 @@ impl Allowance {
             limit: None,
             metered_bytes: 0,
             was_queued: false,
+            is_overtaken: false,
         }
     }
 
@@ -183,7 +187,7 @@ impl ReadBudget {
         // Judge by the size that `admit` uses, or the two could disagree forever.
         let bytes = bytes.min(self.read_size(topic, limits::READ_WINDOW_BYTES));
         (is_prepaid || allowance.memory.account().is_none_or(|account| account.can_take(bytes)))
-            && (allowance.was_queued || !self.is_throttled(allowance, now))
+            && (allowance.was_queued || allowance.is_overtaken || !self.is_throttled(allowance, now))
     }
 
     /// Counts the reader's new records against its quota.

@@ -231,6 +231,7 @@ async fn read(job: &Job, work: &Work, session: Session) -> Result<Read, Cause> {
         bytes_max,
         span: Some(work.span),
         continues: false,
+        turn: 0,
     };
     let request = fetch::Request::Fetch(Fetch {
         partitions: vec![partition],

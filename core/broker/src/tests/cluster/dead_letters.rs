@@ -219,6 +219,7 @@ impl Fixture {
             bytes_max: 1 << 24,
             span: None,
             continues: false,
+            turn: 0,
         };
         loop {
             let data = as_fetched(self.call(kafka_fetch(&[asked], 0))).partitions.remove(0).unwrap();

@@ -115,6 +115,7 @@ fn kafka_fetch_of_a_resolved_topic_stops() {
         bytes_max: 1000,
         span: None,
         continues: false,
+        turn: 0,
     };
     for (age_max, expected) in [(30 * SECOND, None), (Duration::ZERO, Some(reads::Error::Unavailable))] {
         cluster.nodes[0].node.ctx.rt.config.permissions_age_max = age_max;

@@ -10,6 +10,7 @@ pub(super) mod progress;
 mod session;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use self::encode::{Body, Unserved};
 use self::partitions::{Asked, Partitions, TopicPartitions};
 use self::progress::{Key, Progress, Topic};
 use self::session::{NO_SESSION, OPENING_EPOCH, SESSIONLESS_EPOCH};
+use self::turns::{Contender, Outcome, Turns};
 use super::{Call, dispatch, redirects, zones};
 
 pub(super) use lookups::{
@@ -49,7 +51,18 @@ const READ_COMMITTED: i8 = 1;
 #[derive(Default)]
 pub(super) struct Fetches {
     progress: Progress,
+    turns: Turns,
     cache: session::Cache,
+}
+
+impl Fetches {
+    fn reassign_turns(&mut self, contenders: Vec<Contender<'_>>) {
+        for Contender { topic, partition, turn, .. } in self.turns.reassign(contenders) {
+            if let Some(known) = self.progress.get(topic) {
+                known.set_turn(partition, turn);
+            }
+        }
+    }
 }
 
 /// Returns the body of the response in parts, which share the buffers that the records were read into.
@@ -69,7 +82,7 @@ async fn fetch_full(cx: &Call, fetches: &mut Fetches, request: &mut FetchRequest
     session::close(cx, request.session_id).await;
     let mut partitions = fetches.cache.take_sessionless();
     partitions.replace(cx.version, request);
-    let throttle = run(cx, request, &mut fetches.progress, &mut partitions).await;
+    let throttle = run(cx, request, fetches, &mut partitions).await;
     let wants_session = request.session_epoch == OPENING_EPOCH && !partitions.topics.is_empty();
     if wants_session && let Some(mut session) = fetches.cache.open(cx, &mut partitions).await {
         let mut body = start_body(cx, throttle, None, session.id);
@@ -99,7 +112,7 @@ async fn fetch_incremental(cx: &Call, fetches: &mut Fetches, request: &mut Fetch
         session::close(cx, session.id).await;
         return empty_body(cx, Some(ErrorCode::FetchSessionIdNotFound));
     }
-    let throttle = run(cx, request, &mut fetches.progress, session.partitions()).await;
+    let throttle = run(cx, request, fetches, session.partitions()).await;
     let mut body = start_body(cx, throttle, None, session.id);
     session.partitions().put_news(&mut body);
     session.put_back();
@@ -122,12 +135,14 @@ fn empty_body(cx: &Call, error: Option<ErrorCode>) -> Body {
 async fn run(
     cx: &Call,
     request: &FetchRequest,
-    progress: &mut Progress,
+    fetches: &mut Fetches,
     partitions: &mut Partitions,
 ) -> Duration {
+    let progress = &mut fetches.progress;
     let deadline = cx.now().plus(Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0)));
     partitions.sweep_if_due(cx.now(), cx.version, request.isolation_level);
     let plans = plan_due(cx, request, progress, partitions).await;
+    let is_committed = request.isolation_level == READ_COMMITTED;
     let mut fetch = Fetch {
         partitions: Vec::with_capacity(plans.len()),
         idle: Idle { topics: Vec::new(), last_change: partitions.last_change },
@@ -135,7 +150,7 @@ async fn run(
         bytes_min: request.min_bytes.try_into().unwrap_or(0),
         bytes_max: request.max_bytes.try_into().unwrap_or(0),
         accepts_zstd: cx.version >= ZSTD_VERSION,
-        is_committed: request.isolation_level == READ_COMMITTED,
+        is_committed,
     };
     if !partitions.topics.is_empty() && plans.iter().all(Plan::may_wait) {
         fetch.wait = deadline.since(cx.now());
@@ -168,11 +183,24 @@ async fn run(
     for Woken { topic_index, partition } in answer.woken {
         places.push(Place { topic_index: idle_indexes[topic_index], partition: partition.cast_signed() });
     }
+    let mut contenders = Vec::new();
     for (place, result) in places.into_iter().zip(answer.results) {
         let (key, topic) = &mut topics[place.topic_index];
         let known = progress.get(key).expect("a planned or idle partition has a known topic");
+        let partition = place.partition.cast_unsigned();
+        let planned = known.plan(partition, topic.asked(place.partition).offset.cast_unsigned(), 0);
+        if let Some(outcome) =
+            Outcome::of(result.as_ref().map(|(data, _)| data), planned.offset, is_committed)
+        {
+            contenders.push(Contender { topic: key, partition, turn: planned.turn, outcome });
+        }
         on_result(cx, known, topic, place.partition, result);
     }
+    if !answer.throttle.is_zero() {
+        // The quota has held up the others, so they keep their turns.
+        contenders.retain(|contender| contender.outcome == Outcome::Advanced);
+    }
+    fetches.reassign_turns(contenders);
     partitions.last_change = answer.last_change;
     answer.throttle
 }

@@ -1,5 +1,5 @@
 //! What a connection remembers of its fetches: the topics that the node has resolved, and where each partition's
-//! last fetch ended.
+//! last fetch ended and when it last got records.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -49,6 +49,8 @@ pub(in crate::kafka) struct Topic {
     /// 0 while the topic must be resolved again.
     partition_count: usize,
     delivered: SortedMap<u32, Delivered>,
+    /// See [`PartitionFetch::turn`]. A partition can have one without ever having had a result.
+    turns: SortedMap<u32, u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +93,9 @@ impl Progress {
     /// Has the node resolve the topics and partitions that are new. Returns, for each topic, the error of the
     /// partitions that are still unknown.
     pub(in crate::kafka) async fn resolve(&mut self, cx: &Call, topics: &[Needed<'_>]) -> Vec<ErrorCode> {
-        if self.0.values().map(|topic| 1 + topic.delivered.len()).sum::<usize>() > ENTRIES_MAX {
+        if self.0.values().map(|topic| 1 + topic.delivered.len().max(topic.turns.len())).sum::<usize>()
+            > ENTRIES_MAX
+        {
             self.0 = topics.iter().filter_map(|topic| self.0.remove_entry(topic.key)).collect();
         }
         let mut errors = vec![ErrorCode::UnknownTopicOrPartition; topics.len()];
@@ -132,6 +136,7 @@ impl Progress {
             Ok(mut topic) => {
                 if let Some(before) = self.0.remove(key).filter(|before| before.id == topic.id) {
                     topic.delivered = before.delivered;
+                    topic.turns = before.turns;
                 }
                 self.0.insert(key.clone(), topic);
                 ErrorCode::UnknownTopicOrPartition
@@ -163,6 +168,7 @@ async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> 
             leader_epoch: leader_epoch.cast_signed(),
             partition_count,
             delivered: SortedMap::new(),
+            turns: SortedMap::new(),
         }),
         _ => Err(Reason::InternalError),
     }
@@ -191,7 +197,12 @@ impl Topic {
             bytes_max,
             span,
             continues: resumed.is_some(),
+            turn: self.turns.get(&partition).copied().unwrap_or(0),
         }
+    }
+
+    pub(super) fn set_turn(&mut self, partition: u32, turn: u64) {
+        self.turns.insert(partition, turn);
     }
 
     pub(super) fn on_delivered(&mut self, partition: u32, position: u64, data: &PartitionData) {

@@ -1,6 +1,7 @@
 //! Fetch, ListOffsets and DeleteRecords as a client sees them.
 
 mod sessions;
+mod starvation;
 mod zones;
 
 use std::time::Duration;

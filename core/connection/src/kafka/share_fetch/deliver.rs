@@ -99,7 +99,7 @@ impl<'a> Fetching<'a> {
             if acquired.locked.is_empty() {
                 break;
             }
-            let mut round = self.read(&acquired).await;
+            let mut round = self.read(session, &acquired).await;
             if round.divisions.values().any(|division| !division.acquired.is_empty()) {
                 let missing_bytes = self.missing_bytes(&acquired, &round);
                 if missing_bytes == 0 {
@@ -225,8 +225,9 @@ impl<'a> Fetching<'a> {
             && fetched.partitions.iter().flatten().zip(starts).any(|(data, start)| data.next > start)
     }
 
-    async fn read(&mut self, acquired: &Acquired) -> Round {
-        let reads: Vec<Vec<PartitionFetch>> = acquired.locked.iter().map(|it| self.reads_of(it)).collect();
+    async fn read(&mut self, session: &Session, acquired: &Acquired) -> Round {
+        let reads: Vec<Vec<PartitionFetch>> =
+            acquired.locked.iter().map(|locked| self.reads_of(session, locked)).collect();
         let request = self.fetch_of(acquired, reads.concat());
         let mut round = Round::default();
         let mut results = scan(self.cx, request, &mut round).await.into_iter();
@@ -252,10 +253,12 @@ impl<'a> Fetching<'a> {
         round
     }
 
-    fn reads_of(&self, locked: &Locked) -> Vec<PartitionFetch> {
+    fn reads_of(&self, session: &Session, locked: &Locked) -> Vec<PartitionFetch> {
+        let turn = session.delivered(locked.partition()).turn;
         let mut reads = Vec::new();
         for near in locked.stretches.chunk_by(|a, b| b.start <= a.end.saturating_add(READ_GAP_MAX)) {
-            reads.push(self.read_of(locked.topic, locked.readable, near[0].start..near[near.len() - 1].end));
+            let offsets = near[0].start..near[near.len() - 1].end;
+            reads.push(PartitionFetch { turn, ..self.read_of(locked.topic, locked.readable, offsets) });
         }
         if let Some(last) = reads.last_mut() {
             last.until = last.until.saturating_add(self.lookahead).min(locked.readable.end);
@@ -273,6 +276,7 @@ impl<'a> Fetching<'a> {
             span: Some(readable.span),
             // The leader has confirmed the span, and this node has named the end.
             continues: true,
+            turn: 0,
         }
     }
 

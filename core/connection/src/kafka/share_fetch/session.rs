@@ -35,6 +35,8 @@ pub(super) struct Session {
     pub(super) lock_duration: Duration,
     /// Counts its requests for offsets, so that each begins with another topic.
     pub(super) turn: usize,
+    /// Counts the partitions of its responses that had records.
+    deliveries: u64,
     next_epoch: i32,
     /// A topic stays until the session ends, because the node remembers it as long.
     topics: SortedMap<TopicId, SortedMap<u32, Entry>>,
@@ -58,6 +60,8 @@ pub(super) struct Delivered {
     pub(super) span: Option<KeySpan>,
     /// `end` before the span last changed. An acknowledgement below it may be meant for a record that has moved.
     pub(super) end_before_split: u64,
+    /// The number of the last delivery, by which a response prefers the partitions that have waited longest.
+    pub(super) turn: u64,
 }
 
 impl Sessions {
@@ -95,6 +99,7 @@ impl Sessions {
             member,
             lock_duration: Duration::ZERO,
             turn: 0,
+            deliveries: 0,
             next_epoch: OPENING_EPOCH,
             topics: SortedMap::new(),
             memory: Charge::default(),
@@ -177,7 +182,10 @@ impl Session {
     }
 
     pub(super) fn on_delivered(&mut self, partition: Partition, span: KeySpan, end: u64) {
+        self.deliveries += 1;
+        let turn = self.deliveries;
         let delivered = &mut self.entry(partition).delivered;
+        delivered.turn = turn;
         if delivered.span.replace(span) != Some(span) {
             delivered.end_before_split = delivered.end;
         }

@@ -547,3 +547,59 @@ fn sessions_are_limited_by_their_memory() {
     let mut next = it.consumer("consumer");
     assert_eq!(open(&mut it, &mut next, 0), 0);
 }
+
+/// A topic of `partitions` that have `batches` of one record each.
+fn with_backlog(partitions: i32, batches: usize) -> Fixture {
+    let create = wire::Request::CreateFixedTopic {
+        topic: text("t"),
+        partitions: partitions.cast_unsigned(),
+        settings: SettingChanges(Vec::new()),
+        dry_run: false,
+        assignments: Vec::new(),
+    };
+    let mut fixture = Fixture::empty(Broker::start(), create);
+    for partition in 0..partitions {
+        for _ in 0..batches {
+            fixture.produce(partition, 1);
+        }
+    }
+    fixture
+}
+
+/// Fetches from these partitions, and returns those that have delivered records.
+fn delivering(fixture: &mut Fixture, consumer: &mut Consumer, partitions: &[i32], records: i32) -> Vec<i32> {
+    let mut request = consumer.fetch(records, &[]).with_max_bytes(1);
+    request.topics[0].partitions =
+        partitions.iter().map(|number| FetchPartition::default().with_partition_index(*number)).collect();
+    let response = fixture.broker.call(consumer.connection, 2, request);
+    let results = response.responses.iter().flat_map(|topic| &topic.partitions);
+    results.filter(|data| !data.acquired_records.is_empty()).map(|data| data.partition_index).collect()
+}
+
+#[test]
+fn locked_partitions_take_turns_in_a_response_that_holds_one_batch() {
+    let mut fixture = with_backlog(10, 10);
+    let mut consumer = fixture.consumer("consumer");
+    let all = Vec::from_iter(0..10);
+    let mut served = Vec::new();
+    for _ in 0..10 {
+        served.extend(delivering(&mut fixture, &mut consumer, &all, 500));
+    }
+    served.sort_unstable();
+    assert_eq!(served, all);
+}
+
+/// As a worker does whose partitions have two leaders.
+#[test]
+fn partitions_take_turns_for_two_sessions_that_alternate() {
+    let mut fixture = with_backlog(4, 2);
+    let mut even = fixture.consumer("consumer");
+    let mut odd = fixture.consumer("consumer");
+    let mut served = Vec::new();
+    for _ in 0..2 {
+        served.extend(delivering(&mut fixture, &mut even, &[0, 2], 1));
+        served.extend(delivering(&mut fixture, &mut odd, &[1, 3], 1));
+    }
+    served.sort_unstable();
+    assert_eq!(served, [0, 1, 2, 3]);
+}

@@ -157,6 +157,9 @@ pub struct PartitionFetch {
     pub span: Option<KeySpan>,
     /// Whether that fetch ended at `offset`. Otherwise the client may have seen newer metadata than this node.
     pub continues: bool,
+    /// Lower for a partition that has waited longer for records, and 0 if it has had none. Partitions are read in this
+    /// order, and equal ones from a random start. The first that has records gets a batch of any size.
+    pub turn: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
