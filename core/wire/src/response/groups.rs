@@ -219,7 +219,7 @@ pub struct GroupProgress {
 /// Whether a consumer group keeps up with its topic, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum GroupState {
-    /// It has committed every record that it can read.
+    /// It has committed every record, and no open transaction withholds any.
     CaughtUp = 0,
     /// It commits in every range with lag, and at least as fast as records arrive.
     Progressing = 1,

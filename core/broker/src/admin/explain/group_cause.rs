@@ -45,7 +45,7 @@ impl Evidence<'_> {
             GroupState::CaughtUp => self.rebalance(facts).unwrap_or_else(|| {
                 Cause::progressing("caught_up", "the group has committed all available records", NO_ACTION)
             }),
-            GroupState::Progressing => self.progressing(),
+            GroupState::Progressing => self.open_transaction().unwrap_or_else(|| self.progressing()),
             GroupState::FallingBehind => self.nothing_to_deliver().unwrap_or_else(|| self.falling_behind()),
             GroupState::Blocked => self.blocked(),
             GroupState::Stalled | GroupState::LostRecords => {
@@ -54,8 +54,8 @@ impl Evidence<'_> {
                 cause.since(self.progress().stalled_ms.map(Duration::from_millis))
             }
             GroupState::Unknown => {
-                let cause = self.obstacle(facts).or_else(|| self.nothing_to_deliver());
-                cause.unwrap_or_else(|| self.unmeasured())
+                let cause = self.obstacle(facts).or_else(|| self.open_transaction());
+                cause.or_else(|| self.nothing_to_deliver()).unwrap_or_else(|| self.unmeasured())
             }
         });
         let loss = self.loss(&cause);
@@ -246,12 +246,26 @@ impl Evidence<'_> {
             "the group waits in {} for an open transaction, which withholds up to {withheld} record(s)",
             self.ranges()
         );
-        let next = format!(
+        let cause = Cause::waiting("blocked", text + &self.forecast(), self.transaction_advice());
+        cause.since(blocked_ms.map(Duration::from_millis))
+    }
+
+    /// For a group that has read up to a transaction, but does not count as blocked yet.
+    fn open_transaction(&self) -> Option<Cause> {
+        let age = self.measured.assessment.withheld_for?;
+        let text = format!(
+            "the group has committed all that it can read, but an open transaction withholds up to {} record(s)",
+            self.progress().withheld
+        );
+        Some(Cause::waiting("open_transaction", text, self.transaction_advice()).since(Some(age)))
+    }
+
+    fn transaction_advice(&self) -> String {
+        format!(
             "`malachi transaction list --topic {}` names it. It is aborted at its timeout, or at once by \
              `malachi transaction abort`",
             self.view.ctx.meta.topic_display_name(self.key.topic)
-        );
-        Cause::waiting("blocked", text + &self.forecast(), next).since(blocked_ms.map(Duration::from_millis))
+        )
     }
 
     fn rebalance(&self, facts: &mut Facts) -> Option<Cause> {

@@ -10,6 +10,7 @@ use wire::response::{GroupLag, GroupProgress, GroupState, Headroom, KafkaMember}
 use super::progress::{History, Movement, Observation, Owner, Unread, scale};
 use crate::context::Context;
 use crate::groups::kafka::forecast_expiry;
+use crate::kafka::ledgers::OVERDUE_AFTER;
 use crate::runtime::tags::groups::Assessment;
 
 /// Ranges that a [`GroupProgress`] names.
@@ -155,6 +156,8 @@ impl Assessment {
         let blocked =
             || seen.held_up.iter().filter(|(_, age)| **age >= stall_after && seen.appended.is_some());
         let blocked_for = blocked().map(|(_, age)| *age).max();
+        let withheld_for =
+            seen.held_up.values().copied().max().filter(|_| movement.state == GroupState::CaughtUp);
         let state = match (movement.state, past_end) {
             (_, Some(range)) => {
                 ranges = [range.0].into();
@@ -164,6 +167,10 @@ impl Assessment {
                 ranges = blocked().map(|(range, _)| range.0).collect();
                 GroupState::Blocked
             }
+            // It is too early to tell whether the transaction blocks the group, and to raise an alarm.
+            (GroupState::CaughtUp, _) if withheld_for >= Some(OVERDUE_AFTER) => GroupState::Unknown,
+            // Behind a busy transactional producer, this is the usual state.
+            (GroupState::CaughtUp, _) if withheld_for.is_some() => GroupState::Progressing,
             // Retention is faster than the group drains its backlog.
             (GroupState::Progressing, _) if is_far_behind && lag.retention_headroom_ms.is_some() => {
                 ranges.extend(lag.ranges.iter().filter_map(|it| it.retention_headroom_ms.map(|_| it.range)));
@@ -193,6 +200,7 @@ impl Assessment {
             progress,
             movement: state,
             grace_left: movement.grace_left,
+            withheld_for,
             awaits_first_commit: has(Unread::IfAppended) && !has(Unread::Yes),
         }
     }

@@ -87,6 +87,8 @@ pub(crate) struct Assessment {
     pub(crate) awaits_first_commit: bool,
     /// How much longer members whose commit interval is unknown may go without a commit, if they are overdue.
     pub(crate) grace_left: Option<Duration>,
+    /// The age of the oldest open transaction, if the group has committed all records but those that are withheld.
+    pub(crate) withheld_for: Option<Duration>,
 }
 
 /// `None` if the coordinator has no such group.

@@ -1,7 +1,7 @@
 //! An open transaction as an operator sees it: the group that it blocks, the list that names it, and its abort.
 
 use wire::Request as R;
-use wire::response::{GroupProgress, GroupState};
+use wire::response::{GroupProgress, GroupState, Verdict};
 use wire::transactions::TransactionList;
 
 use super::explain::{as_explanation, explain_group};
@@ -45,7 +45,7 @@ fn abort_open(cluster: &mut Cluster) -> R {
 fn group_is_blocked_in_every_report_until_the_transaction_is_aborted() {
     let (mut cluster, client) = held_up();
     let early = progress(&mut cluster, 0);
-    assert_eq!((early.state, early.lag, early.withheld), (GroupState::CaughtUp, 3, 3));
+    assert_eq!((early.state, early.lag, early.withheld), (GroupState::Progressing, 3, 3));
     cluster.advance(Duration::from_secs(45));
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let swept = cluster.nodes[leader].node.group_lags().groups[0].clone();
@@ -78,6 +78,24 @@ fn group_is_blocked_in_every_report_until_the_transaction_is_aborted() {
     super::skip::consume(&mut cluster, 0, 10);
     let after = progress(&mut cluster, 0);
     assert_eq!((after.state, after.lag, after.blocked_ms), (GroupState::CaughtUp, 0, None));
+}
+
+#[test]
+fn group_is_never_caught_up_while_a_transaction_withholds_records() {
+    let (mut cluster, client) = held_up();
+    for (seconds, verdict) in [(0, Verdict::Progressing), (10, Verdict::Waiting)] {
+        cluster.advance(Duration::from_secs(seconds));
+        for node in 0..3 {
+            let explanation = as_explanation(cluster.call(node, explain_group("g")));
+            assert_eq!(explanation.cause, "open_transaction");
+            assert_eq!(explanation.verdict, verdict);
+            assert_ne!(progress(&mut cluster, node).state, GroupState::CaughtUp);
+        }
+    }
+    client.end(&mut cluster, true).unwrap();
+    cluster.advance(Duration::from_secs(1));
+    super::skip::consume(&mut cluster, 0, 10);
+    assert_eq!(as_explanation(cluster.call(0, explain_group("g"))).cause, "caught_up");
 }
 
 #[test]
@@ -127,7 +145,7 @@ fn withheld_records_have_a_retention_forecast_once_they_block_the_group() {
     let (mut cluster, _) = held_up();
     let limit = crate::tests::settings::set(wire::request::ConfigScope::Cluster, "retention.ms", "3600000");
     assert!(matches!(cluster.call(0, limit), Reply::Ok(_)));
-    for (seconds, state, has_forecast) in [(20, GroupState::CaughtUp, false), (25, GroupState::Blocked, true)]
+    for (seconds, state, has_forecast) in [(20, GroupState::Unknown, false), (25, GroupState::Blocked, true)]
     {
         cluster.advance(Duration::from_secs(seconds));
         let leader = cluster.leader(FIRST_VNODE).unwrap();
