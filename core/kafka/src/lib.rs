@@ -30,7 +30,7 @@ pub use bounds::ELEMENTS_MAX;
 pub use frame::{DecodeError, Decoded, EncodeError, Header, decode, encode, response_prefix};
 pub use kafka_protocol::messages::{self, ApiKey};
 pub use kafka_protocol::{ResponseError as ErrorCode, protocol::StrBytes};
-pub use pattern::Pattern;
+pub use pattern::{Matcher, Pattern, PatternError};
 pub use trimmer::Trimmer;
 pub use uuid::Uuid;
 

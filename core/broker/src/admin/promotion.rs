@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use ::kafka::Pattern;
+use ::kafka::{Matcher, Pattern};
 use futures_util::future::join_all;
 use metadata::vnode::Command;
 use types::collections::{SortedMap, SortedSet};
@@ -148,7 +148,14 @@ pub(super) struct FindPromoted {
 pub(super) struct PromotedScan {
     topics: Scan<TopicName>,
     /// The guard's expressions. They are compiled at the first promoted topic, which a standby does not have.
-    patterns: Option<[Option<Pattern>; 2]>,
+    patterns: Option<Box<[Option<Matcher>; 2]>>,
+}
+
+/// This runs on the node's thread, so a [`Matcher`] bounds the work of the whole scan. An expression that cannot be
+/// used selects every topic, which stops the import.
+fn is_selected(matchers: &mut [Option<Matcher>; 2], name: &str) -> bool {
+    let [Some(include), Some(exclude)] = matchers else { return true };
+    include.matches(name) != Ok(false) && exclude.matches(name) != Ok(true)
 }
 
 impl Question for FindPromoted {
@@ -174,20 +181,17 @@ impl Question for FindPromoted {
                 return Visit::Cost(1);
             }
             let name = topic.name.as_str();
-            match &progress.patterns {
-                None => {
-                    progress.patterns = Some([Pattern::new(include), Pattern::new(exclude)]);
-                    // Compiling can take as long as a whole step.
-                    Visit::Again
-                }
-                Some([Some(include), Some(exclude)]) if !include.matches(name) || exclude.matches(name) => {
-                    Visit::Cost(1)
-                }
-                Some(_) => {
-                    *found = Some(topic.name.clone());
-                    Visit::Finish
-                }
+            let Some(matchers) = &mut progress.patterns else {
+                let compile = |expression: &str| Pattern::for_topics(expression).ok().map(Matcher::new);
+                progress.patterns = Some(Box::new([compile(include), compile(exclude)]));
+                // Compiling can take as long as a whole step.
+                return Visit::Again;
+            };
+            if !is_selected(matchers, name) {
+                return Visit::Cost(1);
             }
+            *found = Some(topic.name.clone());
+            Visit::Finish
         })
     }
 }

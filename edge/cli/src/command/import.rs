@@ -247,8 +247,7 @@ fn parse_comparison(text: &str) -> Result<Comparison, &'static str> {
 }
 
 fn compile(text: &str) -> anyhow::Result<Pattern> {
-    Pattern::new(text)
-        .ok_or_else(|| failure::usage(format_args!("the expression {text:?} is invalid or too complex")))
+    Pattern::new(text).map_err(|error| failure::usage(format_args!("{error}: {text:?}")))
 }
 
 fn select(expressions: [&Option<String>; 2]) -> anyhow::Result<Selection> {

@@ -17,7 +17,7 @@ use kafka::messages::{
     ConsumerGroupHeartbeatResponse, GroupId, consumer_group_describe_response as described,
     consumer_group_heartbeat_response as granted,
 };
-use kafka::{ErrorCode, Pattern, Uuid, string};
+use kafka::{ErrorCode, Matcher, Pattern, PatternError, Uuid, string};
 use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::{TopicId, TopicName};
@@ -182,12 +182,22 @@ async fn match_topics(cx: &Call, unmatched: Unmatched) -> Result<(Arc<str>, Sort
         Vec::new()
     };
     let work = move || {
-        let compiled = Pattern::new(&unmatched.pattern)?;
-        let names = all.iter().map(|it| &it.topic.name).chain(&unmatched.candidates);
-        Some((unmatched.pattern, names.filter(|name| compiled.matches(name.as_str())).cloned().collect()))
+        let mut matcher = Matcher::new(Pattern::for_topics(&unmatched.pattern)?);
+        let mut matched = SortedSet::new();
+        for name in all.iter().map(|listed| &listed.topic.name).chain(&unmatched.candidates) {
+            if matcher.matches(name.as_str())? {
+                matched.insert(name.clone());
+            }
+        }
+        Ok((unmatched.pattern, matched))
     };
-    let message = "the subscription is not a valid RE2 regular expression, or is too complex";
-    cx.compute(MATCHING_BYTES, work).await.ok_or((ErrorCode::InvalidRegularExpression.code(), Some(message)))
+    cx.compute(MATCHING_BYTES, work).await.map_err(|error| {
+        let message = match error {
+            PatternError::Invalid => "the subscription is not a valid RE2 regular expression",
+            PatternError::TooComplex => "the subscription's regular expression is too complex",
+        };
+        (ErrorCode::InvalidRegularExpression.code(), Some(message))
+    })
 }
 
 pub(super) async fn consumer_group_describe(

@@ -118,7 +118,7 @@ fn named_topics_are_assigned_before_those_of_a_pattern() {
     let [named, matching] = ["t", "u1"].map(|name| create(broker, name));
     let both = |pattern: &str| join().with_subscribed_topic_regex(Some(string(pattern)));
     assert_eq!(call(broker, "consumer", 1, both("[")).error_code, ErrorCode::InvalidRegularExpression.code());
-    assert_eq!(topics(&call(broker, "consumer", 1, both("u."))), [named].into());
+    assert_eq!(topics(&call(broker, "consumer", 1, both(r"[\w-.]\pN+"))), [named].into());
     broker.advance(Duration::from_secs(5));
     assert_eq!(topics(&call(broker, "consumer", 1, beat(1))), [named, matching].into());
 }

@@ -26,7 +26,7 @@ use kafka::messages::{
     EndTxnResponse, GroupId, InitProducerIdRequest, InitProducerIdResponse, ListTransactionsRequest,
     ListTransactionsResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse, list_transactions_response,
 };
-use kafka::{ErrorCode, Pattern, string};
+use kafka::{ErrorCode, Matcher, Pattern, PatternError, string};
 use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::{GroupName, ProducerEpoch, ProducerId, TopicId, TopicName};
@@ -292,17 +292,14 @@ pub(super) async fn list_transactions(
     cx: &Call,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
-    let mut pattern = None;
+    let refusal =
+        || ListTransactionsResponse::default().with_error_code(ErrorCode::InvalidRegularExpression.code());
+    let mut matcher = None;
     if let Some(expression) = request.transactional_id_pattern.filter(|expression| !expression.is_empty()) {
-        pattern = cx.compute(MATCHING_BYTES, move || Pattern::new(&expression)).await;
-        if pattern.is_none() {
-            return ListTransactionsResponse::default()
-                .with_error_code(ErrorCode::InvalidRegularExpression.code());
-        }
+        let compile = move || Pattern::new(&expression).map(Matcher::new).map(Box::new);
+        let Ok(compiled) = cx.compute(MATCHING_BYTES, compile).await else { return refusal() };
+        matcher = Some(compiled);
     }
-    let matches = |id: &GroupName| {
-        pattern.as_ref().is_none_or(|pattern| pattern.matches(&String::from_utf8_lossy(id.as_bytes())))
-    };
     let states = SortedSet::from_iter(request.state_filters.iter().map(|it| it.as_str()));
     let producers = SortedSet::from_iter(request.producer_id_filters.iter().map(|it| it.0.cast_unsigned()));
     let age_ms_min = u64::try_from(request.duration_filter).ok();
@@ -316,19 +313,37 @@ pub(super) async fn list_transactions(
     response
         .unknown_state_filters
         .extend(states.iter().filter(|it| !STATES.contains(it)).map(|it| string(*it)));
-    while let Ok(Reply::Listed(page)) = cx.send(Request::List { after }).await {
+    while let Ok(Reply::Listed(mut page)) = cx.send(Request::List { after }).await {
         let Some((last, _)) = page.last() else { return response };
         after = Some(last.clone());
-        response.transaction_states.extend(page.iter().filter(|(id, it)| passes(it) && matches(id)).map(
-            |(id, it)| {
-                list_transactions_response::TransactionState::default()
-                    .with_transactional_id(string(String::from_utf8_lossy(id.as_bytes())).into())
-                    .with_producer_id(it.producer.id.0.cast_signed().into())
-                    .with_transaction_state(string(it.state))
-            },
-        ));
+        page.retain(|(_, description)| passes(description));
+        if let Some(mut lent) = matcher.take() {
+            let work = move || matching_ids(&mut lent, page).map(|matched| (lent, matched));
+            let Ok((returned, matched)) = cx.compute(MATCHING_BYTES, work).await else { return refusal() };
+            matcher = Some(returned);
+            page = matched;
+        }
+        response.transaction_states.extend(page.iter().map(|(id, it)| {
+            list_transactions_response::TransactionState::default()
+                .with_transactional_id(string(String::from_utf8_lossy(id.as_bytes())).into())
+                .with_producer_id(it.producer.id.0.cast_signed().into())
+                .with_transaction_state(string(it.state))
+        }));
     }
     ListTransactionsResponse::default().with_error_code(ErrorCode::CoordinatorLoadInProgress.code())
+}
+
+fn matching_ids(
+    matcher: &mut Matcher,
+    page: Vec<(GroupName, Description)>,
+) -> Result<Vec<(GroupName, Description)>, PatternError> {
+    let mut matched = Vec::new();
+    for (id, description) in page {
+        if matcher.matches(&String::from_utf8_lossy(id.as_bytes()))? {
+            matched.push((id, description));
+        }
+    }
+    Ok(matched)
 }
 
 /// A topic that the session may use in a transaction.

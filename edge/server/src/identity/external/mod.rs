@@ -5,6 +5,7 @@
 //! its address.
 
 mod certificate;
+mod java_pattern;
 mod jwt;
 mod key;
 mod provider;

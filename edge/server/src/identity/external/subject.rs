@@ -4,6 +4,8 @@ use regex_lite::{Captures, Regex};
 use x509_parser::asn1_rs::{Tag, ToDer};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
+use super::java_pattern;
+
 /// The name in the form of RFC 2253, as Java's `X500Principal` prints it. `None` if a value is not valid text, because
 /// replacing its bytes could give two subjects one name.
 pub(super) fn distinguished_name(name: &X509Name<'_>) -> Option<String> {
@@ -121,8 +123,11 @@ impl Rule {
             _ => str::to_owned,
         };
         let invalid = |error: regex_lite::Error| format!("has the invalid pattern `{source}`: {error}");
-        let pattern = Regex::new(source).map_err(invalid)?;
-        let whole = Regex::new(&format!(r"\A(?:{source})\z")).map_err(invalid)?;
+        // A rule that the library reads keeps its meaning, because principals must not change in an upgrade.
+        let translated = Regex::new(source).is_err().then(|| java_pattern::translate(source)).flatten();
+        let expression = translated.as_deref().unwrap_or(source);
+        let pattern = Regex::new(expression).map_err(invalid)?;
+        let whole = Regex::new(&format!(r"\A(?:{expression})\z")).map_err(invalid)?;
         let replacement = pieces(replacement, &pattern)
             .ok_or_else(|| format!("has the invalid replacement `{replacement}`"))?;
         Ok((
@@ -226,6 +231,10 @@ mod tests {
             (r"RULE:CN=(?<name>.*),OU=c\/d/${name}\/$10$2\$/U", Some("A B/A B0$2$")),
             ("RULE:CN=A/x/,DEFAULT", Some("CN=A b,OU=c/d")),
             ("RULE:CN=A/x/", None),
+            (r"RULE:CN=([\w-. ]+),OU=([\pL\057]+)/$2$1/", Some("c/dA b")),
+            (r"RULE:\QCN=\E(\p{Upper})\p{Blank}([a-z&&[^a]]),.*/$1$2/", Some("Ab")),
+            (r"RULE:CN=A [\w&&[^b]],.*/x/", None),
+            (r"RULE:(?i)CN=[^a\p{Digit}].*/x/", None),
             ("RULE:.*/x/", Some("xx")),
         ] {
             assert_eq!(Rules::parse(rules).unwrap().apply("CN=A b,OU=c/d").as_deref(), expected, "{rules}");
