@@ -386,16 +386,19 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
         let times: Vec<_> = previous.kept.values().copied().chain([previous.time]).collect();
         let mut keep = job.with(move |ctx| keep_rule(ctx, &times)).await;
         // The sweep of a manifest that was damaged since may still be deleting what that did not keep.
-        let lost = survey.newest().max(tier.last.map_or(0, |it| it.round)) - previous.round;
-        keep.last = keep.last.saturating_sub(usize::try_from(lost).unwrap_or(usize::MAX));
+        let sweeps = tier.confirmed_after_max(previous.round, previous.nonce, survey.newest());
+        let is_shareable = sweeps < keep.last;
+        // A copy of this cluster may have written a damaged one. Its sweeps spare `previous`, but no older manifest.
+        let damaged = survey.listed.iter().filter(|round| **round > previous.round).count();
+        keep.last = keep.last.saturating_sub(sweeps.max(damaged));
         let last_nonce = job.with_env(|env| env.state.rounds.last_nonce).await;
-        if last_nonce != Some(previous.nonce) && previous.origin == Origin::Round && keep.last > 0 {
+        if last_nonce != Some(previous.nonce) && previous.origin == Origin::Round && is_shareable {
             manifest.handovers.insert(previous.round, manifest.time);
         }
         manifest.keep_after(previous, keep);
         manifest.age_packs(previous, job.with(|ctx| erasure::rewrite_interval(ctx)).await);
         manifest.kept.retain(|round, _| survey.listed.binary_search(round).is_ok());
-        shards.extend(previous.shards.iter().filter(|it| it.vnode.is_some() && keep.last > 0).cloned());
+        shards.extend(previous.shards.iter().filter(|it| it.vnode.is_some() && is_shareable).cloned());
     }
     manifest.pinned = cluster.tier().pinned.clone();
     manifest.quotas = cluster.quotas().clone();

@@ -245,6 +245,21 @@ impl Tier {
         self.nonces.contains(&nonce) || self.last.is_some_and(|last| last.nonce == nonce)
     }
 
+    /// The most manifests that the cluster can have confirmed after the one with this round and nonce. Only those can
+    /// have started a sweep. `newest` is the highest round in the location.
+    ///
+    /// Each has a round number and a nonce of its own. Neither count is exact: `tier disable` skips numbers, and an
+    /// attempt that fails leaves a nonce.
+    #[must_use]
+    pub fn confirmed_after_max(&self, round: u64, nonce: u128, newest: u64) -> usize {
+        let last_round = self.last.map_or(newest, |last| last.round);
+        let numbers = usize::try_from(last_round.saturating_sub(round)).unwrap_or(usize::MAX);
+        let Some(position) = self.nonces.iter().position(|known| *known == nonce) else { return numbers };
+        let later = &self.nonces[position + 1..];
+        let last_position = self.last.and_then(|last| later.iter().rposition(|known| *known == last.nonce));
+        numbers.min(last_position.map_or(later.len(), |position| position + 1))
+    }
+
     /// The nonces.
     #[must_use]
     pub fn capped_list(&self) -> CappedList {

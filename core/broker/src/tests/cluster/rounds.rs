@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ::metadata::cluster::{Tier, TierState};
+use ::metadata::cluster::{Command, Tier, TierChange, TierState};
 use archive::exports::Topic;
 use archive::manifest::{self, Manifest, Origin};
 use archive::{Memory, upload};
@@ -367,12 +367,9 @@ fn enable_needs_every_node_and_an_unowned_location() {
 
 #[test]
 fn cluster_that_has_lost_its_location_accepts_no_other() {
-    use ::metadata::cluster::{Command, TierChange};
     let mut cluster = with_upload();
     for change in [TierChange::Fence, TierChange::Disable] {
-        let command = Command::ChangeTier { epoch: state(&cluster).epoch, change };
-        cluster.nodes[0].node.ctx.propose_bytes(CLUSTER, None, &command.encode());
-        cluster.advance(A_WHILE);
+        change_tier(&mut cluster, change);
     }
     location::store().objects().clear();
     assert_refused(&mut cluster, enable(), "tier take-over LOCATION");
@@ -407,25 +404,79 @@ fn topics_that_move_during_a_round_are_in_its_manifest() {
     assert_eq!(verified(&finish_round(&mut cluster)), (8, 0));
 }
 
-#[test]
-fn unavailable_vnode_keeps_its_topics_and_stops_the_sweep() {
+/// Eight topics on two vnodes, with a backup.
+fn with_two_vnodes() -> Cluster {
     let mut cluster = tiered(3, |_| {});
     add_topics(&mut cluster);
     back_up(&mut cluster);
     cluster.reshard(2);
     // Each vnode moves to its preferred leader, and a call within one node cannot be held.
     cluster.advance(3 * A_WHILE);
+    cluster
+}
+
+/// Runs a round in which the second vnode does not answer.
+fn back_up_partly(cluster: &mut Cluster) -> Manifest {
     let added = types::VnodeId(1);
-    let swept = state(&cluster).last_sweep;
     let other = (cluster.leader(added).unwrap() + 1) % 3;
-    make_leader(&mut cluster, CLUSTER, other);
+    make_leader(cluster, CLUSTER, other);
     cluster.hold(
         move |_, _, it| matches!(it, peer::Message::Job { leader_of, .. } if *leader_of == Some(added)),
     );
-    step(&mut cluster, Step::BackUpNow);
-    time_out_round(&mut cluster);
-    assert!(matches!(verified(&latest()), (8, 1..)), "{:?}", latest());
+    step(cluster, Step::BackUpNow);
+    time_out_round(cluster);
+    latest()
+}
+
+fn change_tier(cluster: &mut Cluster, change: TierChange) {
+    let command = Command::ChangeTier { epoch: state(cluster).epoch, change };
+    let leader = cluster.leader(CLUSTER).unwrap();
+    cluster.nodes[leader].node.ctx.propose_bytes(CLUSTER, None, &command.encode());
+    cluster.advance(A_WHILE);
+}
+
+fn damage_manifest(round: u64) {
+    location::store().objects().insert(manifest::path(round), Bytes::from("damaged"));
+}
+
+#[test]
+fn unavailable_vnode_keeps_its_topics_and_stops_the_sweep() {
+    let mut cluster = with_two_vnodes();
+    let swept = state(&cluster).last_sweep;
+    assert!(matches!(verified(&back_up_partly(&mut cluster)), (8, 1..)), "{:?}", latest());
     assert!(state(&cluster).last_sweep == swept && state(&cluster).round_error.is_some());
+}
+
+#[test]
+fn unavailable_vnode_keeps_its_topics_after_an_aborted_disable_and_a_damaged_manifest() {
+    let mut cluster = with_two_vnodes();
+    change_tier(&mut cluster, TierChange::Close);
+    change_tier(&mut cluster, TierChange::Resume);
+    damage_manifest(back_up(&mut cluster).round);
+    let partial = back_up_partly(&mut cluster);
+    assert_eq!((verified(&partial).0, partial.omitted), (8, vec![]));
+}
+
+#[test]
+fn unavailable_vnode_keeps_its_topics_after_manifests_that_were_never_intact() {
+    let mut cluster = with_two_vnodes();
+    for round in (state(&cluster).next_round()..).take(3) {
+        change_tier(&mut cluster, TierChange::Attempt { round, nonce: round.into() });
+        damage_manifest(round);
+    }
+    let partial = back_up_partly(&mut cluster);
+    assert_eq!((verified(&partial).0, partial.omitted), (8, vec![]));
+}
+
+#[test]
+fn round_shares_nothing_with_a_manifest_that_a_sweep_may_be_deleting() {
+    let mut cluster = with_two_vnodes();
+    location::refuse(|request| matches!(request, archive::Request::Delete { .. }));
+    let rounds = [(); 3].map(|()| back_up(&mut cluster).round);
+    for round in rounds {
+        damage_manifest(round);
+    }
+    assert_eq!(back_up_partly(&mut cluster).omitted.len(), 1);
 }
 
 /// Fails the held requests until the round is over.

@@ -1,7 +1,7 @@
 //! Checks the location against the disks and the clients' replies, whenever a row or a manifest appears.
 
 use archive::Memory;
-use archive::manifest::{self, Keep, Manifest, Origin};
+use archive::manifest::{self, Manifest, Origin};
 use broker::test_hooks::TestHooks;
 use metadata::vnode::{Segment, Vnode};
 use storage::format::batch::Batch;
@@ -164,9 +164,7 @@ impl World {
         }
         for (id, required) in &due.records {
             let Some(topic) = restored.get(id) else {
-                // A round reuses only a recent manifest: a sweep may have deleted an older one's objects.
-                let is_safe = |round: &&u64| new.round - **round <= Keep::default().last as u64;
-                let previous = new.kept.keys().next_back().filter(is_safe);
+                let previous = new.kept.keys().next_back();
                 let was_backed_up = previous.is_some() && self.tiering.backed_up_in.get(id) == previous;
                 lacks((!is_partial || was_backed_up).then(|| format!("topic {id}")))?;
                 continue;
