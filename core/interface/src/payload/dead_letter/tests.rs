@@ -1,0 +1,135 @@
+//! What a dead letter has of its record, and where a batch of them ends.
+
+use kafka::batch::{Codec, Records};
+use storage::format::batch::{Batch, Flags, Header};
+use types::keyspace::KeyHash;
+use types::{Encoding, Epoch, KeySpan, Offset};
+
+use super::*;
+use crate::payload::Projection;
+
+/// One compressed frame at the partition offsets from 110 on.
+fn frames(values: &[&[u8]]) -> Frames {
+    let records = Vec::from_iter(values.iter().map(|value| Record::new(5, Some(b"k"), Some(value))));
+    let sent = kafka::client::batch(&records, Codec::Gzip, None);
+    frame_of(batch::validate(&sent, PRODUCE_VERSION, NATIVE_BYTES_MAX).unwrap().stored, values.len())
+}
+
+fn frame_of(payload: Bytes, count: usize) -> Frames {
+    let header = Header {
+        flags: Flags::of(Encoding::Kafka),
+        payload_len: u32::try_from(payload.len()).unwrap(),
+        record_count: u32::try_from(count).unwrap(),
+        base_offset: Offset(10),
+        append_time: WallTime(7),
+        epoch: Epoch(1),
+        producer: Default::default(),
+        payload_crc: 0,
+    };
+    let span = KeySpan::new(0, 1).unwrap();
+    let projection =
+        Projection { base: 100, from: Offset::ZERO, selected: span, stored: span, hash: KeyHash::Xxh32 };
+    let mut frames = Frames::default();
+    frames.push(projection, Batch { header, payload });
+    frames
+}
+
+fn run(offsets: Range<u64>, deliveries: u16, cause: DeadCause) -> Run {
+    Run { start: offsets.start, end: offsets.end, state: RunState::Dead { deliveries, cause } }
+}
+
+fn rejected(offsets: Range<u64>) -> DeadRecords {
+    DeadRecords {
+        topic: TopicName::new(b"jobs").unwrap(),
+        partition: 3,
+        group: GroupName::new(b"workers").unwrap(),
+        runs: vec![run(offsets, 1, DeadCause::Rejected)],
+        now: WallTime(99),
+        copies_record: true,
+        batch_bytes_max: usize::MAX,
+        room_bytes: usize::MAX,
+    }
+}
+
+fn batch_of(dead: &DeadRecords, frames: &Frames) -> (KafkaBatch, Option<u64>) {
+    let Ok(Built::Letters { letters, rest }) = dead.build(frames) else { panic!("no dead letters") };
+    (letters.0, rest)
+}
+
+fn value_lengths(batch: &KafkaBatch) -> Vec<Option<usize>> {
+    Records::of(&batch.stored)
+        .unwrap()
+        .iter()
+        .map(|record| record.unwrap().value.map(<[u8]>::len))
+        .collect()
+}
+
+#[test]
+fn dead_letter_has_kafkas_headers_and_by_default_no_contents() {
+    let runs = vec![run(110..111, 1, DeadCause::Rejected), run(112..500, 5, DeadCause::DeliveryLimit)];
+    let dead = DeadRecords { runs, copies_record: false, ..rejected(0..1) };
+    let (batch, rest) = batch_of(&dead, &frames(&[b"a", b"b", b"c"]));
+    assert_eq!((batch.count, rest), (2, None));
+    let expected = [
+        ["jobs", "3", "110", "workers", "1", "Offset rejected by client."],
+        ["jobs", "3", "112", "workers", "5", "Offset delivery count exceeded the threshold."],
+    ];
+    let records = Records::of(&batch.stored).unwrap();
+    for (record, values) in records.iter().flatten().zip(expected) {
+        assert_eq!((record.timestamp, record.key, record.value), (99, None, None));
+        let names = ["topic", "partition", "offset", "group", "delivery.count", "message"];
+        let names = names.map(|name| format!("__dlq.errors.{name}"));
+        let headers = names.iter().map(String::as_bytes).zip(values.map(|value| Some(value.as_bytes())));
+        assert_eq!(Vec::from_iter(record.headers()), Vec::from_iter(headers));
+    }
+}
+
+#[test]
+fn copy_keeps_a_null_value_and_puts_the_original_headers_first() {
+    let mut buffer = Vec::new();
+    let original = Record::new(5, Some(b"k"), None).with_headers(&[("trace", b"7")], &mut buffer);
+    let sent = kafka::client::batch(&[original], Codec::None, None);
+    let frames = frame_of(batch::validate(&sent, PRODUCE_VERSION, NATIVE_BYTES_MAX).unwrap().stored, 1);
+    let (batch, _) = batch_of(&rejected(110..111), &frames);
+    let records = Records::of(&batch.stored).unwrap();
+    let copy = records.iter().next().unwrap().unwrap();
+    assert_eq!((copy.timestamp, copy.key, copy.value), (99, original.key, None));
+    assert_eq!((copy.headers().next(), copy.headers().count()), (original.headers().next(), 7));
+}
+
+#[test]
+fn contents_are_left_out_exactly_above_the_limit() {
+    let frames = frames(&[&[0; 1000]]);
+    let bytes = batch_of(&rejected(110..111), &frames).0.wire_len();
+    for (batch_bytes_max, value) in [(bytes, Some(1000)), (bytes - 1, None), (0, None)] {
+        let (batch, _) = batch_of(&DeadRecords { batch_bytes_max, ..rejected(110..111) }, &frames);
+        assert_eq!(value_lengths(&batch), [value]);
+    }
+}
+
+#[test]
+fn batch_ends_before_the_first_dead_letter_that_does_not_fit() {
+    let frames = frames(&[&[0; 1000], &[0; 1000], &[0; 1000], b"small"]);
+    let by_limit = DeadRecords { batch_bytes_max: 3000, ..rejected(110..114) };
+    let by_room = DeadRecords { room_bytes: 3000, ..rejected(110..114) };
+    for dead in [by_limit, by_room] {
+        let (batch, rest) = batch_of(&dead, &frames);
+        assert_eq!((value_lengths(&batch), rest), (vec![Some(1000); 2], Some(112)));
+    }
+}
+
+#[test]
+fn large_dead_letter_asks_for_the_room_that_it_needs() {
+    let frames = frames(&[&[0; 5000], b"small"]);
+    let dead = DeadRecords { room_bytes: 1000, ..rejected(110..112) };
+    let Ok(Built::NeedsRoom(room_bytes)) = dead.build(&frames) else { panic!("it fits") };
+    let (batch, rest) = batch_of(&DeadRecords { room_bytes, ..dead }, &frames);
+    assert_eq!((value_lengths(&batch), rest), (vec![Some(5000)], Some(111)));
+}
+
+#[test]
+fn malformed_frame_fails_only_its_own_dead_records() {
+    let frames = frame_of(Bytes::from_static(b"garbage"), 2);
+    assert!(matches!(rejected(111..112).build(&frames), Err(MalformedBatch)));
+    assert!(matches!(rejected(112..113).build(&frames), Ok(Built::Nothing)));
+}
