@@ -53,6 +53,15 @@ struct Stored<'a> {
     committed_start: u64,
 }
 
+impl Stored<'_> {
+    /// The expired offsets below this can be finished. A dead one stays until its dead letter says that it is gone.
+    fn expired_end(&self) -> u64 {
+        let mut expired = self.state.runs.iter().take_while(|run| run.start < self.state.start);
+        let first_dead = expired.find(|run| matches!(run.state, RunState::Dead { .. }));
+        first_dead.map_or(self.state.start, |run| run.start)
+    }
+}
+
 impl<'a> View<'a> {
     fn partition(self, number: u32) -> Option<Stored<'a>> {
         let chain = self.topic.chain(number)?;
@@ -162,9 +171,12 @@ impl Queue {
                 result.acquired.stale.push(partition);
                 continue;
             };
-            if stored.committed_start < stored.state.start {
-                let run =
-                    Run { start: stored.committed_start, end: stored.state.start, state: RunState::Finished };
+            if stored.committed_start < stored.expired_end() {
+                let run = Run {
+                    start: stored.committed_start,
+                    end: stored.expired_end(),
+                    state: RunState::Finished,
+                };
                 result.expired.push(PartitionOutcomes { partition, span: stored.span, runs: vec![run] });
             }
             let free = self.locks(partition, stored, view.step).free(stored.state);

@@ -86,6 +86,12 @@ impl KafkaBatch {
         Ok(Self { crc: crc32fast::hash(&stored), stored, ..self })
     }
 
+    /// Like [`Self::recompressed`] for a batch that the broker has built, whose size as sent does not count.
+    pub(super) fn compressed(self, target: TopicCompression) -> Result<Self, kafka::batch::Error> {
+        let batch = self.recompressed(target)?;
+        Ok(Self { sent_bytes: batch.stored.len(), ..batch })
+    }
+
     /// The size that `max.message.bytes` limits: as sent or as stored, whichever is larger.
     pub fn wire_len(&self) -> usize {
         self.stored.len().max(self.sent_bytes) + HEADER_BYTES - STORED_HEADER_BYTES

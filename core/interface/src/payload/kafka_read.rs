@@ -129,15 +129,20 @@ impl Projection {
         })
     }
 
+    /// Whether the record with this key, at this offset of the range, belongs to the partition.
+    #[inline]
+    pub(super) fn selects(self, offset: Offset, key: Option<&[u8]>) -> bool {
+        self.selected == self.stored
+            || self.selected.contains(self.stored.stored_position(self.hash, key, offset))
+    }
+
     pub(super) fn walk(
         self,
         batch: &Batch,
         mut visit: impl FnMut(Option<u64>, Stored<'_>) -> Result<(), MalformedBatch>,
     ) -> Result<(), MalformedBatch> {
         let wanted = |offset: Offset, key: Option<&[u8]>| {
-            let is_selected = self.selected == self.stored
-                || self.selected.contains(self.stored.stored_position(self.hash, key, offset));
-            (is_selected && offset >= self.from).then_some(self.base + offset.0)
+            (self.selects(offset, key) && offset >= self.from).then_some(self.base + offset.0)
         };
         if batch.header.flags.encoding() == Encoding::Kafka && !sparse::is_empty(batch) {
             for record in batch::Records::of(&batch.payload)?.iter() {

@@ -23,6 +23,20 @@ pub(super) fn log(topic: &str, group: &GroupName, event: &ShareEvent) {
                 "records expired before their dead letters"
             );
         }
+        ShareEvent::DeadLettersIncomplete { partition, letters } => {
+            let offset = letters.offset;
+            let count = letters.count;
+            let cause = letters.cause.name();
+            tracing::warn!(
+                topic,
+                group,
+                partition,
+                offset,
+                count,
+                cause,
+                "dead letters lack parts of their records"
+            );
+        }
         ShareEvent::DeadLettersFailing { target, reason } => {
             let dead_letter_topic = target.as_ref().map(TopicName::as_str);
             tracing::warn!(topic, group, dead_letter_topic, reason, "cannot write dead letters");
@@ -37,6 +51,7 @@ pub(super) fn kind(event: &ShareEvent) -> &'static str {
     match event {
         ShareEvent::Discarded { .. } => "share_records_discarded",
         ShareEvent::DeadRecordsExpired { .. } => "dead_records_expired",
+        ShareEvent::DeadLettersIncomplete { .. } => "dead_letters_incomplete",
         ShareEvent::DeadLettersFailing { .. } => "dead_letters_failing",
         ShareEvent::DeadLettersRecovered => "dead_letters_recovered",
     }

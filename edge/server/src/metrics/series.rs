@@ -76,7 +76,8 @@ const FETCH_COUNTERS: &[Series] = &[
 const SHARE_COUNTERS: &[Series] = &[
     ("malachi_share_acquired_records_total", "Offsets that this node has locked for the fetches of share groups, including redeliveries", |s| s.gauges.share_groups.acquired),
     ("malachi_share_dead_letters_total", "Dead letters that this node has written. One that is repeated after a failure counts again", |s| s.gauges.share_groups.dead_lettered),
-    ("malachi_share_discarded_records_total", "Records that were rejected or out of deliveries, in share groups without a dead-letter topic", |s| s.gauges.share_groups.discarded),
+    ("malachi_share_discarded_records_total", "Records that were rejected or out of deliveries, and got no dead letter: their group has no such topic, or they expired while it refused them", |s| s.gauges.share_groups.discarded),
+    ("malachi_share_incomplete_dead_letters_total", "Dead letters that should copy their records, but lack parts that were too large or gone", |s| s.gauges.share_groups.incomplete_letters),
     ("malachi_share_redelivered_records_total", "Offsets that this node has locked for a second or later delivery", |s| s.gauges.share_groups.redelivered),
     ("malachi_share_timed_out_records_total", "Record locks that ended because they timed out, or because the node of their holder went down", |s| s.gauges.share_groups.timed_out),
 ];

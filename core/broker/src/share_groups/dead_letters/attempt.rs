@@ -20,7 +20,7 @@ use crate::auth;
 use crate::budget::Charge;
 use crate::kafka::fetch::start_of;
 use crate::metadata::{CLUSTER, Catalog};
-use crate::payload::{Built, DeadRecords, Frames, MalformedBatch};
+use crate::payload::{Built, DeadRecords, Frames, Holes, Incomplete, MalformedBatch};
 use crate::runtime::ProposalError;
 use crate::share_groups::{Job, queues};
 
@@ -47,6 +47,8 @@ pub(super) struct Work {
     runs: Vec<Run>,
     /// The first offset that retention has left.
     log_start: u64,
+    /// What the offsets without a record are, from `log_start` on.
+    holes: Holes,
 }
 
 pub(super) fn dead_runs<'a>(
@@ -56,6 +58,19 @@ pub(super) fn dead_runs<'a>(
 ) -> impl Iterator<Item = &'a Run> + use<'a> {
     let runs = topic.share_partition(group, partition).map(|stored| stored.runs).unwrap_or_default();
     runs.iter().filter(|run| matches!(run.state, RunState::Dead { .. }))
+}
+
+/// In a compacted topic, a hole may be anything. A needless dead letter is better than none.
+fn holes_in(topic: Live<'_>, is_committed: bool) -> Holes {
+    if topic.settings.is_compacted() {
+        Holes::Gone
+    } else if !topic.is_fixed() && topic.range_count() > 1 {
+        Holes::Foreign
+    } else if is_committed {
+        Holes::GoneOrAborted
+    } else {
+        Holes::Gone
+    }
 }
 
 impl Work {
@@ -74,6 +89,7 @@ impl Work {
             reset_epoch: topic.reset_epoch(),
             runs,
             log_start: start_of(topic, chain),
+            holes: holes_in(topic, config.is_committed),
         })
     }
 
@@ -83,6 +99,10 @@ impl Work {
 
     fn end(&self) -> u64 {
         self.runs[self.runs.len() - 1].end
+    }
+
+    fn has_expired(&self) -> bool {
+        self.start() < self.log_start
     }
 
     fn runs_below(&self, end: u64) -> impl Iterator<Item = Run> {
@@ -99,10 +119,15 @@ impl Work {
 
 /// Finishes at least one offset, or says why it cannot.
 pub(super) async fn run(job: &Job, work: &Work) -> Result<(), Cause> {
-    if work.start() < work.log_start {
-        return pass_expired(job, work).await;
-    }
     let Some(configured) = &work.target else { return discard(job, work).await };
+    match write_letters(job, work, configured).await {
+        // Expired records do not count toward the group's limit, so they must not pile up until someone repairs this.
+        Err(cause) if work.has_expired() && !cause.is_transient() => pass_expired(job, work).await,
+        result => result,
+    }
+}
+
+async fn write_letters(job: &Job, work: &Work, configured: &DeadLetterTarget) -> Result<(), Cause> {
     let mut room_bytes = BATCH_BYTES;
     loop {
         let session = session_of(job, configured).await;
@@ -122,7 +147,11 @@ async fn pass_expired(job: &Job, work: &Work) -> Result<(), Cause> {
     let count = work.runs_below(work.log_start).map(|run| run.end - run.start).sum();
     let event = ShareEvent::DeadRecordsExpired { partition: work.partition, offset: work.start(), count };
     let key = work.key.clone();
-    job.with(move |ctx| log(ctx, &key, event)).await;
+    job.with_env(move |env| {
+        env.share.dead_letters.expired += count;
+        log(env.deps.ctx, &key, event);
+    })
+    .await;
     Ok(())
 }
 
@@ -148,7 +177,7 @@ async fn discard(job: &Job, work: &Work) -> Result<(), Cause> {
 }
 
 enum Copied {
-    /// Every dead offset below this one has a durable dead letter, or no record.
+    /// Every dead offset below this one has a durable dead letter, or needs none.
     Below(u64),
     NeedsRoom(usize),
 }
@@ -160,6 +189,7 @@ enum Prepared {
     Append {
         request: Box<Request>,
         count: u32,
+        incomplete: Option<Incomplete>,
         end: u64,
     },
 }
@@ -171,7 +201,7 @@ async fn copy(
     target: Target,
     room_bytes: usize,
 ) -> Result<Copied, Cause> {
-    let Read { frames, end, memory } = read(job, work, session_of(job, configured).await).await?;
+    let Read { frames, end, holes, memory } = read(job, work, session_of(job, configured).await).await?;
     let dead = DeadRecords {
         topic: work.source.clone(),
         partition: work.partition,
@@ -179,7 +209,8 @@ async fn copy(
         runs: work.runs_below(end).collect(),
         now: job.with(|ctx| ctx.rt.wall).await,
         copies_record: configured.copies_record,
-        batch_bytes_max: target.form.batch_bytes_max,
+        holes,
+        limits: target.form.limits,
         room_bytes,
     };
     let destination = target.clone();
@@ -187,13 +218,26 @@ async fn copy(
     drop(memory);
     match prepared.map_err(|_| work.unreadable())? {
         Prepared::Done(copied) => Ok(copied),
-        Prepared::Append { request, count, end } => {
+        Prepared::Append { request, count, incomplete, end } => {
             let session = session_of(job, configured).await;
             target.append(job, session, *request, work.key.topic).await?;
             job.with_env(move |env| env.share.dead_letters.written += u64::from(count)).await;
+            if let Some(incomplete) = incomplete {
+                report_incomplete(job, work, incomplete).await;
+            }
             Ok(Copied::Below(end))
         }
     }
+}
+
+async fn report_incomplete(job: &Job, work: &Work, letters: Incomplete) {
+    let event = ShareEvent::DeadLettersIncomplete { partition: work.partition, letters };
+    let key = work.key.clone();
+    job.with_env(move |env| {
+        env.share.dead_letters.incomplete += letters.count;
+        log(env.deps.ctx, &key, event);
+    })
+    .await;
 }
 
 fn prepare(
@@ -207,8 +251,9 @@ fn prepare(
         Built::NeedsRoom(bytes) => Prepared::Done(Copied::NeedsRoom(bytes)),
         Built::Letters { letters, rest } => {
             let count = letters.count();
+            let incomplete = letters.incomplete;
             let request = Box::new(target.request(dead.partition, letters)?);
-            Prepared::Append { request, count, end: rest.unwrap_or(end) }
+            Prepared::Append { request, count, incomplete, end: rest.unwrap_or(end) }
         }
     })
 }
@@ -217,10 +262,15 @@ fn prepare(
 struct Read {
     frames: Frames,
     end: u64,
-    memory: Charge,
+    holes: Holes,
+    memory: Option<Charge>,
 }
 
 async fn read(job: &Job, work: &Work, session: Session) -> Result<Read, Cause> {
+    if work.has_expired() {
+        check_source(job, work, session).await?;
+        return Ok(Read { frames: Frames::default(), end: work.log_start, holes: Holes::Gone, memory: None });
+    }
     let wanted = (work.end() - work.start()).saturating_mul(READ_BYTES_PER_OFFSET);
     let bytes_max = wanted.min(BATCH_BYTES as u64) as usize;
     let partition = PartitionFetch {
@@ -246,13 +296,18 @@ async fn read(job: &Job, work: &Work, session: Session) -> Result<Read, Cause> {
         && let Some(Ok(PartitionData { frames, next, .. })) = fetched.partitions.pop()
         && next > work.start()
     {
-        return Ok(Read { frames, end: next, memory: fetched.memory });
+        return Ok(Read { frames, end: next, holes: work.holes, memory: Some(fetched.memory) });
     }
     // A fetch does not tell a denial from a topic that it cannot find.
+    check_source(job, work, session).await?;
+    Err(work.unreadable())
+}
+
+async fn check_source(job: &Job, work: &Work, session: Session) -> Result<(), Cause> {
     let source = work.source.clone();
     let may_read =
         job.with(move |ctx| auth::can_consume(ctx, &session, source.as_str().as_bytes(), None)).await;
-    Err(if may_read { work.unreadable() } else { Cause::SourceDenied })
+    if may_read { Ok(()) } else { Err(Cause::SourceDenied) }
 }
 
 /// Finishes the runs below `end`. It repeats a lost proposal, because a new attempt would repeat the dead letters.

@@ -4,8 +4,9 @@
 //! takes one batch from each partition in turn. A partition that fails backs off, while the others go on.
 //!
 //! Invariants:
-//! - A dead record is finished only if its dead letter is durable, if its group cannot see it in the log, or if a read
-//!   barrier has shown that its group has no dead-letter topic.
+//! - A dead record is finished only if its dead letter is durable, if it never was a record of its group's partition,
+//!   if it has expired and the target refuses its letter, or if a read barrier has shown that its group has no
+//!   dead-letter topic.
 //! - A group has a [`Progress`] exactly while its job runs or its timer is set.
 
 mod attempt;
@@ -44,6 +45,10 @@ pub(super) struct DeadLetters {
     in_flight: in_flight::InFlight,
     discards: discards::Discards,
     written: u64,
+    /// Those of `written` that lack parts of their records.
+    incomplete: u64,
+    /// The records that have expired while the target refused their letters.
+    expired: u64,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +89,13 @@ enum Cause {
     Unreadable { partition: u32, offset: u64 },
     #[error("the group's settings or state cannot be confirmed")]
     Unconfirmed,
+}
+
+impl Cause {
+    /// Whether it can end without an operator.
+    fn is_transient(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Unreadable { .. } | Self::Unconfirmed)
+    }
 }
 
 impl DeadLetters {
@@ -152,7 +164,12 @@ impl DeadLetters {
 
     /// Adds the counters of dead letters.
     pub(super) fn stats(&self, others: ShareStats) -> ShareStats {
-        ShareStats { dead_lettered: self.written, discarded: self.discards.total(), ..others }
+        ShareStats {
+            dead_lettered: self.written,
+            incomplete_letters: self.incomplete,
+            discarded: self.discards.total() + self.expired,
+            ..others
+        }
     }
 
     /// After `None`, the job must end. Its timer is then set if records are left.

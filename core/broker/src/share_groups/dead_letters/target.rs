@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use metadata::vnode::Absent;
-use types::settings::TopicCompression;
 use types::{TopicId, TopicName};
 use wire::{Payload, Reason};
 
@@ -15,7 +14,7 @@ use crate::api::reply::Reply;
 use crate::api::request::{Produce, Request};
 use crate::api::session::Session;
 use crate::metadata::Catalog;
-use crate::payload::{DeadLetterBatch, MalformedBatch, Routes};
+use crate::payload::{DeadLetterBatch, LetterLimits, MalformedBatch, Routes};
 use crate::share_groups::Job;
 
 /// A topic that accepts dead letters.
@@ -32,8 +31,7 @@ pub(super) struct Form {
     id: TopicId,
     /// `None` for an elastic topic.
     partition_count: Option<u32>,
-    compression: TopicCompression,
-    pub(super) batch_bytes_max: usize,
+    pub(super) limits: LetterLimits,
 }
 
 impl Form {
@@ -52,8 +50,12 @@ impl Form {
         Ok(Self {
             id: topic.id(),
             partition_count: topic.is_fixed().then_some(topic.partition_count() as u32),
-            compression: config.compression,
-            batch_bytes_max: config.message_bytes_max,
+            limits: LetterLimits {
+                batch_bytes_max: config.message_bytes_max,
+                record_bytes_max: config.record_bytes_max,
+                compression: config.compression,
+                is_compacted: topic.settings.is_compacted(),
+            },
         })
     }
 }
@@ -86,7 +88,7 @@ impl Target {
             request.prepare(&self.routes).map_err(|_| MalformedBatch)?;
             return Ok(Request::Produce(request));
         };
-        let mut batch = letters.into_kafka(self.form.compression, self.form.batch_bytes_max)?;
+        let mut batch = letters.into_kafka(self.form.limits)?;
         batch.topic = Some(self.form.id);
         let batches = vec![(source_partition % partition_count, batch)];
         Ok(produce::Request::Append { topic: self.name.clone(), batches }.into())

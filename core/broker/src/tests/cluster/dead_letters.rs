@@ -18,7 +18,10 @@ use super::regressions::SECOND;
 use super::trash::undelete;
 use super::*;
 use crate::api::kafka::fetch::{self as reads, PartitionFetch};
+use crate::api::kafka::share;
+use crate::api::kafka::share_stats::ShareStats;
 use crate::api::share_log::ShareEvent;
+use crate::payload::{Incomplete, KafkaBatch, Omission};
 use crate::runtime::tags::Proposal;
 use crate::tests::kafka_fetch::{as_fetched, kafka_fetch};
 use crate::tests::policies::{alter, changes};
@@ -37,6 +40,8 @@ struct Letter {
     /// Without the prefix of their names.
     headers: SortedMap<String, String>,
     codec: Codec,
+    /// The value of `malachi-dlq-omitted`, if that is the last header.
+    omitted: Option<String>,
 }
 
 fn topic_name(topic: &str) -> TopicName {
@@ -198,6 +203,10 @@ impl Fixture {
         assert!(reason.contains(because), "{reason}");
     }
 
+    fn stats(&self) -> ShareStats {
+        self.cluster.nodes[self.leader()].node.share_groups.stats()
+    }
+
     fn events(&self) -> Vec<ShareEvent> {
         let logged = self.cluster.nodes.iter().flat_map(|node| &node.log_events);
         let of_share_groups = logged.filter_map(|event| match event {
@@ -248,7 +257,14 @@ fn decode(mut batches: &[u8]) -> Vec<Letter> {
                 Some((as_text(name.strip_prefix(b"__dlq.errors.")?), as_text(value?)))
             });
             let codec = Header::of(body).unwrap().codec;
-            letters.push(Letter { value: record.value.map(as_text), headers: ours.collect(), codec });
+            let mark = record.headers().last().filter(|(name, _)| *name == b"malachi-dlq-omitted");
+            let omitted = mark.and_then(|(_, parts)| parts.map(as_text));
+            letters.push(Letter {
+                value: record.value.map(as_text),
+                headers: ours.collect(),
+                codec,
+                omitted,
+            });
         }
     }
     letters
@@ -298,6 +314,7 @@ fn batches_obey_the_limit_and_a_record_above_it_goes_without_contents() {
         let mut it = Fixture::new(1, create("t"));
         it.add_target(create_target);
         it.succeed(alter("dlq", MESSAGE_BYTES, "3000000"));
+        it.succeed(alter("dlq", "compression.type", "uncompressed"));
         let lengths = [1_600_000, 1_600_000, 3_000_000, 1];
         for length in lengths {
             assert_eq!(it.call(produce("t", &[&"x".repeat(length)])), produced(1));
@@ -307,7 +324,52 @@ fn batches_obey_the_limit_and_a_record_above_it_goes_without_contents() {
         let copied =
             Vec::from_iter(it.letters(0).iter().map(|letter| letter.value.as_ref().map(String::len)));
         assert_eq!(copied, [Some(1_600_000), Some(1_600_000), None, Some(1)]);
+        assert_eq!(it.letters(0)[2].omitted.as_deref(), Some("key,value,headers"));
+        let letters = Incomplete { offset: 2, cause: Omission::TooLarge, count: 1 };
+        assert_eq!(it.events(), [ShareEvent::DeadLettersIncomplete { partition: 0, letters }]);
+        assert_eq!(it.stats().incomplete_letters, 1);
     }
+}
+
+#[test]
+fn record_that_its_topic_accepted_compressed_is_in_its_dead_letter() {
+    let large = "x".repeat(2_000_000);
+    let record = ::kafka::batch::Record::new(5, Some(b"k"), Some(large.as_bytes()));
+    for create_target in [create("dlq"), create_fixed("dlq", 1)] {
+        let mut it = Fixture::new(1, create_fixed("t", 1));
+        it.add_target(create_target);
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+            let sent = ::kafka::client::batch(&[record], codec, None);
+            let batch = KafkaBatch::new(::kafka::batch::validate(&sent, 7, usize::MAX).unwrap());
+            offset(it.call(to(0, batch))).unwrap();
+        }
+        it.reject(0..4);
+        it.await_finished(0, 0..4);
+        assert!(values(&it.letters(0)) == [Some(large.as_str()); 4]);
+        assert_eq!((it.events(), it.stats().incomplete_letters), (vec![], 0));
+    }
+}
+
+#[test]
+fn record_that_has_expired_gets_a_dead_letter_that_says_so() {
+    let mut it = Fixture::with_records(1);
+    it.add_target(create("dlq"));
+    it.cluster.nodes[0].holds_tasks = true;
+    it.reject(0..1);
+    it.reject(1..3);
+    it.call(reads::Request::DeleteRecords { topic: topic_name("t"), partitions: vec![(0, Some(2))] });
+    // A worker's fetch finishes the expired offsets, but not these.
+    let member = share::Member { group: group_name("g"), id: "worker".into() };
+    it.call(share::Request::Begin { member: member.clone(), opens: true });
+    let topics = vec![share::Wanted { topic: it.id("t"), partitions: [0].into() }];
+    it.call(share::Request::Acquire(share::Acquire { member, topics, records_max: 1, wait: Duration::ZERO }));
+    it.cluster.advance(SECOND);
+    it.cluster.nodes[0].holds_tasks = false;
+    it.cluster.nodes[0].step(Event::Timer);
+    it.await_finished(0, 0..3);
+    let letters = it.letters(0);
+    assert_eq!(values(&letters)[1..], [None, Some("c")]);
+    assert_eq!(letters[1].omitted.as_deref(), Some("key,value,headers"));
 }
 
 #[test]
@@ -416,13 +478,14 @@ fn record_that_retention_has_removed_is_finished_although_the_target_is_missing(
     it.call(reads::Request::DeleteRecords { topic: topic_name("t"), partitions: vec![(0, Some(2))] });
     it.await_finished(0, 0..2);
     assert!(it.events().contains(&ShareEvent::DeadRecordsExpired { partition: 0, offset: 0, count: 2 }));
+    assert_eq!(it.stats().discarded, 2);
     it.add_target(create("dlq"));
     it.await_finished(0, 2..3);
     assert_eq!(it.offsets(), [2]);
 }
 
 #[test]
-fn record_that_compaction_has_removed_gets_no_dead_letter() {
+fn record_that_compaction_has_removed_gets_a_dead_letter_that_says_so() {
     let mut it = Fixture::new(1, create("t"));
     super::compaction::configure(&mut it.cluster, |config| {
         config.segment_bytes = 1;
@@ -436,11 +499,12 @@ fn record_that_compaction_has_removed_gets_no_dead_letter() {
     it.succeed(alter("t", CLEANUP_POLICY, "compact"));
     it.cluster.advance(5 * SECOND);
     assert_eq!(it.cluster.read_all(0, "t"), ["kept", "new"]);
-    it.succeed(unset(of_group("g"), COPY));
     it.add_target(create("dlq"));
     it.reject(0..3);
     it.await_finished(0, 0..3);
-    assert_eq!(it.offsets(), [1, 2]);
+    let letters = it.letters(0);
+    assert_eq!(values(&letters), [None, Some("kept"), Some("new")]);
+    assert_eq!(letters[0].omitted.as_deref(), Some("key,value,headers"));
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub struct ShareStats {
     pub timed_out: u64,
     /// Their dead letters are durable. One that is repeated counts again.
     pub dead_lettered: u64,
-    /// Rejected or out of deliveries, in groups without a dead-letter topic.
+    /// Those of `dead_lettered` whose letters should copy their records, but lack parts of them.
+    pub incomplete_letters: u64,
+    /// Rejected or out of deliveries, and given up without a dead letter.
     pub discarded: u64,
 }

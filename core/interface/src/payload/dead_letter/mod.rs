@@ -2,7 +2,12 @@
 //!
 //! A dead letter has the current time. Its key and value are null, unless it copies those of its record. The
 //! record's headers then precede the six new ones, so that the last header of each name is ours.
+//!
+//! A letter that should copy its record, but lacks a part of it, ends with two more headers: see [`Omission`]. They
+//! count only in that place, because a letter that is replayed and dies again has them among its record's headers.
 
+mod draft;
+mod limits;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -10,16 +15,15 @@ mod tests;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kafka::batch::{self, Builder, HEADER_BYTES, NATIVE_BYTES_MAX, Record};
+use kafka::batch::{self, Record};
 use metadata::vnode::{DeadCause, Run, RunState};
-use types::settings::TopicCompression;
-use types::{GroupName, TopicName, WallTime};
+use storage::format::batch::Batch;
+use types::{GroupName, Offset, TopicName, WallTime};
 
-use super::kafka_read::Stored;
-use super::{Frames, KafkaBatch, MalformedBatch};
-
-/// The version of Produce only decides about codecs, and these batches are built without one.
-const PRODUCE_VERSION: i16 = 3;
+use self::draft::Draft;
+pub use self::limits::LetterLimits;
+use super::kafka_read::{Stored, kafka_header};
+use super::{Frames, KafkaBatch, MalformedBatch, Projection};
 
 /// The dead records of one partition, and the form of their dead letters.
 #[derive(Clone, Debug)]
@@ -31,18 +35,60 @@ pub struct DeadRecords {
     pub runs: Vec<Run>,
     pub now: WallTime,
     pub copies_record: bool,
-    /// The target's `max.message.bytes`. A dead letter that exceeds it alone goes without its record's contents.
-    pub batch_bytes_max: usize,
+    pub holes: Holes,
+    pub limits: LetterLimits,
     /// The memory that the batch may take, in either encoding.
     pub room_bytes: usize,
 }
 
+/// What a dead offset was, if the frames have neither a record nor a transaction marker there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holes {
+    /// A record that is gone. It gets a dead letter.
+    Gone,
+    /// The same if a consumer rejected it. Otherwise, its locks may have timed out before a read found it aborted.
+    GoneOrAborted,
+    /// A record of the other half of a split, which writes its dead letter.
+    Foreign,
+}
+
+/// Why a dead letter lacks parts of its record. The header `malachi-dlq-cause` has its name. The last header,
+/// `malachi-dlq-omitted`, lists those parts: `headers`, `key,headers` or `key,value,headers`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Omission {
+    /// The target does not accept it, even compressed.
+    TooLarge,
+    /// Retention or compaction has removed the record, or it is lost.
+    RecordGone,
+}
+
+impl Omission {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::TooLarge => "too_large",
+            Self::RecordGone => "record_gone",
+        }
+    }
+}
+
+/// The dead letters of one batch that lack parts of their records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Incomplete {
+    /// That of the first one's record.
+    pub offset: u64,
+    /// That of the first one.
+    pub cause: Omission,
+    pub count: u64,
+}
+
 /// The result of [`DeadRecords::build`].
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "one is built for a whole batch, and taken apart at once")]
 pub enum Built {
-    /// The frames have no dead record.
+    /// No dead letter is due.
     Nothing,
-    /// `rest` is the offset of the first dead record that did not fit.
+    /// If the batch is full, it has the dead letters of the offsets below `rest`.
     Letters { letters: DeadLetterBatch, rest: Option<u64> },
     /// The first dead letter alone needs this much room.
     NeedsRoom(usize),
@@ -50,49 +96,9 @@ pub enum Built {
 
 /// At least one dead letter.
 #[derive(Debug)]
-pub struct DeadLetterBatch(KafkaBatch);
-
-impl DeadRecords {
-    /// Builds one batch for the leading dead records of `frames`. This decompresses the frames that have any.
-    pub fn build(&self, frames: &Frames) -> Result<Built, MalformedBatch> {
-        let mut draft =
-            Draft { dead: self, builder: Builder::new(0, 0), count: 0, native_bytes: 0, overflow: None };
-        let mut converted_headers = Vec::new();
-        for (projection, frame) in frames.iter() {
-            let start = projection.base + frame.header.base_offset.0;
-            let end = projection.base + frame.header.end_offset().0;
-            if draft.overflow.is_some() || self.first_run_in(start..end).is_none() {
-                continue;
-            }
-            projection.walk(frame, |offset, stored| {
-                let Some(offset) = offset.filter(|_| draft.overflow.is_none()) else { return Ok(()) };
-                let state = self.first_run_in(offset..offset + 1).map(|run| run.state);
-                let Some(RunState::Dead { deliveries, cause }) = state else { return Ok(()) };
-                let death = Death { offset, deliveries, cause };
-                match stored {
-                    Stored::Kafka(record) => draft.add(death, record),
-                    Stored::Native(bytes) => {
-                        draft.add(
-                            death,
-                            Record::from_native(bytes, &mut converted_headers).ok_or(MalformedBatch)?,
-                        );
-                    }
-                }
-                Ok(())
-            })?;
-        }
-        draft.finish()
-    }
-
-    fn first_run_in(&self, offsets: Range<u64>) -> Option<&Run> {
-        let index = self.runs.partition_point(|run| run.end <= offsets.start);
-        self.runs.get(index).filter(|run| run.start < offsets.end)
-    }
-
-    /// Whether a batch with this size is valid in the target.
-    fn allows(&self, size: Size) -> bool {
-        size.kafka <= self.batch_bytes_max && size.largest() <= NATIVE_BYTES_MAX
-    }
+pub struct DeadLetterBatch {
+    batch: KafkaBatch,
+    pub incomplete: Option<Incomplete>,
 }
 
 /// What a dead letter says about one record.
@@ -103,110 +109,82 @@ struct Death {
     cause: DeadCause,
 }
 
-/// The bytes of a batch in each encoding.
-#[derive(Clone, Copy)]
-struct Size {
-    kafka: usize,
-    native: usize,
-}
-
-impl Size {
-    fn of_only(letter: &Record<'_>) -> Self {
-        Self { kafka: HEADER_BYTES + letter.wire_len(0), native: letter.native_len() }
-    }
-
-    fn largest(self) -> usize {
-        self.kafka.max(self.native)
-    }
-}
-
-/// The first dead letter that a batch cannot take.
-#[derive(Clone, Copy)]
-struct Overflow {
-    offset: u64,
-    bytes: usize,
-}
-
-struct Draft<'a> {
-    dead: &'a DeadRecords,
-    builder: Builder,
-    count: i64,
-    native_bytes: usize,
-    overflow: Option<Overflow>,
-}
-
-impl Draft<'_> {
-    fn add(&mut self, death: Death, mut original: Record<'_>) {
-        let dead = self.dead;
-        let partition = dead.partition.to_string();
-        let offset = death.offset.to_string();
-        let deliveries = death.deliveries.to_string();
-        let message = match death.cause {
-            DeadCause::Rejected => "Offset rejected by client.",
-            DeadCause::DeliveryLimit => "Offset delivery count exceeded the threshold.",
-        };
-        let headers = [
-            ("__dlq.errors.topic", dead.topic.as_str().as_bytes()),
-            ("__dlq.errors.partition", partition.as_bytes()),
-            ("__dlq.errors.offset", offset.as_bytes()),
-            ("__dlq.errors.group", dead.group.as_bytes()),
-            ("__dlq.errors.delivery.count", deliveries.as_bytes()),
-            ("__dlq.errors.message", message.as_bytes()),
-        ];
-        let now = dead.now.0.cast_signed();
-        let mut buffer = Vec::new();
-        if dead.copies_record {
-            original.timestamp = now;
-            let copy = original.with_headers(&headers, &mut buffer);
-            if dead.allows(Size::of_only(&copy)) {
-                return self.push(death.offset, &copy);
+impl DeadRecords {
+    /// Builds one batch for the leading dead offsets. `frames` must have all that is left of the runs' records. This
+    /// decompresses the frames that have any, and may compress one letter several times.
+    pub fn build(&self, frames: &Frames) -> Result<Built, MalformedBatch> {
+        let mut draft = Draft::new(self);
+        for (projection, frame) in frames.iter() {
+            let start = projection.base + frame.header.base_offset.0;
+            let end = projection.base + frame.header.end_offset().0;
+            if draft.is_full() || self.deaths_in(start..end).next().is_none() {
+                continue;
+            }
+            if kafka_header(frame).is_some_and(|header| header.control) {
+                draft.pass(start);
+            } else {
+                self.add_frame(&mut draft, *projection, frame)?;
             }
         }
-        self.push(death.offset, &Record::new(now, None, None).with_headers(&headers, &mut buffer));
+        draft.finish()
     }
 
-    /// If not even the six headers are allowed, they still make a batch, which the target may refuse.
-    fn push(&mut self, offset: u64, letter: &Record<'_>) {
-        let size = Size {
-            kafka: self.builder.len() + letter.wire_len(self.count),
-            native: self.native_bytes + letter.native_len(),
-        };
-        if size.largest() > self.dead.room_bytes || (self.count > 0 && !self.dead.allows(size)) {
-            self.overflow = Some(Overflow { offset, bytes: size.largest() });
-            return;
-        }
-        self.builder.push(self.count, letter);
-        self.count += 1;
-        self.native_bytes = size.native;
+    fn add_frame(
+        &self,
+        draft: &mut Draft<'_>,
+        projection: Projection,
+        frame: &Batch,
+    ) -> Result<(), MalformedBatch> {
+        // The records of other partitions are visited too, because they show that their offsets are no holes.
+        let all_keys = Projection { selected: projection.stored, ..projection };
+        let mut converted_headers = Vec::new();
+        all_keys.walk(frame, |offset, stored| {
+            let death = offset.and_then(|offset| self.deaths_in(offset..offset + 1).next());
+            let Some(death) = death.filter(|_| !draft.is_full()) else { return Ok(()) };
+            let record = match stored {
+                Stored::Kafka(record) => record,
+                Stored::Native(bytes) => {
+                    Record::from_native(bytes, &mut converted_headers).ok_or(MalformedBatch)?
+                }
+            };
+            if projection.selects(Offset(death.offset - projection.base), record.key) {
+                return draft.add(death, record);
+            }
+            draft.pass(death.offset);
+            Ok(())
+        })
     }
 
-    fn finish(self) -> Result<Built, MalformedBatch> {
-        if self.count == 0 {
-            return Ok(self.overflow.map_or(Built::Nothing, |overflow| Built::NeedsRoom(overflow.bytes)));
-        }
-        let valid = batch::validate(&self.builder.finish(None), PRODUCE_VERSION, NATIVE_BYTES_MAX)?;
-        let letters = DeadLetterBatch(KafkaBatch::new(valid));
-        Ok(Built::Letters { letters, rest: self.overflow.map(|overflow| overflow.offset) })
+    fn deaths_in(&self, offsets: Range<u64>) -> impl Iterator<Item = Death> {
+        let Range { start, end } = offsets;
+        let first = self.runs.partition_point(|run| run.end <= start);
+        let runs = self.runs[first..].iter().take_while(move |run| run.start < end);
+        runs.flat_map(move |run| {
+            (run.start.max(start)..run.end.min(end)).map_while(move |offset| match run.state {
+                RunState::Dead { deliveries, cause } => Some(Death { offset, deliveries, cause }),
+                RunState::Finished | RunState::Available { .. } => None,
+            })
+        })
     }
 }
 
 impl DeadLetterBatch {
     #[must_use]
     pub fn count(&self) -> u32 {
-        self.0.count
+        self.batch.count
     }
 
-    /// The batch with the target's codec, unless that makes it larger than `bytes_max`.
-    pub fn into_kafka(self, codec: TopicCompression, bytes_max: usize) -> Result<KafkaBatch, MalformedBatch> {
-        if !self.0.needs_recompression(codec) {
-            return Ok(self.0);
+    /// The batch with the target's codec, unless that makes it too large.
+    pub fn into_kafka(self, limits: LetterLimits) -> Result<KafkaBatch, MalformedBatch> {
+        if !self.batch.needs_recompression(limits.compression) {
+            return Ok(self.batch);
         }
-        let compressed = self.0.clone().recompressed(codec)?;
-        Ok(if compressed.wire_len() <= bytes_max { compressed } else { self.0 })
+        let compressed = self.batch.clone().recompressed(limits.compression)?;
+        Ok(if compressed.wire_len() <= limits.batch_bytes_max { compressed } else { self.batch })
     }
 
     /// The uncompressed records of a native produce request.
     pub fn into_native(self) -> Result<Bytes, MalformedBatch> {
-        Ok(batch::to_native(&self.0.stored)?)
+        Ok(batch::to_native(&self.batch.stored)?)
     }
 }
