@@ -57,7 +57,7 @@ def main() -> int:
         print(f"catch-up read: {megabytes / read:.0f} MB/s")
         command = [env["BINARY"], "import", "kafka", source, "--json"]
         copy, seconds, copy_mb = measure(command, env)
-        finish, finish_seconds, finish_mb = measure([*command, "--finish"], env)
+        finish, finish_seconds, finish_mb = measure([*command, "--finish", "--yes"], env)
     require(copy["copied_records"] == finish["compared_records"] == records, f"incomplete: {copy} {finish}")
     ratio, memory = read / seconds, max(copy_mb, finish_mb)
     print(f"import: {megabytes / seconds:.0f} MB/s, {ratio:.2f} of the read (target {RATIO_MIN})")

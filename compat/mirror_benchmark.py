@@ -194,7 +194,7 @@ def finish_seconds(megabytes: int) -> float:
         command = [env["BINARY"], "import", "kafka", source, "--json"]
         _, seconds, memory_mb = measure(command, env)
         print(f"copy of {megabytes} MB: {seconds:.1f} s, {memory_mb:.0f} MB of memory", flush=True)
-        report, seconds, _ = measure([*command, "--finish", "--compare=tail"], env)
+        report, seconds, _ = measure([*command, "--finish", "--yes", "--compare=tail"], env)
         require(report["finished"] and report["compared_records"], f"nothing was compared: {report}")
         print(f"--finish --compare tail with {megabytes} MB: {seconds:.2f} s", flush=True)
     return seconds

@@ -41,7 +41,7 @@ def move(installed: Path, logs: Path) -> None:
         command = [brokers.malachi_binary(), "import", "kafka", kafka["SASL_BOOTSTRAP"], *LOGIN, "--json"]
 
         def run(option: str, log: str) -> tuple[bool, str]:
-            return attempt([*command, option], logs / log, SECONDS, env=target.cli())
+            return attempt([*command, option, "--yes"], logs / log, SECONDS, env=target.cli())
 
         def require_refusal(group: str) -> None:
             ok, output = run("--finish", f"refused-{group}.log")
@@ -195,7 +195,15 @@ def lose_cluster_and_return(_installed: Path, logs: Path) -> None:
             original = [record for record in kcat.read(east.bootstrap, topic) if record.offset < end]
             require(original == copied[topic], f"the mirror of {topic} differed below offset {end}")
             malachi(east, "topic", "delete", topic, "--yes")
-        finish = [brokers.malachi_binary(), "import", "kafka", west.bootstrap, "--finish", "--compare=tail"]
+        finish = [
+            brokers.malachi_binary(),
+            "import",
+            "kafka",
+            west.bootstrap,
+            "--finish",
+            "-y",
+            "--compare=tail",
+        ]
 
         def has_returned() -> bool:
             ok, output = attempt(finish, logs / "return.log", SECONDS, env=east.cli())

@@ -286,7 +286,7 @@ impl Bench<'_> {
             drop(self.evicted(prefix, &records).await?);
             let case = self.start(&[]).await;
             let started = Instant::now();
-            case.command(&format!("restore {} --take-over", url(prefix)));
+            case.command(&format!("restore {} --take-over --yes", url(prefix)));
             case.write(TOPIC, records.end..records.end + 1).await?;
             times.push(ms_since(started));
             assert_eq!(case.read(TOPIC).await?, 0..records.end + 1);
@@ -319,7 +319,7 @@ impl Bench<'_> {
         let killed = started.elapsed();
         drop(case);
         let case = self.start(&[]).await;
-        case.command(&format!("restore {} --take-over", url("loss")));
+        case.command(&format!("restore {} --take-over --yes", url("loss")));
         let restored = case.read(TOPIC).await?;
         assert_eq!(restored.start, 0);
         let lost = acknowledged

@@ -177,7 +177,7 @@ func TestGroupFollowsSplitAndMerge(t *testing.T) {
 		equal(t, byKey(read(member, 100)), byKey(numbers(from, from+100)))
 	}
 	writeAndRead(0, "zstd")
-	malachi("", "range", "split", topic, "0")
+	malachi("", "range", "split", topic, "0", "--yes")
 	// Reader repeats the records that it holds during any rebalance. Its own counter of rebalances will not do,
 	// because that includes the fetch error of the split.
 	eventually(func() bool { return assignedPartitions() == 2 })

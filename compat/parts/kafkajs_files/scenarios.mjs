@@ -165,7 +165,7 @@ const scenarios = {
     await write(0, "zstd");
     // A split redelivers what is not committed.
     await eventually(async () => deepEqual(await committed(), [100]));
-    malachi(`range split ${topic} 0`);
+    malachi(`range split ${topic} 0 --yes`);
     await write(100, "lz4");
     malachi(`range merge ${topic} 1 2`);
     await write(200, "none");

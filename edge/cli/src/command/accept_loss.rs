@@ -2,6 +2,7 @@
 
 use types::AcceptedLoss;
 
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::print;
 
@@ -21,6 +22,8 @@ pub(crate) struct Args {
     #[arg(long, group = "loss")]
     withdraw: bool,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -31,6 +34,11 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         (None, None) => AcceptedLoss::Nothing,
     };
     let client = args.connect.open(connect::ADMIN).await?;
+    if !args.withdraw {
+        args.consent.confirm_permanent(
+            "Readers will skip these records, and compaction may remove them, even if you restore them later.",
+        )?;
+    }
     client.accept_loss(&args.topic, loss).await?;
     let result = if args.withdraw { "no longer accepted" } else { "accepted" };
     Ok(print::line(&format_args!("Loss in topic \"{}\" {result}", args.topic))?)

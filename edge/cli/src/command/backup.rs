@@ -8,6 +8,7 @@ use client::topic_setup::Limit;
 use serde_json::json;
 use types::{TopicName, WallTime};
 
+use super::consent::Consent;
 use super::topic::{parse_age, parse_size};
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
@@ -127,6 +128,8 @@ pub(crate) struct Restore {
     /// Check the backup and the cluster, and write nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -262,6 +265,12 @@ pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
         dry_run,
     };
     let cluster = open(&connect).await?;
+    if args.take_over && !dry_run {
+        args.consent.confirm_permanent(
+            "Any cluster that still uses this location stops uploading and backing up, and will lose its remote \
+             records once you drop its last backup.",
+        )?;
+    }
     let (restored, bytes) = transfer
         .run(async |location, meter| backup::restore(&cluster, location, &options, meter).await)
         .await?;

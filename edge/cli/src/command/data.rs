@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use server::offline::{Cause, Depth, Gap, NodeData, Recovery, SegmentReport, Topic};
 use types::Offset;
 
+use super::consent::Consent;
 use crate::failure::{self, Code};
 use crate::print::{self, Table};
 
@@ -71,6 +72,8 @@ pub(crate) struct RebuildMeta {
     /// The segment, as shown by `malachi data inspect`
     segment: String,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     source: Source,
 }
 
@@ -96,6 +99,8 @@ pub(crate) struct Recover {
     /// Accept the loss and rewrite the Raft directory
     #[arg(long, group = "mode")]
     force: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     source: Source,
 }
@@ -169,6 +174,10 @@ fn recover(args: &Recover) -> anyhow::Result<()> {
             print_plan(&plan)?;
         }
         if args.force {
+            args.consent.confirm_permanent(
+                "This node will become a new cluster. The other nodes can never rejoin, and what only they had will \
+                 be lost.",
+            )?;
             backup = Some(plan.apply().context("recovery is incomplete; fix the cause and run it again")?);
         }
     }
@@ -194,7 +203,10 @@ fn print_plan(plan: &Recovery) -> io::Result<()> {
     lines.iter().try_for_each(|line| print::line(&print::printable(line)))
 }
 
-fn rebuild_meta(RebuildMeta { segment, source }: &RebuildMeta) -> anyhow::Result<()> {
+fn rebuild_meta(RebuildMeta { segment, consent, source }: &RebuildMeta) -> anyhow::Result<()> {
+    consent.confirm_permanent(
+        "The replica's copy.meta will be replaced, and it will never accept a record again.",
+    )?;
     let end_known = server::offline::rebuild_meta(&source.log_dir, &source.raft_dir, segment)?;
     if source.json {
         return Ok(print::line(&json!({ "segment": segment, "end_known": end_known }))?);

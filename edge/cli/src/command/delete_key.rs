@@ -12,6 +12,7 @@ use client::{Batch, Client, Record, Selection};
 use serde_json::json;
 use views::partition::{DeletedValue, Place};
 
+use super::consent::Consent;
 use super::partitions::Kind;
 use super::topic::{TopicArgs, counts_offsets};
 use crate::connect;
@@ -20,21 +21,27 @@ use crate::print::{self, Progress};
 /// Arguments of `topic delete-key`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// Show where the key is stored without writing anything
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     target: TopicArgs,
     /// The record key
     key: OsString,
-    /// Show where the key is stored without writing anything
-    #[arg(long)]
-    dry_run: bool,
 }
 
-pub(super) async fn run(Args { target, key, dry_run }: Args) -> anyhow::Result<()> {
+pub(super) async fn run(Args { target, key, dry_run, consent }: Args) -> anyhow::Result<()> {
     let topic = target.topic.as_str();
     let key = Bytes::from(key.into_vec());
     let mut client = target.connect.open(connect::ADMIN).await?;
     let unstable = client::partitions::unstable(&mut client, topic).await?;
     let values = Box::pin(last_values(&client, topic, key.clone())).await?;
+    if !dry_run && !values.is_empty() {
+        consent
+            .confirm_permanent("A tombstone will delete the key, and compaction will erase its values.")?;
+    }
     let verb = if dry_run { "would write" } else { "wrote" };
     for value in &values {
         if !dry_run {

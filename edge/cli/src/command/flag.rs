@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use client::Reason;
 use views::change::{FlagEnabled, Flags};
 
-use super::consent;
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
 use crate::print::{self, Table};
@@ -38,9 +38,8 @@ pub(crate) struct Enable {
     /// Only show the rollback floor before and after; exit with status 1 if the flag cannot be enabled
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -125,9 +124,8 @@ async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     }
-    if !args.yes && !is_enabled {
-        print::note(&"A flag cannot be disabled, and enabling it can end rollback to an older release.");
-        consent::ask("enabling a flag")?;
+    if !is_enabled {
+        args.consent.confirm_permanent("Enabling a flag can end rollback to an older release.")?;
     }
     client.enable_flag(&args.flag, false).await?;
     if args.json {

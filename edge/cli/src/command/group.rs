@@ -12,6 +12,7 @@ use serde_json::json;
 use views::group::{ConsumerGroup, Group, GroupDeleted, GroupSummary, Member, MemberEvicted, name_of};
 use views::share_group::ShareGroup;
 
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Table};
@@ -52,10 +53,10 @@ pub(crate) enum Command {
     /// Its uncommitted records are delivered again. It rejoins when its application next reads.
     Evict(Evict),
     /// Split the topic until it has a range for every member of the group
-    Split(GroupArgs),
+    Split(Change),
     /// Delete a consumer group and its committed position; its consumers must be stopped
     #[command(visible_alias = "rm")]
-    Delete(GroupArgs),
+    Delete(Change),
 }
 
 /// Arguments of `group list`.
@@ -88,6 +89,15 @@ pub(crate) struct GroupArgs {
     pub(super) json: bool,
     #[command(flatten)]
     pub(super) connect: ConnectArgs,
+}
+
+/// Arguments of `group split` and `group delete`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Change {
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    target: GroupArgs,
 }
 
 /// Arguments of `group evict`.
@@ -148,6 +158,8 @@ pub(crate) struct Reset {
     /// Show the resulting lag without changing the position
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     target: GroupArgs,
 }
@@ -449,20 +461,30 @@ async fn create(Create { position, target }: Create) -> anyhow::Result<()> {
 }
 
 async fn reset(
-    Reset { position, to_offset, partition, force, dry_run, target }: Reset,
+    Reset { position, to_offset, partition, force, dry_run, consent, target }: Reset,
 ) -> anyhow::Result<()> {
     let GroupArgs { topic, group, json, connect } = target;
     let client = connect.open(connect::ADMIN).await?;
     let resolved = position.resolve(&client, &topic).await?;
     let to = to_offset.map_or(position.target(&resolved), ResetTarget::Offset);
-    let request = GroupReset { to, force, dry_run };
-    let (lag_before, lag_after) = match partition {
-        Some(partition) => {
-            super::partitions::check_position(&client, &topic, partition, to_offset).await?;
-            client.reset_partition(&topic, &name_of(&group), partition, request).await?
+    if let Some(partition) = partition {
+        super::partitions::check_position(&client, &topic, partition, to_offset).await?;
+    }
+    let name = name_of(&group);
+    let send = async |dry_run| {
+        let request = GroupReset { to, force, dry_run };
+        match partition {
+            Some(partition) => client.reset_partition(&topic, &name, partition, request).await,
+            None => client.reset_group(&topic, &name, request).await,
         }
-        None => client.reset_group(&topic, &name_of(&group), request).await?,
     };
+    if !dry_run && !consent.is_given() {
+        let (before, after) = send(true).await?;
+        consent.confirm_permanent(&format!(
+            "The lag of group {group:?} will go from {before} to {after}, and its present position will be forgotten."
+        ))?;
+    }
+    let (lag_before, lag_after) = send(dry_run).await?;
     if json {
         return Ok(print::json(&views::group::GroupReset { topic, group, lag_before, lag_after, dry_run })?);
     }
@@ -482,7 +504,8 @@ async fn evict(Evict { target, member }: Evict) -> anyhow::Result<()> {
     Ok(print::line(&format_args!("evicted member {member:?} from group {group:?} on topic {topic:?}"))?)
 }
 
-async fn split(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::Result<()> {
+async fn split(Change { consent, target }: Change) -> anyhow::Result<()> {
+    let GroupArgs { topic, group, json, connect } = target;
     let mut client = connect.open(connect::ADMIN).await?;
     // A broker of release 0.4 does not know this request.
     if let Ok(Some(_)) = client.describe_share_group(&topic, &name_of(&group)).await {
@@ -491,6 +514,9 @@ async fn split(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::
         return Err(failure::error(code, "Every member of a share group already reads every range."));
     }
     let members = u32::try_from(client.describe_group(&topic, &name_of(&group)).await?.members.len())?;
+    if members > 1 && !consent.is_given() {
+        super::range::confirm_split(consent, &topic, &client.describe_setup(&topic).await?.into())?;
+    }
     let progress = super::topic::split_progress(Some(members));
     let ranges = topic_setup::split(&mut client, &topic, members, progress).await?;
     if json {
@@ -501,8 +527,17 @@ async fn split(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::
     Ok(print::line(&format_args!("Topic {topic:?} has {ranges} range(s) for {members} member(s)"))?)
 }
 
-async fn delete(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::Result<()> {
-    connect.open(connect::ADMIN).await?.delete_group(&topic, &name_of(&group)).await?;
+async fn delete(Change { consent, target }: Change) -> anyhow::Result<()> {
+    let GroupArgs { topic, group, json, connect } = target;
+    let client = connect.open(connect::ADMIN).await?;
+    if !consent.is_given() {
+        // Report a misspelt name before asking.
+        client.describe_group(&topic, &name_of(&group)).await?;
+    }
+    consent.confirm_permanent(&format!(
+        "Group {group:?} will lose its committed position on topic {topic:?}."
+    ))?;
+    client.delete_group(&topic, &name_of(&group)).await?;
     if json {
         return Ok(print::json(&GroupDeleted { topic, group, deleted: true })?);
     }

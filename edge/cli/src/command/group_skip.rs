@@ -4,6 +4,7 @@ use client::{Client, Error, Preview, Reason};
 use views::group::{Group, name_of};
 use views::next_records::{BlockingRecord, NextRecords, RecordSkipped};
 
+use super::consent::Consent;
 use super::group::{GroupArgs, measure, or_dash};
 use crate::connect;
 use crate::failure::{self, Code};
@@ -17,16 +18,24 @@ const PREVIEW_CHARS_MAX: usize = 60;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     target: GroupArgs,
     /// The record to skip (default: list the records that can be skipped)
     #[arg(value_name = "RECORD_ID")]
     record: Option<String>,
 }
 
-pub(super) async fn run(Args { target, record }: Args) -> anyhow::Result<()> {
+pub(super) async fn run(Args { target, record, consent }: Args) -> anyhow::Result<()> {
     let client = target.connect.open(connect::ADMIN).await?;
     match record {
-        Some(id) => skip(&client, &target, &id).await,
+        Some(id) => {
+            consent.confirm_permanent(&format!(
+                "Group {:?} will not get record {id}. Only a reset returns to it, which repeats all later records.",
+                target.group
+            ))?;
+            skip(&client, &target, &id).await
+        }
         None => list(&client, &target).await,
     }
 }

@@ -13,6 +13,7 @@ use import::{
 use serde_json::json;
 use views::topic::Mirror;
 
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::interrupt::Interrupt;
@@ -130,15 +131,16 @@ pub(crate) struct Kafka {
     #[arg(long, value_name = "REGEX")]
     exclude_groups: Option<String>,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     common: Common,
 }
 
 /// Arguments of `import force-finish`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ForceFinish {
-    /// Accept the loss of everything that is not copied yet
-    #[arg(long, short, required_unless_present = "dry_run")]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     common: Common,
 }
@@ -147,7 +149,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Kafka(args) => Box::pin(from_kafka(&args)).await,
         Command::Acls(args) => copy_acls(&args).await,
-        Command::ForceFinish(args) => force_finish(&args.common).await,
+        Command::ForceFinish(args) => force_finish(&args.common, args.consent).await,
     }?;
     Ok(ExitCode::SUCCESS)
 }
@@ -177,6 +179,10 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
         Box::pin(import::wait_for_target(&target, warn)).await;
     }
     let client = common.connect.open_with(&mut target).await?;
+    if args.finish {
+        args.consent
+            .confirm_permanent("The topics will accept producers, and nothing more can be copied to them.")?;
+    }
     let importer = Importer::new(source, (client, target), options, &meter).await;
     let mut interrupt = Interrupt::listen()?;
     let last_phase = Cell::new("");
@@ -296,7 +302,7 @@ fn print_report(report: Report) -> std::io::Result<()> {
     })
 }
 
-async fn force_finish(args: &Common) -> anyhow::Result<()> {
+async fn force_finish(args: &Common, consent: Consent) -> anyhow::Result<()> {
     let options = ForceOptions {
         topics: select([&args.topics, &args.exclude_topics])?,
         allow_expiry: args.allow_expiry,
@@ -304,6 +310,10 @@ async fn force_finish(args: &Common) -> anyhow::Result<()> {
         on_warning: warn,
     };
     let client = args.connect.open(connect::ADMIN).await?;
+    if !args.dry_run {
+        consent
+            .confirm_permanent("The import will end, and everything that is not copied yet will be lost.")?;
+    }
     let promotion = import::force_finish(&client, &options).await.map_err(classify)?;
     // Also before a failure, because a second run no longer shows these end offsets.
     print_promoted(args, &promotion.topics)?;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
+use super::consent::Consent;
 use crate::connect::profile::{NONE, Profile, Profiles};
 use crate::connect::schema_registry::RegistryArgs;
 use crate::connect::{self, ConnectArgs};
@@ -44,10 +45,15 @@ pub(crate) enum Command {
     },
     /// Delete a profile
     #[command(visible_alias = "rm")]
-    Delete(Name),
+    Delete {
+        /// Profile name
+        name: String,
+        #[command(flatten)]
+        consent: Consent,
+    },
 }
 
-/// Arguments of the commands that take only a name.
+/// Arguments of `profile use`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Name {
     /// Profile name
@@ -90,7 +96,11 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
             })?;
             print::line(&format_args!("Current profile: {name}"))?;
         }
-        Command::Delete(Name { name }) => {
+        Command::Delete { name, consent } => {
+            file.get(&name).map_err(failure::usage)?;
+            consent.confirm_permanent(&format!(
+                "Profile {name:?} will be deleted, with any secret that it has."
+            ))?;
             Profiles::update(|file| {
                 file.get(&name)?;
                 file.profiles.remove(&name);

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use client::RangeState;
 use types::collections::SharedSort;
 use views::cluster::Node;
-use views::topic::{Range, RangeSplit, RangesMerged};
+use views::topic::{Range, RangeSplit, RangesMerged, TopicKind, TopicSetup};
 
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
 use crate::source::Remote;
@@ -22,6 +23,8 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List(List),
     /// Split a range into two halves (existing records are not moved)
+    ///
+    /// The first split of a topic asks, because Kafka producers can never write to it afterwards.
     Split(Split),
     /// Merge two adjacent ranges that could result from one split
     Merge(Merge),
@@ -56,6 +59,8 @@ pub(crate) struct Split {
     /// Split even if the topic is pinned. A reader that stores its own offsets then rereads the moved keys
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -125,6 +130,18 @@ async fn split(args: Split) -> anyhow::Result<()> {
         Some(range) => range,
         None => client.range_of(topic, args.key.unwrap_or_default().as_bytes()).await?,
     };
+    if !args.consent.is_given() {
+        let setup = TopicSetup::from(client.describe_setup(topic).await?);
+        match setup.pin {
+            None => confirm_split(args.consent, topic, &setup)?,
+            Some(_) if args.force => args.consent.confirm_permanent(
+                "The topic is pinned. Readers that store their own offsets will read the moved keys again, and Kafka \
+                 producers cannot write to a topic that has split.",
+            )?,
+            // The broker refuses it.
+            Some(_) => {}
+        }
+    }
     let (left, right) = if args.force {
         client.force_split_range(topic, range).await?
     } else {
@@ -138,6 +155,16 @@ async fn split(args: Split) -> anyhow::Result<()> {
         return Ok(print::json(&RangeSplit { topic: args.topic, range, left, right })?);
     }
     Ok(print::line(&format_args!("Range {range} of \"{topic}\" split into {left} and {right}"))?)
+}
+
+/// Asks if this is the first split of an elastic topic. A merge undoes any other.
+pub(super) fn confirm_split(consent: Consent, topic: &str, setup: &TopicSetup) -> anyhow::Result<()> {
+    if setup.kind == TopicKind::Elastic && setup.partitions == 1 {
+        consent.confirm_permanent(&format!(
+            "Once \"{topic}\" has split, Kafka producers can never write to it, even if its ranges merge again."
+        ))?;
+    }
+    Ok(())
 }
 
 async fn merge(args: Merge) -> anyhow::Result<()> {

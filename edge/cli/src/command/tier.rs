@@ -8,7 +8,7 @@ use client::tier::{Request as Step, Response};
 use client::tier_status::TierState;
 use views::tier::{TierStatus, describe_refusal};
 
-use super::consent;
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Progress, Table};
@@ -82,21 +82,10 @@ pub(crate) struct Common {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Risky {
-    /// Skip the confirmation prompt (required when standard input is not a terminal)
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     common: Common,
-}
-
-impl Risky {
-    fn confirm(&self, consequence: &str) -> anyhow::Result<()> {
-        if self.yes {
-            return Ok(());
-        }
-        print::note(&consequence);
-        consent::ask("this command")
-    }
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -116,12 +105,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         C::Recall { topic, risky } => Some(recall(&client, topic, risky).await?),
         C::TakeOver { location, risky } => Some(take_over(&client, location.clone(), risky).await?),
         C::Disable(risky) => {
-            risky.confirm("The cluster will no longer be backed up.")?;
+            risky.consent.confirm("The cluster will no longer be backed up.")?;
             perform(&client, Step::Disable).await?;
             Some("Tiered storage disabled; the objects remain in the location".to_owned())
         }
         C::DropManifest { round, risky } => {
-            risky.confirm(
+            risky.consent.confirm_permanent(
                 "Records that only this backup has will be permanently deleted, even if a fenced cluster \
                  serves them.",
             )?;
@@ -198,7 +187,9 @@ async fn await_backup(client: &Client, round: u64, wait: Duration) -> anyhow::Re
 async fn recall(client: &Client, topic: &str, risky: &Risky) -> anyhow::Result<String> {
     let bytes = client.describe_setup(topic).await?.remote.map_or(0, |it| it.evicted);
     let size = indicatif::DecimalBytes(bytes);
-    risky.confirm(&format!("Each replica needs {size} more disk space, and the topic's backups end."))?;
+    risky
+        .consent
+        .confirm(&format!("Each replica needs {size} more disk space, and the topic's backups end."))?;
     perform(client, Step::Recall { topic: Some(topic.to_owned().into()) }).await?;
     Ok(format!("Recalling {size}; it is done when `malachi topic describe {topic}` shows a remote_size of 0"))
 }
@@ -206,7 +197,7 @@ async fn recall(client: &Client, topic: &str, risky: &Risky) -> anyhow::Result<S
 async fn take_over(client: &Client, location: Option<String>, risky: &Risky) -> anyhow::Result<String> {
     let own = client.tier_status().await?.location;
     let location = location.filter(|it| Some(it) != own.as_ref());
-    risky.confirm(
+    risky.consent.confirm_permanent(
         "Any other cluster that uses this location stops uploading and backing up, and will lose its remote \
          records once you drop its last backup. An unfinished `restore --take-over` ends.",
     )?;

@@ -8,7 +8,9 @@ use client::{Client, Error, RangeState, Reason, TopicSummary};
 use futures_util::{StreamExt, stream};
 use views::policy::TopicPolicy;
 use views::quantity;
-use views::topic::{ListedTopic, Range, Topic, TopicCreated, TopicSealed, TopicSetup, TopicWithRanges};
+use views::topic::{
+    ListedTopic, Range, Topic, TopicCreated, TopicKind, TopicSealed, TopicSetup, TopicWithRanges,
+};
 
 use super::config::live::inherited_retention_bytes;
 use super::consent::Consent;
@@ -49,11 +51,12 @@ pub(crate) enum Command {
     /// Change a topic's ranges, partitions, kind, pin, retention or other settings
     ///
     /// Settings that you omit stay as they are. If a lower limit deletes existing records, the command shows
-    /// how many and asks first. A setting that a bound policy would override is refused.
+    /// how many and asks first. It also asks before it adds partitions or first splits the topic, which cannot be
+    /// undone. A setting that a bound policy would override is refused.
     #[command(aliases = ["edit", "update"])]
     Alter(Alter),
     /// Make a topic permanently read-only
-    Seal(TopicArgs),
+    Seal(Seal),
     /// Move a topic to the trash, with its records and its consumer groups' positions
     ///
     /// `topic undelete` brings it back, by default for 24 h. A node that runs short of space purges it earlier.
@@ -134,6 +137,15 @@ pub(crate) struct Alter {
     /// Make a topic elastic again that a Kafka write made fixed, unless it has grown or holds a transaction
     #[arg(long, conflicts_with = "partitions")]
     elastic: bool,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    target: TopicArgs,
+}
+
+/// Arguments of `topic seal`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Seal {
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -482,6 +494,7 @@ async fn alter(Alter { settings, pin, unpin, elastic, consent, target }: Alter) 
     );
     let mut client = target.connect.open(connect::ADMIN).await?;
     consent.obtain(&client, Change::Alter(topic, &settings)).await?;
+    confirm_layout(&client, consent, topic, &settings).await?;
     let progress = split_progress(settings.ranges);
     let setup = topic_setup::alter(&mut client, topic, settings.clone(), progress);
     set_up(topic, Box::pin(setup)).await?;
@@ -497,10 +510,42 @@ async fn alter(Alter { settings, pin, unpin, elastic, consent, target }: Alter) 
     print_result(&target, "altered", &Topic::gather(&mut Remote(&client), &summary).await)
 }
 
-async fn seal(args: TopicArgs) -> anyhow::Result<()> {
-    let client = args.connect.open(connect::ADMIN).await?;
-    client.seal_topic(&args.topic).await?;
-    print_result(&args, "sealed", &TopicSealed { topic: args.topic.clone(), sealed: true })
+/// Asks if the change adds partitions, or splits the topic for the first time.
+async fn confirm_layout(
+    client: &Client,
+    consent: Consent,
+    topic: &str,
+    settings: &TopicSettings,
+) -> anyhow::Result<()> {
+    let may_split = settings.ranges.is_some_and(|count| count > 1);
+    if consent.is_given() || (settings.partitions.is_none() && !may_split) {
+        return Ok(());
+    }
+    let mut setup = TopicSetup::from(client.describe_setup(topic).await?);
+    if settings.elastic {
+        setup.kind = TopicKind::Elastic;
+    }
+    match settings.partitions {
+        Some(total) if total > setup.partitions => consent.confirm_permanent(&format!(
+            "\"{topic}\" will grow from {} to {total} partitions. Keys will move to other partitions, and lose their \
+             order with their earlier records.",
+            setup.partitions
+        )),
+        Some(_) => Ok(()),
+        None => super::range::confirm_split(consent, topic, &setup),
+    }
+}
+
+async fn seal(Seal { consent, target }: Seal) -> anyhow::Result<()> {
+    let client = target.connect.open(connect::ADMIN).await?;
+    let topic = &target.topic;
+    if !consent.is_given() {
+        // Report a misspelt name before asking.
+        client.describe_topic(topic, 0, 1).await?;
+        consent.confirm_permanent(&format!("\"{topic}\" will never accept a record again."))?;
+    }
+    client.seal_topic(topic).await?;
+    print_result(&target, "sealed", &TopicSealed { topic: topic.clone(), sealed: true })
 }
 
 pub(super) fn print_result(

@@ -114,7 +114,7 @@ async fn abort(Abort { transactional_id, number, consent, json, connect }: Abort
     print::note(
         &"Its records will be discarded. An application that commits later, such as Flink, loses them.",
     );
-    consent.confirm("aborting a transaction")?;
+    consent.confirm_permanent("The transaction will be aborted.")?;
     client.abort_transaction(&transactional_id, number).await?;
     if json {
         return Ok(print::json(&TransactionAborted { transactional_id, number })?);

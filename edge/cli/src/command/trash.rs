@@ -1,11 +1,10 @@
 //! `malachi topic delete`, `trash`, `undelete` and `purge`.
 
-use std::io::{BufRead, IsTerminal};
-
 use client::{Client, Error, Reason, TopicId};
 use views::topic::TopicDeleted;
 use views::trash::{TopicUndeleted, Trash, parse_id};
 
+use super::consent::{Consent, PERMANENT};
 use super::topic::{TopicArgs, print_result};
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
@@ -18,10 +17,10 @@ const NOT_IN_TRASH: &str = "See `malachi topic trash`, and `malachi topic list` 
 
 /// Arguments of `topic delete`.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("yes", |yes| yes.short_alias('f')))]
 pub(crate) struct Delete {
-    /// Skip the confirmation prompt (required when standard input is not a terminal)
-    #[arg(long, short, short_alias = 'f')]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Free the name after 10 s even if nodes do not answer. A node that is cut off but running can then still
     /// acknowledge records into the deleted topic, and those are lost
     #[arg(long)]
@@ -68,14 +67,13 @@ pub(crate) struct Undelete {
 /// Arguments of `topic purge`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Purge {
-    /// Skip the confirmation prompt (required when standard input is not a terminal)
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     selection: Selection,
 }
 
-pub(super) async fn delete(Delete { target, yes, force, purge }: Delete) -> anyhow::Result<()> {
+pub(super) async fn delete(Delete { target, consent, force, purge }: Delete) -> anyhow::Result<()> {
     if force {
         print::note(
             &"warning: with --force, a node that is cut off but running can still acknowledge records into \
@@ -85,10 +83,10 @@ pub(super) async fn delete(Delete { target, yes, force, purge }: Delete) -> anyh
     let client = target.connect.open(connect::ADMIN).await?;
     let topic = &target.topic;
     let undo = if purge { None } else { Some(how_to_undo(&client, topic).await) };
-    if !yes {
+    if !consent.is_given() {
         // Report a misspelt name before asking to type it again.
         client.describe_topic(topic, 0, 1).await?;
-        confirm(topic, undo.as_deref())?;
+        confirm(consent, topic, undo.as_deref().unwrap_or(PERMANENT))?;
     }
     match (purge, force) {
         (true, _) => client.purge_topic(topic, force).await?,
@@ -116,25 +114,8 @@ async fn how_to_undo(client: &Client, topic: &str) -> String {
     }
 }
 
-fn confirm(topic: &str, undo: Option<&str>) -> anyhow::Result<()> {
-    if !std::io::stdin().is_terminal() {
-        anyhow::bail!(failure::usage(
-            "deleting a topic requires --yes when standard input is not a terminal"
-        ));
-    }
-    let undo = undo.unwrap_or("This cannot be undone.");
-    print::note(&format_args!(
-        "All records in \"{topic}\" will be deleted. {undo}\nType the topic name to confirm:"
-    ));
-    let mut line = String::new();
-    std::io::stdin().lock().read_line(&mut line)?;
-    if line.trim_end_matches(['\r', '\n']) != topic {
-        anyhow::bail!(failure::error(
-            Code::CANCELLED,
-            "confirmation did not match; the topic was not deleted"
-        ));
-    }
-    Ok(())
+fn confirm(consent: Consent, topic: &str, undo: &str) -> anyhow::Result<()> {
+    consent.confirm_by_typing(topic, &format!("All records in \"{topic}\" will be deleted. {undo}"))
 }
 
 pub(super) async fn list(args: List) -> anyhow::Result<()> {
@@ -174,12 +155,10 @@ pub(super) async fn undelete(Undelete { force, selection }: Undelete) -> anyhow:
     print_result(&selection.target, "undeleted", &TopicUndeleted { topic, undeleted: true })
 }
 
-pub(super) async fn purge(Purge { yes, selection }: Purge) -> anyhow::Result<()> {
+pub(super) async fn purge(Purge { consent, selection }: Purge) -> anyhow::Result<()> {
     let (client, id) = selection.resolve().await?;
     let topic = selection.target.topic.clone();
-    if !yes {
-        confirm(&topic, Some("Only the topic in the trash is affected. This cannot be undone."))?;
-    }
+    confirm(consent, &topic, &format!("Only the topic in the trash is affected. {PERMANENT}"))?;
     client.purge_trashed_topic(&topic, id).await?;
     print_result(&selection.target, "purged from the trash", &TopicDeleted { topic, deleted: true })
 }

@@ -1,6 +1,5 @@
 //! `malachi upgrade`: follows, checks and finalizes a rolling upgrade.
 
-use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -8,6 +7,7 @@ use client::{Client, Reason};
 use views::cluster::find_node;
 use views::upgrade::{Finalized, StopCheck, UpgradeStatus};
 
+use super::consent::{Consent, PERMANENT};
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Table};
@@ -33,9 +33,8 @@ pub(crate) enum Command {
         /// Only show the rollback floor before and after; exit with status 1 if a node prevents finalizing
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
         #[command(flatten)]
         common: Common,
     },
@@ -62,7 +61,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Check { node: None, .. } | Command::Finalize { dry_run: true, .. } => {
             check_finalize(&client, json).await?
         }
-        Command::Finalize { yes, .. } => finalize(&client, yes, json).await?,
+        Command::Finalize { consent, .. } => finalize(&client, consent, json).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -144,13 +143,14 @@ async fn check_finalize(client: &Client, json: bool) -> anyhow::Result<()> {
     ensure_unblocked(&plan)
 }
 
-async fn finalize(client: &Client, yes: bool, json: bool) -> anyhow::Result<()> {
+async fn finalize(client: &Client, consent: Consent, json: bool) -> anyhow::Result<()> {
     let plan = Finalized::plan(&client.upgrade_status(None).await?);
     ensure_unblocked(&plan)?;
     if plan.from < plan.to {
-        if !yes {
-            confirm(&plan)?;
-        }
+        let Finalized { from, to, rollback_floor, .. } = &plan;
+        let consequence =
+            format!("The machine version will rise from {from} to {to} ({rollback_floor}). {PERMANENT}");
+        consent.confirm_by_typing("finalize", &consequence)?;
         client.finalize_upgrade().await?;
     }
     let status = wait_for_vnodes(client, plan.to).await?;
@@ -192,17 +192,4 @@ fn ensure_unblocked(plan: &Finalized) -> anyhow::Result<()> {
         return Ok(());
     }
     Err(failure::error(Reason::UpgradePending, format!("{}.", plan.blockers.join("; "))))
-}
-
-fn confirm(plan: &Finalized) -> anyhow::Result<()> {
-    if !std::io::stdin().is_terminal() {
-        return Err(failure::usage("finalizing requires --yes when standard input is not a terminal"));
-    }
-    print::note(&format_args!("{}\nThis cannot be undone. Type \"finalize\" to confirm:", describe(plan)));
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    if line.trim() != "finalize" {
-        return Err(failure::error(Code::CANCELLED, "confirmation did not match; nothing was finalized"));
-    }
-    Ok(())
 }

@@ -11,6 +11,7 @@ use types::collections::SharedSort;
 use views::access::User;
 use views::user_transfer::{ExportedUser, ImportEntry, ImportReport};
 
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::{failure, print};
 
@@ -110,9 +111,12 @@ pub(crate) struct Import {
 
 /// Arguments of `user delete`.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("yes", |yes| yes.help("Do not ask (it only warns when standard input is not a terminal)")))]
 pub(crate) struct Delete {
     /// User name
     name: String,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -277,6 +281,10 @@ async fn delete(args: Delete) -> anyhow::Result<()> {
     let users = client.users().await;
     let name = Some(args.name.as_bytes());
     let is_unknown = users.is_ok_and(|users| users.iter().all(|user| user.username.as_deref() != name));
+    args.consent.confirm_on_terminal(&format!(
+        "User {:?} loses its password, ACL entries and sessions.",
+        args.name
+    ))?;
     client.delete_user(&args.name).await?;
     print::line(&format_args!("deleted user {:?}", args.name))?;
     print::note(if is_unknown { &NO_ACCOUNT_NOTE } else { &CERTIFICATES_NOTE });

@@ -26,7 +26,7 @@ fn topics_are_listed_described_sealed_and_deleted() {
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["active_ranges"], &json["range_list"][0]["key_end"]), (&1.into(), &65536.into()));
 
-    assert_eq!(run_ok(&fake, &["topic", "seal", "orders"]), "Topic \"orders\" sealed\n");
+    assert_eq!(run_ok(&fake, &["topic", "seal", "orders", "--yes"]), "Topic \"orders\" sealed\n");
     let produced = run(&fake, &["produce", "orders"], Some(b"c\n"));
     assert!(text(&produced.stderr).starts_with("Error: unroutable: "), "{produced:?}");
     assert_eq!(run_ok(&fake, &["consume", "orders"]), "a\nb\n");
@@ -48,7 +48,7 @@ fn a_half_altered_topic_is_reported() {
         _ => ScriptAction::Serve,
     })
     .topic("t");
-    let error = run_err(&fake, &["topic", "alter", "t", "--ranges", "4"]);
+    let error = run_err(&fake, &["topic", "alter", "t", "--ranges", "4", "--yes"]);
     assert!(error.contains("no_quorum: the topic is only partly set up (`malachi topic alter t`"), "{error}");
 }
 
@@ -56,7 +56,10 @@ fn a_half_altered_topic_is_reported() {
 fn ranges_are_split_and_merged() {
     let fake = FakeBroker::start().topic("t");
     assert_eq!(run_ok(&fake, &["range", "list", "t"]), "0\tactive\t0\t65536\t\t1\t0\t0\n");
-    assert_eq!(run_ok(&fake, &["range", "split", "t", "0"]), "Range 0 of \"t\" split into 1 and 2\n");
+    assert_eq!(
+        run_ok(&fake, &["range", "split", "t", "0", "--yes"]),
+        "Range 0 of \"t\" split into 1 and 2\n"
+    );
     let json = run_ok(&fake, &["range", "split", "t", "2", "--json"]);
     assert_eq!(json, "{\"left\":3,\"range\":2,\"right\":4,\"topic\":\"t\"}\n");
     let listed = run_ok(&fake, &["range", "list", "t"]);
@@ -67,7 +70,7 @@ fn ranges_are_split_and_merged() {
     let json = run_ok(&fake, &["range", "list", "t", "--all", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert!(json.as_array().unwrap().iter().any(|range| range["parents"] == serde_json::json!([3, 4])));
-    let error = run_err(&fake, &["range", "split", "t", "0"]);
+    let error = run_err(&fake, &["range", "split", "t", "0", "--yes"]);
     assert!(error.starts_with("Error: no_such_range: "), "{error}");
     assert!(run_err(&fake, &["range", "merge", "t", "5", "1"]).starts_with("Error: not_buddies: "));
 }

@@ -119,7 +119,7 @@ fn a_restore_keeps_order_times_positions_and_access() {
         ok(&source, line);
     }
     produce(&source, 0..10);
-    ok(&source, "range split t 0");
+    ok(&source, "range split t 0 --yes");
     produce(&source, 10..15);
     ok(&source, "consume t --group slow --limit 123");
     let early = history(&source, None);
@@ -172,15 +172,15 @@ fn a_restore_keeps_the_kind_partitions_and_settings_that_the_command_line_set() 
     let _brokers = (source.start(), target.start());
     let dir = source.dir.path().join("backup").display().to_string();
     ok(&source, "topic create t --partitions 3 --set cleanup.policy=compact --set flush.ms=1");
-    ok(&source, "topic alter t --partitions 5 --retention 1d --set flush.ms=default");
+    ok(&source, "topic alter t --partitions 5 --retention 1d --set flush.ms=default --yes");
     // The restored segments are sealed, so compaction could otherwise run before they are compared.
     ok(&source, "topic alter t --set min.compaction.lag.ms=3600000");
     ok(&source, "topic create p");
-    ok(&source, "topic alter p --ranges 2 --pin");
+    ok(&source, "topic alter p --ranges 2 --pin --yes");
     // A restore drops this.
-    ok(&source, "topic accept-loss p --round 1");
+    ok(&source, "topic accept-loss p --round 1 --yes");
     refused(&source, "range split p 1", &["topic_pinned", "--force"]);
-    ok(&source, "range split p 1 --force");
+    ok(&source, "range split p 1 --force --yes");
     produce(&source, 0..2);
     refused(&source, "topic alter t --set cleanup.policy=delete --set retention.ms=1", &["20 records"]);
     ok(&source, &format!("backup create {dir}"));
@@ -210,7 +210,7 @@ fn a_topic_restored_under_another_name_is_independent_of_the_original() {
         ok(fixture, line);
     }
     produce(fixture, 0..2);
-    ok(fixture, "range split t 0");
+    ok(fixture, "range split t 0 --yes");
     produce(fixture, 2..4);
     ok(fixture, "consume t --group g --limit 23");
     ok(fixture, &format!("backup create {dir}"));

@@ -82,7 +82,7 @@ fn topics_and_ranges() {
     assert_eq!((&listed[0]["topic"], &listed[0]["active_ranges"]), (&"orders".into(), &1.into()));
     assert_eq!(json(&fixture, &["topic", "list", "x"]), serde_json::json!([]));
 
-    run_ok(&fixture, &["range", "split", "orders", "0"]);
+    run_ok(&fixture, &["range", "split", "orders", "0", "--yes"]);
     run_ok_with_input(&fixture, &["produce", "orders", "--format", "kv"], &keyed(100..200));
     let split = json(&fixture, &["range", "split", "orders", "1"]);
     let left = split["left"].to_string();
@@ -98,11 +98,11 @@ fn topics_and_ranges() {
     let child = ranges.iter().find(|range| range["range"] == merged["child"]).unwrap();
     assert_eq!((&child["state"], child["parents"].as_array().unwrap().len()), (&"active".into(), 2));
     assert_eq!(ranges.iter().map(|range| range["records"].as_u64().unwrap()).sum::<u64>(), 400);
-    assert!(run_err(&fixture, &["range", "split", "orders", "0"]).starts_with("Error: sealed: "));
+    assert!(run_err(&fixture, &["range", "split", "orders", "0", "--yes"]).starts_with("Error: sealed: "));
     assert!(run_err(&fixture, &["range", "split", "orders", "99"]).starts_with("Error: no_such_range: "));
     assert!(run_err(&fixture, &["range", "merge", "orders", "2", "2"]).starts_with("Error: not_buddies: "));
 
-    run_ok(&fixture, &["topic", "seal", "orders"]);
+    run_ok(&fixture, &["topic", "seal", "orders", "--yes"]);
     assert_eq!(json(&fixture, &["topic", "describe", "orders"])["state"], "sealed");
     assert!(run_err(&fixture, &["produce", "orders", "--sample", "1"]).starts_with("Error: unroutable: "));
     assert_eq!(by_key(&run_ok(&fixture, &["consume", "orders", "--json"])), in_order(0..400));
@@ -129,7 +129,7 @@ fn following_while_ranges_split() {
             seen.push('\n');
         }
         let ranges = json(&fixture, &["range", "list", "t"]);
-        run_ok(&fixture, &["range", "split", "t", &ranges[0]["range"].to_string()]);
+        run_ok(&fixture, &["range", "split", "t", &ranges[0]["range"].to_string(), "--yes"]);
     }
     assert_eq!(by_key(&seen), in_order(0..300));
     wait_for("everything to be committed", || json(&fixture, &["group", "describe", "t", "g"])["lag"] == 0);
@@ -143,7 +143,7 @@ fn groups_members_and_streams() {
     let fixture = Fixture::new().with("MALACHI_GROUP_SESSION_TIMEOUT_MS", "1h");
     let _broker = fixture.start();
     run_ok(&fixture, &["topic", "create", "t"]);
-    run_ok(&fixture, &["range", "split", "t", "0"]);
+    run_ok(&fixture, &["range", "split", "t", "0", "--yes"]);
     run_ok_with_input(&fixture, &["produce", "t", "--format", "kv"], &keyed(0..200));
 
     run_ok(&fixture, &["group", "create", "t", "g"]);
@@ -321,7 +321,7 @@ fn split_by_key_splits_the_owning_range() {
     run_ok(&fixture, &["topic", "create", "t"]);
     for _ in 0..5 {
         run_ok_with_input(&fixture, &["produce", "t", "--format", "kv"], &keyed(0..1));
-        let split = json(&fixture, &["range", "split", "t", "--key", "k0"]);
+        let split = json(&fixture, &["range", "split", "t", "--key", "k0", "--yes"]);
         let ranges = json(&fixture, &["range", "list", "t", "--all"]);
         let parent = ranges.as_array().unwrap().iter().find(|range| range["range"] == split["range"]);
         assert_eq!(parent.unwrap()["records"], 1);

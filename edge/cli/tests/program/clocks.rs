@@ -266,7 +266,7 @@ fn clock_step_hides_nothing_from_a_newest_first_read() {
     broker.allow_log(HOLD_WARNING);
     broker.allow_log(STEP_WARNING);
     run(&node, &["topic", "create", "t"]);
-    run(&node, &["range", "split", "t", "0"]);
+    run(&node, &["range", "split", "t", "0", "--yes"]);
     let in_both_ranges: Value =
         (0..20).map(|key| json!({ "key": format!("k{key}"), "value": "old" })).collect();
     console.login("admin", "admin123").post(RECORDS, json!({ "records": in_both_ranges })).ok();

@@ -124,8 +124,9 @@ fn destroyed_copy_meta_is_rebuilt_from_the_log() {
     let fixture = Fixture::new();
     for dir in two_segments(&fixture).iter().rev() {
         let segment = dir.file_name().unwrap().to_str().unwrap();
-        let rebuild =
-            || fixture.command(&["data", "rebuild-meta", segment]).output().unwrap().status.success();
+        let rebuild = || {
+            fixture.command(&["data", "rebuild-meta", segment, "--yes"]).output().unwrap().status.success()
+        };
         assert!(!rebuild(), "an intact file is kept");
         fs::write(dir.join("copy.meta"), [0; 104]).unwrap();
         assert!(rebuild());

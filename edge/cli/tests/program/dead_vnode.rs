@@ -150,8 +150,9 @@ fn one_command_recovers_a_vnode_whose_majority_is_destroyed() {
             table.lines().filter(|line| line.trim_end().ends_with("600")).count() >= 3
         });
     }
-    let recover =
-        |mode| malachi(&survivor.fixture, "nobody", &["cluster", "recover", first.name, second.name, mode]);
+    let recover = |mode| {
+        malachi(&survivor.fixture, "nobody", &["cluster", "recover", first.name, second.name, mode, "--yes"])
+    };
     assert_eq!(recover("--force").unwrap_err(), "Error: recovery_failed");
 
     order[..2].iter().for_each(|at| brokers[*at].take().unwrap().kill());

@@ -37,7 +37,7 @@ fn every_command_names_its_operation_target_and_broker() {
         ("segment verify t 0/1", r#"segment verify (topic "t", segment "0/1")"#),
         ("explain node n1", r#"explain node (node "n1")"#),
         ("policy bind t p", r#"policy bind (topic "t", policy "p")"#),
-        ("group reset t g --to-end", r#"group reset (topic "t", group "g")"#),
+        ("group reset t g --to-end --yes", r#"group reset (topic "t", group "g")"#),
         ("user create bob s3cret", r#"user create (user "bob")"#),
         ("acl grant bob produce t*", r#"acl grant (user "bob", pattern "t*")"#),
         ("cluster drain n1", r#"cluster drain (node "n1")"#),
@@ -143,7 +143,7 @@ fn a_burst_of_retries_prints_one_line() {
 #[test]
 fn sealed_range_leaves_only_a_produce_in_doubt() {
     let fake = refusing(Reason::Sealed);
-    for line in ["range split t 0", "range merge t 1 2"] {
+    for line in ["range split t 0 --yes", "range merge t 1 2"] {
         let error = error_of(&fake, line);
         assert!(error.contains("Error: sealed") && !error.contains("Outcome:"), "{error}");
     }

@@ -73,8 +73,10 @@ fn ranges_of_different_widths_get_a_note() {
     let fixture = &with_profile();
     let _broker = fixture.start();
     prints(fixture, "topic create t --ranges 3", "1 of 3 will get 2 times as many keys");
-    prints(fixture, "topic alter t --ranges 6", "8 ranges would be equal");
-    for line in ["topic alter t --ranges 8", "topic create u --ranges 4", "topic create v --partitions 3"] {
+    prints(fixture, "topic alter t --ranges 6 --yes", "8 ranges would be equal");
+    for line in
+        ["topic alter t --ranges 8 --yes", "topic create u --ranges 4", "topic create v --partitions 3"]
+    {
         assert!(!run(fixture, line).unwrap().contains("width"), "{line}");
     }
 }
@@ -100,8 +102,8 @@ fn topics_are_created_and_altered_with_settings() {
     api.post("/api/v1/topics", json!({ "topic": "web", "ranges": 3, "retention": "1w" })).ok();
     fails(fixture, "topic create orders --retention 1s", "already_exists");
     prints(fixture, "topic create orders --retention 1s --if-not-exists", "keeps its settings");
-    fails(fixture, "topic alter orders --ranges 4 --retention 1s", "already has 5 ranges");
-    prints(fixture, "topic alter orders --ranges 8 --retention-size 10GB", "altered");
+    fails(fixture, "topic alter orders --ranges 4 --retention 1s --yes", "already has 5 ranges");
+    prints(fixture, "topic alter orders --ranges 8 --retention-size 10GB --yes", "altered");
     prints(fixture, "topic describe orders", "retention\t604800000\nretention_size\t10000000000\n");
     prints(fixture, "topic describe web", "retention\t604800000\nretention_size\toff\n");
     let ranges: Vec<Value> = serde_json::from_str(&run(fixture, "range ls orders --json").unwrap()).unwrap();
@@ -168,7 +170,7 @@ fn idle_members_of_a_fixed_topic_need_more_partitions() {
     let _members = [(); 2].map(|()| Running::spawn(&mut command(fixture, "consume f -g g --follow")));
     let advice = "topic alter f --partitions 2";
     wait_for("the advice", || run(fixture, "group describe f g").is_ok_and(|group| group.contains(advice)));
-    run(fixture, advice).unwrap();
+    run(fixture, &format!("{advice} --yes")).unwrap();
 }
 
 #[test]
@@ -190,16 +192,16 @@ fn groups_are_listed_together_and_get_a_range_for_each_member() {
     }
     prints(fixture, "group list", "audit\tb\t0\t2\t");
     prints(fixture, "group list", "\nbilling\ta\t0\t0\t-\tcaught_up\n");
-    fails(fixture, "group reset a billing", "required");
-    fails(fixture, "group reset a billing --to-time 1700000000", "ambiguous");
-    prints(fixture, "group reset a billing --to-time 1h", "lag 0 before, 3 after");
+    fails(fixture, "group reset a billing --yes", "required");
+    fails(fixture, "group reset a billing --to-time 1700000000 --yes", "ambiguous");
+    prints(fixture, "group reset a billing --to-time 1h --yes", "lag 0 before, 3 after");
 
     let _members = [(); 3].map(|()| Running::spawn(&mut command(fixture, "consume a -g billing --follow")));
     let describe = || run(fixture, "group describe a billing").unwrap();
     wait_for("the notice", || {
         describe().contains("2 idle; to give each a range, run `malachi group split a billing`")
     });
-    prints(fixture, "group split a billing", "3 range(s) for 3 member(s)");
+    prints(fixture, "group split a billing --yes", "3 range(s) for 3 member(s)");
     wait_for("one range each", || {
         let group = describe();
         let mut ids: Vec<_> = group.lines().filter_map(|line| line.split('\t').nth(3)).collect();
@@ -275,7 +277,7 @@ fn flags_override_variables_and_variables_the_profile() {
     set_mode(0o600);
     prints(fixture, "profile set prod --user bob", "saved");
     prints(fixture, "profile use sso", "sso");
-    prints(fixture, "profile rm sso", "deleted");
+    prints(fixture, "profile rm sso --yes", "deleted");
     fails(fixture, "profile show", "no current profile");
     assert!(!std::fs::read_to_string(&path).unwrap().contains("s3cret"), "bob inherits no password");
 }

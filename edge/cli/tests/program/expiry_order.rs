@@ -16,7 +16,7 @@ fn deleted_value_does_not_outlast_its_tombstone() {
     };
     ok(fixture, "topic create t --set cleanup.policy=compact,delete --set min.compaction.lag.ms=3600000");
     produce("deleted");
-    ok(fixture, "range split t 0");
+    ok(fixture, "range split t 0 --yes");
     produce("");
     for value in ["first", "second", "third"] {
         produce(&format!("{value:.<1000}"));

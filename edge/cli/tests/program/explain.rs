@@ -55,7 +55,7 @@ fn explain_and_segment_report_replica_health_and_stalls() {
         );
     }
 
-    run_ok(a, &["range", "split", "t", "0"]);
+    run_ok(a, &["range", "split", "t", "0", "--yes"]);
     wait_for("all replicas to be complete", || {
         replica_health(&run_ok(c, &["segment", "ls", "t"])) == ["complete"; 3]
     });

@@ -80,7 +80,7 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     append(&copy, 15..16, "ours").await;
     assert_fails(import(""), "import_source_changed", "truncated");
     append(&bad, 15..20, "theirs").await;
-    assert_fails(import("--finish"), "import_mismatch", "offset 15");
+    assert_fails(import("--finish --yes"), "import_mismatch", "offset 15");
     assert_fails(import("--allow-gaps"), "import_mismatch", "offset 15");
     ours.delete_topic("bad").await.unwrap();
     wait_for("a new copy", || import("").is_ok());
@@ -90,7 +90,7 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     assert_eq!(parse(import("--allow-gaps"))["remaining_offsets"], 0);
     bad.finish().await.unwrap();
     theirs.delete_topic("bad").await.unwrap();
-    assert_fails(import("--finish"), "import_source_changed", "no longer in Kafka");
+    assert_fails(import("--finish --yes"), "import_source_changed", "no longer in Kafka");
     wait_for("the name to be free", || source.run("topic create bad --partitions 2").is_ok());
     assert_fails(import(""), "import_source_changed", "recreated");
 
@@ -115,17 +115,17 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     }
     let elsewhere = ImportedOffset { partition: 1, offset: 0, metadata: String::new() };
     good.set_offsets("partial", vec![elsewhere]).await.unwrap();
-    let report = parse(import("--exclude-topics b.* --finish"));
+    let report = parse(import("--exclude-topics b.* --finish --yes"));
     let fields = ["copied_records", "compared_records", "groups", "finished"].map(|name| &report[name]);
     assert_eq!(json!(fields), json!([1, 3, ["ahead", "behind", "partial"], true]));
     // The other groups lack a commit only in the empty partition.
     assert_eq!(report["warnings"].to_string().matches("has no commit").count(), 1, "{report}");
     assert!(report["warnings"].to_string().contains("beyond the end"), "{report}");
     assert_eq!([consume(""), consume("--group behind")], ["second\nthird\nfourth\n", "fourth\n"]);
-    assert_eq!(parse(import("--topics good --finish"))["finished"], true);
+    assert_eq!(parse(import("--topics good --finish --yes"))["finished"], true);
 
     kafka.kill();
-    assert_fails(import("--finish"), "import_source_failed", "refused");
+    assert_fails(import("--finish --yes"), "import_source_failed", "refused");
     for (option, topics) in [("--dry-run", json!(["bad"])), ("--yes", json!(["bad"])), ("--yes", json!([]))] {
         assert_eq!(parse(target.run(&format!("import force-finish --json {option}")))["topics"], topics);
     }
@@ -149,7 +149,7 @@ fn finish_waits_for_a_kip_848_member_that_has_never_committed() {
     wait_for("an assignment", || {
         member.call(join.clone()).unwrap().assignment.is_some_and(|it| !it.topic_partitions.is_empty())
     });
-    let finish = || target.run(&format!("import kafka 127.0.0.1:{port} --json --finish"));
+    let finish = || target.run(&format!("import kafka 127.0.0.1:{port} --json --finish --yes"));
     assert_fails(finish(), "import_source_active", "still consumes");
     assert_eq!(member.call(beat.with_member_epoch(-1)).unwrap().error_code, 0);
     assert_eq!(parse(finish())["finished"], true);
@@ -262,7 +262,11 @@ async fn committed_inputs_are_never_ahead_of_the_copied_outputs() {
     );
 
     target.run(&format!("import kafka {relay}")).unwrap();
-    assert_fails(target.run(&format!("import kafka {relay} --finish")), "import_source_active", "written to");
+    assert_fails(
+        target.run(&format!("import kafka {relay} --finish --yes")),
+        "import_source_active",
+        "written to",
+    );
     target.run("import force-finish --yes").unwrap();
     let count = |command: &str| target.run(command).unwrap().lines().count() as u64;
     assert_eq!(count("consume output"), 1);
@@ -306,7 +310,8 @@ async fn no_topic_opens_without_consent_if_records_would_soon_be_deleted() {
         topic.create(&[0], &[(setting.to_owned(), value.to_owned())], false).await.unwrap();
         append(&topic, 0..1, "unread").await;
     }
-    let finish = |options: &str| target.run(&format!("import kafka 127.0.0.1:{port} --finish {options}"));
+    let finish =
+        |options: &str| target.run(&format!("import kafka 127.0.0.1:{port} --finish {options} --yes"));
     for name in ["size", "age"] {
         let loss = format!("1 records of topic {name:?}");
         assert_fails(finish(""), "import_would_expire", &loss);
@@ -345,8 +350,8 @@ fn importer_that_may_not_see_all_groups_finishes_only_with_a_selection() {
     let _brokers = [source.start(), target.start()];
     source.run("topic create t --partitions 1").unwrap();
     let import = |options: &str| target.run(&format!("import kafka 127.0.0.1:{port} --json {options}"));
-    assert_fails(import("--finish"), "import_refused", "hides the groups");
-    for options in ["--dry-run", "--finish --groups .*"] {
+    assert_fails(import("--finish --yes"), "import_refused", "hides the groups");
+    for options in ["--dry-run", "--finish --groups .* --yes"] {
         let report = parse(import(options));
         assert!(report["warnings"].to_string().contains("hides the groups"), "{report}");
     }

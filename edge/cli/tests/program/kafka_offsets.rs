@@ -44,7 +44,7 @@ fn group_with_offsets_starts_an_added_partition_at_its_beginning_even_after_a_re
     let broker = fixture.start();
     ok(&fixture, "topic create t --partitions 1");
     commit(&mut connect(port), "before");
-    ok(&fixture, "topic alter t --partitions 2");
+    ok(&fixture, "topic alter t --partitions 2 --yes");
     commit(&mut connect(port), "after");
     broker.kill();
     let _broker = fixture.start();

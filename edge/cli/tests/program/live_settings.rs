@@ -70,7 +70,7 @@ fn retention_default_changes_without_a_restart_while_a_node_is_down() {
     let fixture = &nodes[0].fixture;
     create_topic(&nodes[0], "t", &runtime());
     ok(fixture, "produce t --sample 10");
-    ok(fixture, "topic seal t");
+    ok(fixture, "topic seal t --yes");
     refused(fixture, "config set retention.ms=1", &["topic \"t\": 10 records", "--yes"]);
 
     brokers[2].take().unwrap().kill();

@@ -28,6 +28,8 @@ mod compression;
 #[cfg(feature = "server")]
 mod connections;
 #[cfg(feature = "server")]
+mod consent;
+#[cfg(feature = "server")]
 mod consumer_groups;
 #[cfg(feature = "server")]
 mod corruption;

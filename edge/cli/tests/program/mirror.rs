@@ -256,7 +256,7 @@ async fn stale_schemas_hold_back_the_other_topics_and_their_offsets() {
     assert_eq!(regions.describe("t")["groups"], 0);
     drop(follower);
 
-    assert_fails(regions.import("--finish"), "import_source_changed", "--allow-stale");
+    assert_fails(regions.import("--finish --yes"), "import_source_changed", "--allow-stale");
     regions.import("--allow-stale").unwrap();
     assert_eq!(regions.values("t --group g"), "a b");
     assert_eq!(regions.describe("_schemas")["mirror"].get("stopped"), Some(&Value::Null));
@@ -291,7 +291,7 @@ async fn unchanged_offsets_are_copied_again_after_a_deletion_or_a_restore() {
     regions.wait_for_checkpoint("restored");
 
     shell::signal(&follower.child, "-STOP");
-    target.run("group delete deleted g").unwrap();
+    target.run("group delete deleted g --yes").unwrap();
     target.run("topic delete restored --yes").unwrap();
     wait_for("the restore", || target.run("restore saved --topic restored").is_ok());
     shell::signal(&follower.child, "-CONT");
@@ -341,7 +341,7 @@ async fn import_does_not_finish_without_the_settings_of_a_share_group() {
     append(&topic, 0..1, "a").await;
     topic.set_share_starts("jobs", &[0]).await.unwrap();
     source.run("config set --group jobs errors.deadletterqueue.topic.name=dead").unwrap();
-    for options in ["", "--finish"] {
+    for options in ["", "--finish --yes"] {
         assert_fails(regions.import(options), "import_refused", "could discard records");
     }
     assert!(regions.describe("t")["importing_from"].is_string());
@@ -351,7 +351,7 @@ async fn import_does_not_finish_without_the_settings_of_a_share_group() {
         "0"
     );
     source.run("acl remove deny importer describe_configs --group jobs").unwrap();
-    assert_eq!(parse(regions.import("--finish"))["finished"], true);
+    assert_eq!(parse(regions.import("--finish --yes"))["finished"], true);
     assert!(regions.target.run("config get --group jobs").unwrap().contains("dead"));
 }
 
@@ -406,10 +406,10 @@ async fn tail_comparison_covers_the_last_mebibyte() {
         append(topic, 1..2, &large).await;
         append(topic, 2..3, &large).await;
     }
-    assert_fails(regions.import("--finish --compare tail"), "import_mismatch", "offset 0");
+    assert_fails(regions.import("--finish --compare tail --yes"), "import_mismatch", "offset 0");
     append(&original, 3..4, &large).await;
-    assert_fails(regions.import("--finish"), "import_mismatch", "offset 0");
-    assert_eq!(parse(regions.import("--finish --compare tail"))["compared_records"], 3);
+    assert_fails(regions.import("--finish --yes"), "import_mismatch", "offset 0");
+    assert_eq!(parse(regions.import("--finish --compare tail --yes"))["compared_records"], 3);
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn two_nodes() -> FakeBroker {
 #[test]
 fn drain_waits_and_drained_node_is_removed() {
     let fake = two_nodes();
-    let error = run_err(&fake, &["cluster", "remove", "n2"]);
+    let error = run_err(&fake, &["cluster", "remove", "n2", "--yes"]);
     assert!(error.starts_with("Error: node_not_drained: "), "{error}");
     let drained = run_ok(&fake, &["cluster", "drain", "n2", "--wait"]);
     assert_eq!(
@@ -48,7 +48,7 @@ fn drain_waits_and_drained_node_is_removed() {
     let id = NodeId(2).to_string();
     let dry_run = run_ok(&fake, &["cluster", "remove", &id, "--dry-run"]);
     assert_eq!(dry_run, "would remove \"n2\": member of no vnodes, no segment replicas\n");
-    assert!(run_ok(&fake, &["cluster", "remove", &id]).starts_with("removed \"n2\""));
+    assert!(run_ok(&fake, &["cluster", "remove", &id, "--yes"]).starts_with("removed \"n2\""));
     assert!(
         run_err(&fake, &["cluster", "drain", "n2"])
             .contains("unknown node \"n2\"; the cluster's nodes are: n1")
@@ -62,7 +62,7 @@ fn drain_can_be_cancelled_and_dead_node_force_removed() {
     assert!(run_ok(&fake, &["cluster", "undrain", "n2"]).starts_with("undrained \"n2\""));
     let status = run_ok(&fake, &["cluster", "status"]);
     assert!(status.lines().any(|line| line.starts_with("n2\tactive\talive\tyes\t")), "{status}");
-    assert!(run_ok(&fake, &["cluster", "remove", "n2", "--force"]).starts_with("removed \"n2\""));
+    assert!(run_ok(&fake, &["cluster", "remove", "n2", "--force", "--yes"]).starts_with("removed \"n2\""));
 }
 
 #[test]

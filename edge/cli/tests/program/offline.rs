@@ -112,7 +112,7 @@ fn records_outlive_the_raft_log_and_load_into_a_new_broker() {
     for round in 0..4 {
         let range = 3 * round;
         let first = 200 + 400 * round;
-        online(&fixture, &format!("range split orders {range}"));
+        online(&fixture, &format!("range split orders {range} --yes"));
         produce(&fixture, &records(first..first + 200), "none");
         online(&fixture, &format!("range merge orders {} {}", range + 1, range + 2));
         produce(&fixture, &records(first + 200..first + 400), "lz4");
@@ -180,7 +180,7 @@ fn records_that_only_the_journal_has_are_exported() {
     let broker = fixture.start();
     online(&fixture, "topic create orders");
     for range in 0..7 {
-        online(&fixture, &format!("range split orders {range}"));
+        online(&fixture, &format!("range split orders {range} --yes"));
     }
     let journal = fixture.log_dir().join("journal");
     let mut count = 0;
@@ -231,7 +231,7 @@ fn one_node_of_a_lost_cluster_exports_and_can_borrow_a_replica() {
 }
 
 fn force_recovery(fixture: &Fixture) -> Value {
-    serde_json::from_str(&online(fixture, "data recover --force --json")).unwrap()
+    serde_json::from_str(&online(fixture, "data recover --force --json --yes")).unwrap()
 }
 
 /// Starts a broker that may log the loss that the test causes.
@@ -251,7 +251,7 @@ fn standalone_broker_recovers_from_a_damaged_raft_log() {
     produce(&fixture, &records(0..10), "none");
     online(&fixture, "consume orders --group billing");
     produce(&fixture, &records(10..20), "none");
-    let refused = fixture.command(&["data", "recover", "--force"]).output().unwrap();
+    let refused = fixture.command(&["data", "recover", "--force", "--yes"]).output().unwrap();
     assert!(text(&refused.stderr).contains("stop the broker"), "{refused:?}");
     broker.kill();
 
@@ -270,7 +270,7 @@ fn standalone_broker_recovers_from_a_damaged_raft_log() {
     let identity = fixture.log_dir().join("malachi.cluster");
     fs::remove_file(&identity).unwrap();
     fs::create_dir(&identity).unwrap();
-    assert!(!fixture.command(&["data", "recover", "--force"]).output().unwrap().status.success());
+    assert!(!fixture.command(&["data", "recover", "--force", "--yes"]).output().unwrap().status.success());
     fs::remove_dir(identity).unwrap();
     assert!(fixture.start_expecting_failure().1.contains("was interrupted"));
     assert_eq!(force_recovery(&fixture)["resumed"], true);

@@ -95,7 +95,7 @@ fn every_disk_is_replaced_in_turn_under_the_same_name() {
             malachi(survivor, &second).is_ok_and(|report| report.contains("vnode 0 has no majority"))
         });
         // A removal whose reply is lost in an election has still happened.
-        wait_for("the removal", || malachi(survivor, remove).is_ok() || node.is_ready());
+        wait_for("the removal", || malachi(survivor, &format!("{remove} --yes")).is_ok() || node.is_ready());
         wait_ready(&all);
     }
     assert_eq!(malachi(all[2], "consume t").unwrap().matches("record").count(), 300);

@@ -202,7 +202,7 @@ fn selections_span_splits_and_merges() {
     let shell = Shell::start(Fixture::new());
     assert_eq!(shell.values("--last 3"), "");
     let mut times = Vec::new();
-    for change in ["split t 0", "split t 1", "merge t 3 4", "split t 2"] {
+    for change in ["split t 0 --yes", "split t 1", "merge t 3 4", "split t 2"] {
         for _ in 0..4 {
             let n = times.len();
             times.push(boundary());
@@ -237,7 +237,7 @@ fn selections_span_splits_and_merges() {
 #[test]
 fn selections_read_only_a_part_of_the_topic() {
     let shell = Shell::start(Fixture::new().with("MALACHI_DASHBOARD_AUTH_ENABLED", "false"));
-    (0..3).for_each(|range| drop(shell.ok(&format!("range split t {range}"))));
+    (0..3).for_each(|range| drop(shell.ok(&format!("range split t {range} --yes"))));
     shell.ok("produce t --sample 8000 -z lz4");
     boundary();
     shell.feed("produce t -k k -z zstd", &numbers(0..100));

@@ -55,7 +55,7 @@ fn either_directory_of_an_older_release_is_refused_unchanged() {
         let dirs =
             format!("--log-dir {} --raft-dir {}", fixture.log_dir().display(), fixture.raft_dir().display());
         let export = format!("export t --output {}/exported", fixture.dir.path().display());
-        for tool in ["inspect", "verify", &export, "recover --force", "rebuild-meta any"] {
+        for tool in ["inspect", "verify", &export, "recover --force --yes", "rebuild-meta any --yes"] {
             let error = fixture.run(&format!("data {tool} {dirs}")).unwrap_err();
             assert!(error.contains(&refusal) && error.contains("format_too_old"), "{tool}: {error}");
         }
@@ -80,7 +80,7 @@ fn location_of_an_older_release_is_refused_unchanged() {
             "backup verify",
             "backup create",
             "restore",
-            "restore --take-over",
+            "restore --take-over --yes",
             "tier enable",
             "tier take-over --yes",
         ] {

@@ -122,7 +122,7 @@ fn deleted_replica_files_are_detected_and_rebuilt() {
     let fixture = &nodes[0].fixture;
     create_topic(&nodes[0], "t", &runtime());
     admin(fixture, "produce t --sample 5").unwrap();
-    admin(fixture, "range split t 0").unwrap();
+    admin(fixture, "range split t 0 --yes").unwrap();
     let is_complete =
         || admin(fixture, "segment verify t").is_ok_and(|output| output.matches("\tcomplete\t").count() == 3);
     wait_for("three complete replicas", is_complete);

@@ -9,6 +9,7 @@ import { enclosing, mergePartner, widthOf, type Range, type Span } from "./model
 
 const EFFECT =
   "No record moves or is lost, and each key keeps its order. Writes to these keys pause briefly.";
+const FIRST_EFFECT = "Kafka producers can never write to a topic that has split. This cannot be undone.";
 const FORCED_EFFECT =
   "The topic is pinned. Kafka consumers see one more partition, and one that stores its own offsets rereads the moved keys.";
 
@@ -60,6 +61,7 @@ export function RangePanel({ topic, kind, isPinned, range, ranges, onSelect }: P
     onSuccess: ({ child }) => onSelect(child),
     meta: { success: "Ranges merged" },
   });
+  const isFirstSplit = ranges.length === 1 && range.parents.length === 0;
   const partner = mergePartner(range, ranges);
   const unchangeable =
     (range.state !== "active" && `This range is ${range.state}.`) ||
@@ -112,13 +114,13 @@ export function RangePanel({ topic, kind, isPinned, range, ranges, onSelect }: P
         <Confirm
           title={`Split range ${id}`}
           confirmLabel={splitting.force ? "Split anyway" : "Split"}
-          destructive={splitting.force}
+          destructive={splitting.force || isFirstSplit}
           mutation={split}
           onConfirm={split.mutate}
           onClose={() => setSplitting(undefined)}
         >
           Two new ranges each take half of the key hashes {describeKeys(range)}.{" "}
-          {splitting.force ? FORCED_EFFECT : EFFECT}
+          {splitting.force ? FORCED_EFFECT : EFFECT} {isFirstSplit && FIRST_EFFECT}
         </Confirm>
       )}
       {mergingWith !== undefined && (

@@ -27,7 +27,27 @@ pub(super) async fn undrain(args: NodeArgs) -> anyhow::Result<()> {
 
 pub(super) async fn remove(args: Remove) -> anyhow::Result<()> {
     let kind = if args.force { NodeChange::ForceRemove } else { NodeChange::Remove };
+    if !args.target.dry_run && !args.consent.is_given() {
+        confirm_removal(&args, kind).await?;
+    }
     apply_change(&args.target, kind, "remove", "removed").await.map(drop)
+}
+
+/// Shows the risks first. A removal that would be refused fails without a question.
+async fn confirm_removal(args: &Remove, change: NodeChange) -> anyhow::Result<()> {
+    let client = args.target.connect.open(connect::ADMIN).await?;
+    let status = client.cluster().await?;
+    let node = find_node(&status, &args.target.node)?;
+    let preview = client.change_node(node.node, change, true).await?;
+    if let Some(token) = &preview.refusal {
+        return Err(failure::refusal(token));
+    }
+    for warning in views::risks::find(&mut Remote(&client), &status, node.node, change).await {
+        print::note(&format_args!("warning: {warning}"));
+    }
+    let name = print::lossy(&node.name);
+    let loss = if args.force { " Records that have no other replica will be lost." } else { "" };
+    args.consent.confirm_permanent(&format!("Node \"{name}\" can never rejoin with its data.{loss}"))
 }
 
 /// Sends the change, or its dry run, and prints the result.

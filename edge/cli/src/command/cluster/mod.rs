@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use client::{ClusterNode, ClusterStatus};
 
+use super::consent::Consent;
 use crate::connect::ConnectArgs;
 use crate::failure;
 use crate::print;
@@ -103,6 +104,8 @@ pub(crate) struct Remove {
     /// Remove a permanently dead node without draining it; data with no other replica is lost
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     target: NodeArgs,
 }

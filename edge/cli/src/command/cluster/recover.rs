@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use server::recovery::Report;
+
+use crate::command::consent::Consent;
 use crate::command::data::raft_dir_variable;
 use crate::failure::{self, Code};
 use crate::print;
@@ -19,6 +22,8 @@ pub(crate) struct Recover {
     /// Remove the lost nodes permanently and force the Raft groups
     #[arg(long, group = "mode")]
     force: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// The Raft directory of the running node on this machine
     #[arg(long, value_name = "DIR", env = raft_dir_variable(), default_value = "data/raft")]
     raft_dir: PathBuf,
@@ -28,18 +33,35 @@ pub(crate) struct Recover {
 }
 
 pub(super) async fn run(args: Recover) -> anyhow::Result<()> {
-    let report = server::recovery::request(&args.raft_dir, &args.lost, !args.force).await;
-    let report = report.map_err(|cause| failure::error(Code::RECOVERY_FAILED, cause))?;
+    if args.force && !args.consent.is_given() {
+        for line in describe(&request(&args, true).await?) {
+            print::note(&line);
+        }
+        args.consent
+            .confirm_permanent("The lost nodes can never rejoin, and what only they had will be lost.")?;
+    }
+    let report = request(&args, args.dry_run).await?;
     if args.json {
         return Ok(print::line(&serde_json::to_value(&report)?)?);
     }
-    let mut lines: Vec<String> = report.forced.iter().map(|group| format!("force: {group}")).collect();
-    lines.extend(report.removed_nodes.iter().map(|name| format!("remove: node {name}")));
-    lines.extend(report.may_lose.iter().map(|risk| format!("may lose ({}): {}", risk.kind, risk.detail)));
-    lines.push(String::from(if args.dry_run {
+    for line in describe(&report) {
+        print::line(&line)?;
+    }
+    Ok(print::line(&if args.dry_run {
         "dry run: nothing was changed; use --force to recover"
     } else {
         "recovered; keep all nodes running until `malachi cluster status` shows no degraded Raft group"
-    }));
-    Ok(lines.iter().try_for_each(|line| print::line(&print::printable(line)))?)
+    })?)
+}
+
+async fn request(args: &Recover, dry_run: bool) -> anyhow::Result<Report> {
+    let report = server::recovery::request(&args.raft_dir, &args.lost, dry_run).await;
+    report.map_err(|cause| failure::error(Code::RECOVERY_FAILED, cause))
+}
+
+fn describe(report: &Report) -> Vec<String> {
+    let mut lines: Vec<String> = report.forced.iter().map(|group| format!("force: {group}")).collect();
+    lines.extend(report.removed_nodes.iter().map(|name| format!("remove: node {name}")));
+    lines.extend(report.may_lose.iter().map(|risk| format!("may lose ({}): {}", risk.kind, risk.detail)));
+    lines.iter().map(|line| print::printable(line)).collect()
 }

@@ -186,7 +186,7 @@ async fn confirm_risks(client: &Client, consent: Consent, changes: &Changes) -> 
     }
     for Risk { name, effect, .. } in read(client, ConfigScope::Cluster).await?.risks_of(changes) {
         print::note(&format_args!("After this change, {effect}."));
-        consent.confirm(&format!("this change of {name}"))?;
+        consent.confirm(&format!("This change of {name} is risky."))?;
     }
     Ok(())
 }

@@ -33,6 +33,7 @@ use self::stats::Tally;
 use self::tag::RecordShape;
 use self::worker::Worker;
 use self::workload::Workload;
+use super::consent::Consent;
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
 use crate::{print, units};
@@ -136,6 +137,8 @@ pub(crate) struct Args {
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -347,6 +350,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 async fn prepare(args: Args, options: Options, client: &Client) -> anyhow::Result<Run> {
     let topics = topics::names(&args);
+    topics::confirm_splits(&args, client, &topics).await?;
     topics::create(&args, client, &topics).await?;
     Ok(Run {
         latencies: Latencies::new(),

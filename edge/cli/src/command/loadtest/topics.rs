@@ -6,6 +6,7 @@ use load::{Ledger, Tag};
 use types::codec::Reader;
 
 use super::{Args, Run};
+use crate::command::range::confirm_split;
 use crate::input::batcher::now;
 
 const PREPOPULATE_BATCH_RECORDS: u32 = 1000;
@@ -20,6 +21,21 @@ pub(super) fn names(args: &Args) -> Vec<String> {
         1 => vec![first],
         count => (0..count).map(|n| format!("{first}-{n}")).collect(),
     }
+}
+
+/// Asks before `--ranges` first splits a topic that exists already.
+pub(super) async fn confirm_splits(args: &Args, client: &Client, topics: &[String]) -> anyhow::Result<()> {
+    if args.ranges <= 1 || args.topic.is_none() || args.consent.is_given() {
+        return Ok(());
+    }
+    for topic in topics {
+        match client.describe_setup(topic).await {
+            Ok(setup) => confirm_split(args.consent, topic, &setup.into())?,
+            Err(Error::Refused(Reason::NoSuchTopic | Reason::PermissionDenied)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 /// Creates missing topics and splits each into at least `--ranges` ranges.

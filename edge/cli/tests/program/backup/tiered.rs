@@ -113,7 +113,7 @@ fn a_take_over_checks_first_and_then_fences_the_owner_and_adopts_its_uploads() {
     ok(source, "acl grant ann consume t");
     ok(source, "acl add deny * all --group secret");
     let dir = fold(source);
-    let take_over = format!("restore {dir} --take-over");
+    let take_over = format!("restore {dir} --take-over --yes");
     refused(target, &format!("{take_over} --topic t"), &["cannot be used with"]);
     refused(source, &take_over, &["already owns"]);
     ok(target, &format!("{take_over} --dry-run"));
@@ -121,7 +121,7 @@ fn a_take_over_checks_first_and_then_fences_the_owner_and_adopts_its_uploads() {
     ok(source, &format!("backup create {}", copy.display()));
     let largest = files(&copy).into_iter().max_by_key(|file| file.metadata().unwrap().len()).unwrap();
     edit(&largest, |bytes| bytes.truncate(100));
-    refused(target, &format!("restore {} --take-over", copy.display()), &["backup_damaged"]);
+    refused(target, &format!("restore {} --take-over --yes", copy.display()), &["backup_damaged"]);
     assert_eq!(json(target, "tier status")["state"], "off");
 
     assert!(json(target, &take_over)["copied_bytes"].as_u64().unwrap() < 40_000);

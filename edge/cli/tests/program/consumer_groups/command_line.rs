@@ -134,7 +134,7 @@ fn a_join_moves_only_the_new_members_share_and_an_extra_member_is_told() {
     let fifth = Process::start(&fixture, MEMBER);
     fifth.says("more members (5) than ranges (4)");
     assert_eq!(balanced(&members), before);
-    Process::start(&fixture, "group split t g").exits(0);
+    Process::start(&fixture, "group split t g --yes").exits(0);
     fifth.says("assigned 1 range");
 }
 
@@ -163,8 +163,8 @@ fn a_reset_under_a_running_consumer_is_refused_or_followed() {
     topic.produce(0..3);
     let member = Process::start(&fixture, MEMBER);
     topic.wait_for_lag(0);
-    Process::start(&fixture, "group reset t g --to-start").exits(1).says("group_active");
-    Process::start(&fixture, "group reset t g --to-start --force").exits(0);
+    Process::start(&fixture, "group reset t g --to-start --yes").exits(1).says("group_active");
+    Process::start(&fixture, "group reset t g --to-start --force --yes").exits(0);
     member.says("the group was reset");
     topic.wait_for_lag(0);
     assert_eq!(member.numbers(), [0, 1, 2, 0, 1, 2]);
@@ -177,7 +177,7 @@ fn a_misspelt_group_is_refused_with_the_nearest_name() {
     let topic = Topic::create(&fixture, 1);
     topic.produce(0..3);
     Process::start(&fixture, "consume t --group billing").exits(0);
-    for line in ["group describe t biling", "group reset t biling --to-end"] {
+    for line in ["group describe t biling", "group reset t biling --to-end --yes"] {
         let refused = Process::start(&fixture, line).exits(1);
         refused.says("no_such_group");
         refused.says("billing");
@@ -339,7 +339,7 @@ fn a_record_is_committed_only_after_its_command_has_succeeded() {
     let stderr = again.stderr();
     let id = stderr.lines().find_map(|line| line.strip_prefix("t ")).unwrap();
     again.says(&format!("failed on record {id}"));
-    Process::start(&fixture, &format!("group skip t g {id}")).exits(0);
+    Process::start(&fixture, &format!("group skip t g {id} --yes")).exits(0);
     assert_eq!(exec("-K 0 ", "cat").exits(0).numbers(), [404, 505, 606]);
     topic.wait_for_lag(0);
 }

@@ -156,7 +156,7 @@ fn the_command_line_prints_reads_and_starts_from_ids() {
     assert_eq!(lines(&format!("consume t --from-id {}", ids[2])), values[2..]);
     assert!(lines("consume t --json")[4].starts_with(&format!(r#"{{"id":"{}","#, ids[4])));
     assert_eq!(lines(&format!("consume t --group g --from-id {}", ids[3])), values[3..]);
-    lines(&format!("group reset t g --to-id {}", ids[1]));
+    lines(&format!("group reset t g --to-id {} --yes", ids[1]));
     assert_eq!(lines("consume t --group g"), values[1..]);
     let typo = output(&format!("consume t --id {}0", ids[2]));
     assert!(String::from_utf8_lossy(&typo.stderr).contains("invalid_record_id"), "{typo:?}");

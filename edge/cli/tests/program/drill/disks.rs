@@ -105,7 +105,7 @@ impl Fault {
             }
             Self::PowerCutAfterSeals => {
                 let topic = fill_wide_topic(rig);
-                rig.cli(0, &format!("topic seal {topic}")).unwrap();
+                rig.cli(0, &format!("topic seal {topic} --yes")).unwrap();
                 let count =
                     cut_power_before_copy_meta(rig, &[0, 1, 2], &topic, |meta| meta.sealed_at.is_some());
                 format!("all nodes: power cut with {count} seals only in a state log")

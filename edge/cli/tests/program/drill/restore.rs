@@ -63,7 +63,7 @@ pub(crate) fn run(config: DrillConfig) {
         acked = load.acked();
         std::thread::scope(|scope| {
             for topic in &topics {
-                scope.spawn(move || ok(&node.fixture, &format!("range split {topic} {round}")));
+                scope.spawn(move || ok(&node.fixture, &format!("range split {topic} {round} --yes")));
             }
             scope.spawn(|| load.assert_complete_during("ranges split and a backup runs", None));
             log(ok(&node.fixture, &format!("backup create {LOCATION}")).trim());

@@ -23,7 +23,7 @@ fn every_reader_gets_the_last_values_with_their_ids_and_sees_no_loss() {
     for batch in [0..300, 300..330, 330..340] {
         ids.extend(serde_json::from_value::<Vec<String>>(produce(&api, batch).ok()["ids"].take()).unwrap());
     }
-    ok(&fixture, "range split t 0");
+    ok(&fixture, "range split t 0 --yes");
     let deleted = [325, 326, 333, 339];
     let tombstones = deleted.map(|number| json!({ "key": format!("k{}", number % 17), "tombstone": true }));
     api.post(RECORDS, json!({ "records": tombstones })).ok();

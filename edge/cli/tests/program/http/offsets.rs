@@ -114,10 +114,10 @@ fn a_reset_of_one_partition_leaves_the_others() {
     let reset = |body: Value| api.post("/api/v1/topics/t/groups/g/reset", body);
     assert_eq!(reset(json!({ "to": "start", "partition": 2, "dry_run": true })).ok()["lag_after"], 5);
     assert_eq!(reset(json!({ "to": "offset", "partition": 0, "offset": "4" })).ok()["lag_after"], 1);
-    assert_eq!(backup::json(&fixture, "group reset t g --partition 3 --to-offset 3")["lag_after"], 3);
-    refused(&fixture, "group reset t g --partition 3 --to-offset 6", &["not written yet"]);
-    refused(&fixture, "group reset t g --to-offset 1", &["--partition"]);
-    refused(&fixture, "group reset t g --partition 1 --to-offset 1 --to-start", &["--to-start"]);
+    assert_eq!(backup::json(&fixture, "group reset t g --partition 3 --to-offset 3 --yes")["lag_after"], 3);
+    refused(&fixture, "group reset t g --partition 3 --to-offset 6 --yes", &["not written yet"]);
+    refused(&fixture, "group reset t g --to-offset 1 --yes", &["--partition"]);
+    refused(&fixture, "group reset t g --partition 1 --to-offset 1 --to-start --yes", &["--to-start"]);
     assert_eq!(reset(json!({ "to": "offset", "offset": 1 })).status, 400);
     assert_eq!(reset(json!({ "to": "start", "partition": 1, "offset": 1 })).status, 400);
     let mut unread = numbers(&read(&api, "group=g"));
@@ -174,10 +174,10 @@ fn a_key_is_deleted_once_in_each_partition_that_stores_it() {
     assert!(delete_key(&api, "http", false).is_empty());
     ok(&fixture, "topic delete-key t cli --dry-run");
     assert_eq!(
-        ok(&fixture, "topic delete-key t cli"),
+        ok(&fixture, "topic delete-key t cli --yes"),
         "wrote a tombstone for partition 1, offset 149\nwrote a tombstone for partition 2, offset 299\n"
     );
-    assert_eq!(ok(&fixture, "topic delete-key t cli"), "found no value with that key\n");
+    assert_eq!(ok(&fixture, "topic delete-key t cli --yes"), "found no value with that key\n");
     ok(
         &fixture,
         "topic alter t --compact --set max.compaction.lag.ms=1000 --set delete.retention.ms=0 --yes",
@@ -201,5 +201,5 @@ fn the_default_kind_is_explained_and_takes_no_offset_as_a_position() {
     assert!(backup::json(&fixture, "consume t")["offset"].is_null());
     assert_eq!(get(&api, "partition=0").error(), "409 errors.topic.no_such_partition");
     refused(&fixture, "consume t --partition 0", &["elastic"]);
-    assert_eq!(backup::json(&fixture, "topic delete-key t k")["deleted"][0]["id"], record["id"]);
+    assert_eq!(backup::json(&fixture, "topic delete-key t k --yes")["deleted"][0]["id"], record["id"]);
 }

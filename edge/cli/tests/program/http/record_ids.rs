@@ -9,7 +9,9 @@ use crate::process::{Fixture, wait_for};
 fn history(rig: &Rig) -> Vec<String> {
     let mut ids = Vec::new();
     for (round, change) in
-        ["range split t 0", "range merge t 1 2", "range split t 3", "topic describe t"].iter().enumerate()
+        ["range split t 0 --yes", "range merge t 1 2", "range split t 3", "topic describe t"]
+            .iter()
+            .enumerate()
     {
         let stored = produce(&rig.admin, 15 * round..15 * (round + 1)).ok();
         ids.extend(stored["ids"].as_array().unwrap().iter().map(|id| id.as_str().unwrap().to_owned()));

@@ -149,7 +149,7 @@ fn records_round_trip_and_bad_requests_change_nothing() {
     assert_eq!(rig.admin.get(other).error(), "404 errors.topic.no_such_topic");
     rig.cli("topic create other");
     // Until the first split, the cursor of one key covers all.
-    rig.cli("range split t 0");
+    rig.cli("range split t 0 --yes");
     for page in [rig.admin.get(other), get(&rig.admin, "key=k"), get(&rig.admin, "order=newest")] {
         for order in ["log", "oldest"] {
             let response = get(&rig.admin, &format!("order={order}&cursor={}", cursor(&page.ok())));
@@ -202,7 +202,7 @@ fn json_from_ordinary_clients_is_stored_as_written_and_found_by_field() {
 #[test]
 fn every_order_pages_through_splits_and_merges() {
     let rig = Rig::start(Fixture::new());
-    let changes = ["split t 0", "split t 1", "merge t 3 4", "merge t 5 2", "split t 6", "split t 8"];
+    let changes = ["split t 0 --yes", "split t 1", "merge t 3 4", "merge t 5 2", "split t 6", "split t 8"];
     for (round, change) in changes.into_iter().enumerate() {
         produce(&rig.admin, round * 40..round * 40 + 20).ok();
         produce(&rig.admin, round * 40 + 20..round * 40 + 40).ok();
@@ -271,7 +271,7 @@ fn group_reads_from_its_commit_and_long_poll_gets_the_next_record() {
         let poll =
             scope.spawn(|| get(&rig.admin, &format!("key=k6&wait_ms=30000&cursor={}", cursor(&end))).ok());
         produce(&rig.admin, 5..6).ok();
-        rig.cli("range split t 0");
+        rig.cli("range split t 0 --yes");
         produce(&rig.admin, 6..7).ok();
         assert_eq!(numbers(&[poll.join().unwrap()]), [6]);
     });
@@ -317,7 +317,8 @@ fn cursors_groups_and_backups_outlast_their_removed_ranges() {
     let saved = [("log", 4), ("log", 10), ("oldest", 4), ("oldest", 10), ("newest", 4)]
         .map(|(order, limit)| (order, limit, get(&admin, &format!("order={order}&limit={limit}")).ok()));
     let backup = format!("backup create {dir}");
-    for line in ["consume t --group idle", &backup, "range split t 0", "range merge t 1 2", "range split t 3"]
+    for line in
+        ["consume t --group idle", &backup, "range split t 0 --yes", "range merge t 1 2", "range split t 3"]
     {
         ok(&fixture, line);
     }
@@ -396,7 +397,7 @@ fn tail_resumes_and_ends_with_the_acl_the_session_or_the_topic() {
     assert_eq!(received, [1, 2]);
     drop(events);
 
-    rig.cli("range split t 0");
+    rig.cli("range split t 0 --yes");
     produce(&rig.admin, 3..4).ok();
     let mut by_acl = reader.with("Last-Event-ID", &id).events(&path);
     assert_eq!(next_records(&mut by_acl).0, [3]);
@@ -534,7 +535,7 @@ fn cursor_of_one_key_outlasts_the_first_growth() {
     let api = &rig.admin;
     produce(api, 0..2 * KEYS).ok();
     let firsts = ORDERS.map(|order| get(api, &format!("order={order}&key=k1&limit=1")).ok());
-    rig.cli("topic alter t --partitions 4");
+    rig.cli("topic alter t --partitions 4 --yes");
     let moved = json!({ "partition": 3, "records": [{ "key": "k1", "value": "99" }] });
     api.post(RECORDS, moved).ok();
     for (order, first) in ORDERS.into_iter().zip(&firsts) {

@@ -9,7 +9,7 @@ const GROUP: &str = "/api/v1/topics/t/groups/g";
 
 /// Whether `malachi group skip t g ARGS` succeeds, and all that it prints.
 fn skip(rig: &Rig, args: &[&str]) -> (bool, String) {
-    let output = rig.fixture.cli("group skip t g").args(args).output().unwrap();
+    let output = rig.fixture.cli("group skip t g --yes").args(args).output().unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 

@@ -123,7 +123,7 @@ fn a_produce_is_one_trace_across_nodes_and_a_repair_is_traced() {
     nodes[2].fixture.corrupt_record(b"traced-value");
     produce_through(&nodes[0], &["missed"]);
     wait_for("the topic to be sealed", || {
-        malachi(&nodes[0].fixture, "admin", &["topic", "seal", "t"]).is_ok()
+        malachi(&nodes[0].fixture, "admin", &["topic", "seal", "t", "--yes"]).is_ok()
     });
     brokers[2].insert(nodes[2].spawn()).allow_log("malachi_server::log_events");
     collector.find("malachi.scrub.repair", None, |got| got.attributes["malachi.topic"] == "t");

@@ -103,7 +103,7 @@ class Scenarios {
         int number = 0;
         writeNatively("elastic", number++);
         readUpTo(number, members);
-        for (String change : List.of("split elastic 0", "merge elastic 1 2")) {
+        for (String change : List.of("split elastic 0 --yes", "merge elastic 1 2")) {
             writeNatively("elastic", number++);
             malachi("range " + change, "");
             writeNatively("elastic", number++);

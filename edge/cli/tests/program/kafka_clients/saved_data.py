@@ -96,7 +96,7 @@ def check_fixed():
 def write_elastic():
     malachi("topic create elastic")
     produce("elastic", keyed_lines(range(20)))
-    malachi("range split elastic 0")
+    malachi("range split elastic 0 --yes")
     produce("elastic --compression lz4", keyed_lines(range(20, 40)))
     malachi("consume elastic --group native-group")
     malachi("range split elastic 2")
@@ -262,7 +262,7 @@ def check(archive, source):
             equal(consume("latest"), ["after:the backups"])
         else:
             malachi(f"backup verify {source}")
-            malachi("restore backup" if source == "backup" else f"restore {BUCKET} --take-over")
+            malachi("restore backup" if source == "backup" else f"restore {BUCKET} --take-over --yes")
         check_fixed()
         check_elastic()
         check_compacted()

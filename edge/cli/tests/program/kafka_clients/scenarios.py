@@ -233,7 +233,7 @@ def kinds():
     metadata = group.join().consumer_group_metadata()
     poll_until([group], lambda reader: len(reader.read) == 2)
     equal(malachi("consume t -g g").split(), ["a", "b"])
-    malachi("topic alter t --partitions 3")
+    malachi("topic alter t --partitions 3 --yes")
     equal(send("t", "c", partition=2), None)
     equal(malachi("consume t -g g").split(), ["c"])
 
@@ -470,7 +470,8 @@ def splits_and_merges():
         group.join()
     writer.write()
     poll_until(all_groups, writer.was_read)
-    for change, partitions in [("split t 0", 2), ("split t 2", 3), ("merge t 3 4", 3), ("merge t 1 5", 3)]:
+    changes = [("split t 0 --yes", 2), ("split t 2", 3), ("merge t 3 4", 3), ("merge t 1 5", 3)]
+    for change, partitions in changes:
         # Nobody polls meanwhile, so unread records lie on both sides of the change.
         writer.write()
         malachi(f"range {change}")
@@ -486,7 +487,7 @@ def close_before_a_gap():
     """Both partitions share their history, so one of them ends with offsets of the other."""
     malachi("topic create t")
     NativeWriter().write()
-    malachi("range split t 0")
+    malachi("range split t 0 --yes")
     for partition in range(2):
         consumer = Consumer(BROKER | {"group.id": "g"})
         consumer.assign([TopicPartition("t", partition, 0)])
@@ -510,7 +511,7 @@ def split_before_a_commit():
     malachi("topic create t")
     writer, running = NativeWriter(), start("", 1)
     writer.write()
-    assert "kcat -C" in run([os.environ["MALACHI"], "range", "split", "t", "0"], "").stderr
+    assert "kcat -C" in run([os.environ["MALACHI"], "range", "split", "t", "0", "--yes"], "").stderr
     writer.write()
     poll_until(running, writer.was_read)
     start("later-", 2)
@@ -540,7 +541,7 @@ def split_beside_another_topic():
     poll_until([group], lambda it: len(it.ended) == 2)
     consumer.pause([TopicPartition("other", 0)])
     malachi("produce other", "unread\n")
-    malachi("range split t 0")
+    malachi("range split t 0 --yes")
     poll_until([group], lambda _: assigned)
     consumer.resume([TopicPartition("other", 0)])
     poll_until([group], lambda it: it.read)

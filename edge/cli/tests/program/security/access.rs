@@ -60,7 +60,7 @@ fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
         "explain group orders theirs",
         "explain node n1",
         "cluster status",
-        "topic seal payroll",
+        "topic seal payroll --yes",
     ];
     for line in foreign {
         assert_refused(app(line), "permission_denied");
@@ -96,10 +96,10 @@ fn change_of_a_topic_needs_its_own_operations_and_is_denied_as_a_whole() {
 
     for (topic, shape) in [("fixed", "--elastic"), ("elastic", "--ranges 2"), ("elastic", "--pin")] {
         let before = described(topic);
-        assert_refused(app(&format!("topic alter {topic} {shape} --replicas 1")), "permission_denied");
+        assert_refused(app(&format!("topic alter {topic} {shape} --replicas 1 --yes")), "permission_denied");
         assert_eq!(described(topic), before, "{shape}");
     }
-    app("topic alter fixed --partitions 3").unwrap();
+    app("topic alter fixed --partitions 3 --yes").unwrap();
     app("topic alter elastic --replicas 1").unwrap();
 }
 
@@ -161,8 +161,8 @@ fn new_user_has_exactly_the_granted_access() {
         403
     );
     for line in [
-        "group reset orders billing --to-end",
-        "group delete orders billing",
+        "group reset orders billing --to-end --yes",
+        "group delete orders billing --yes",
         "user perms reports admin",
         "user export",
     ] {
@@ -170,7 +170,7 @@ fn new_user_has_exactly_the_granted_access() {
     }
     admin("acl grant app group bill*");
     assert_eq!(http.get("/api/v1/topics/orders/records?group=billing").status, 403);
-    run(&fixture, ("app", "app123"), "group delete orders billing").unwrap();
+    run(&fixture, ("app", "app123"), "group delete orders billing --yes").unwrap();
 
     assert!(admin("acl grant app consume o*").contains("global consume permission"));
     let http_admin = api.login(ADMIN.0, ADMIN.1);

@@ -94,7 +94,7 @@ impl Drill {
         // The second topic starts elastic. Segments also roll between the faults.
         rig.cli(0, &format!("topic create fixed -p {PARTITIONS} --set segment.ms=20000")).unwrap();
         rig.cli(0, "topic create grown --set segment.ms=20000").unwrap();
-        rig.cli(0, &format!("topic alter grown -p {PARTITIONS}")).unwrap();
+        rig.cli(0, &format!("topic alter grown -p {PARTITIONS} --yes")).unwrap();
         let workloads = [("fixed", "classic"), ("grown", "consumer")]
             .map(|(topic, protocol)| Workload::start(&addresses.join(","), topic, protocol));
         let mut drill = Self { workloads, rig, random, rows: String::new() };

@@ -74,7 +74,7 @@ impl Soak {
                 for dir in [fixture.log_dir(), fixture.raft_dir()] {
                     std::fs::remove_dir_all(dir).unwrap();
                 }
-                self.command(&format!("cluster remove {} --force", names[0]));
+                self.command(&format!("cluster remove {} --force --yes", names[0]));
                 self.rig.spawn_nodes(targets);
             }
             Fault::Pause => self.rig.thaw(targets[0]),

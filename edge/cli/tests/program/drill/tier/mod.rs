@@ -144,7 +144,7 @@ pub(crate) fn run(config: DrillConfig) {
 
     let (machines, brokers) = Machines::start(&proxy);
     let [a, b, c] = &machines.nodes;
-    report(ok(&a.fixture, &format!("restore s3://{BUCKET}/cluster --take-over")).trim());
+    report(ok(&a.fixture, &format!("restore s3://{BUCKET}/cluster --take-over --yes")).trim());
     runtime().block_on(Client::connect(&b.fixture.address(), "survivor", "from-the-old-cluster")).unwrap();
     proxy.inject(Fault::Throttle, 1);
     let refusal = Reader::new(EVENTS).read(a, u64::MAX).unwrap_err();
@@ -193,7 +193,10 @@ fn fill_and_destroy(proxy: &Proxy, mut random: Random, report: &impl Fn(&str)) -
             wait(admin, "produces during the fault", || acked() > before + 2 && proxy.counts().faults > met);
             let target = batches * (step + 1) / FAULTS.len() as u64;
             clients.target.store(target, SeqCst);
-            ok(admin, &format!("range split {} {}", if step % 2 == 0 { STATE } else { EVENTS }, step / 2));
+            ok(
+                admin,
+                &format!("range split {} {} --yes", if step % 2 == 0 { STATE } else { EVENTS }, step / 2),
+            );
             pause_for(random.between(2000, 6000));
             proxy.heal();
             // The kill interrupts the uploads that catch up.

@@ -1,4 +1,9 @@
-//! Shows what a change of retention limits would delete, and asks before it is made.
+//! Asks before a command does what cannot be undone, unless it has `--yes`. This is the only prompt of that kind.
+//!
+//! Also shows what a change of retention limits would delete.
+
+#[cfg(all(test, feature = "server"))]
+mod tests;
 
 use std::io::IsTerminal;
 
@@ -13,12 +18,63 @@ use crate::print::{self, Progress};
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Consent {
-    /// Do not ask before a change that deletes records (required for one when standard input is not a terminal)
+    /// Do not ask before a change that cannot be undone (required for one when standard input is not a terminal)
     #[arg(long, short)]
     yes: bool,
 }
 
+/// Follows the consequence of every permanent change.
+pub(super) const PERMANENT: &str = "This cannot be undone.";
+
 impl Consent {
+    /// Whether `--yes` was given, so that nothing has to be looked up for a question.
+    pub(super) fn is_given(self) -> bool {
+        self.yes
+    }
+
+    /// Says what will happen and that it cannot be undone, and asks. `consequence` is one or more sentences.
+    pub(super) fn confirm_permanent(self, consequence: &str) -> anyhow::Result<()> {
+        self.confirm(&format!("{consequence} {PERMANENT}"))
+    }
+
+    /// Says what will happen, and asks.
+    pub(super) fn confirm(self, consequence: &str) -> anyhow::Result<()> {
+        self.confirm_by_typing("yes", consequence)
+    }
+
+    /// Like [`Self::confirm`], but only `answer` confirms. Fails if nobody can be asked.
+    pub(super) fn confirm_by_typing(self, answer: &str, consequence: &str) -> anyhow::Result<()> {
+        if self.yes {
+            return Ok(());
+        }
+        let consequence = print::printable(consequence);
+        anyhow::ensure!(
+            std::io::stdin().is_terminal(),
+            failure::usage(format!(
+                "nothing changed; this command requires --yes when standard input is not a terminal. {consequence}"
+            ))
+        );
+        print::note(&format_args!("{consequence}\nType {answer:?} to confirm:"));
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line)?;
+        anyhow::ensure!(
+            line.trim() == answer,
+            failure::error(Code::CANCELLED, "not confirmed; nothing changed")
+        );
+        Ok(())
+    }
+
+    /// Like [`Self::confirm_permanent`], but a script only gets a warning. This is for a command that scripts have run
+    /// without `--yes` since the first release.
+    pub(super) fn confirm_on_terminal(self, consequence: &str) -> anyhow::Result<()> {
+        if self.yes || std::io::stdin().is_terminal() {
+            return self.confirm_permanent(consequence);
+        }
+        print::note(&format_args!("warning: {} {PERMANENT}", print::printable(consequence)));
+        Ok(())
+    }
+
+    /// Asks if the change deletes existing records.
     pub(super) async fn obtain(self, client: &Client, change: Change<'_>) -> anyhow::Result<()> {
         use Reason::{InvalidPolicy, NoSuchPolicy, NoSuchTopic, PermissionDenied, UpgradePending};
         let progress = Progress::of("checking what the change would delete");
@@ -71,12 +127,7 @@ impl Consent {
                 print::note(&format_args!("warning: {problem}: {error}"));
             }
         }
-        self.confirm("deleting records")
-    }
-
-    /// Asks, unless `--yes` was given.
-    pub(super) fn confirm(self, action: &str) -> anyhow::Result<()> {
-        if self.yes { Ok(()) } else { ask(action) }
+        self.confirm_permanent("Records will be deleted.")
     }
 }
 
@@ -122,18 +173,4 @@ async fn starts_compaction(client: &Client, change: Change<'_>) -> bool {
         |setup: TopicSetup| setup.settings.get(CLEANUP_POLICY).is_some_and(|it| it.contains("compact"));
     !client.describe_setup(topic).await.map(TopicSetup::from).is_ok_and(is_compacted)
         && !client.describe_topic(topic, 0, 1).await.is_ok_and(|it| it.summary.segments == 0)
-}
-
-pub(super) fn ask(action: &str) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        std::io::stdin().is_terminal(),
-        failure::usage(format!(
-            "nothing changed; {action} requires --yes when standard input is not a terminal"
-        ))
-    );
-    print::note(&"Type \"yes\" to confirm:");
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    anyhow::ensure!(line.trim() == "yes", failure::error(Code::CANCELLED, "not confirmed; nothing changed"));
-    Ok(())
 }
