@@ -18,6 +18,7 @@ mod consumer;
 mod deletion;
 mod find;
 mod group;
+mod late_commits;
 pub(crate) mod leadership;
 mod machine;
 mod migration;

@@ -27,6 +27,7 @@ use types::{Codec, GroupName, ResetEpoch, TopicId, TopicName};
 use wire::response::{KafkaGroup, KafkaMember};
 
 use super::group::Group;
+use super::late_commits::Senders;
 use super::requests::CommitTicket;
 use super::{KafkaGroups, REFUSAL_LOG_INTERVAL, access, coordinator_vnode, leadership};
 use crate::api::action::LogEvent;
@@ -61,12 +62,18 @@ pub(super) struct Commits {
     /// The sequence numbers that wait for a barrier.
     confirming: Deferred<u64>,
     expiry: Scan<GroupName>,
+    senders: Senders,
 }
 
 impl Default for Commits {
     fn default() -> Self {
-        let confirming = Deferred::new(Barrier::KafkaCommit);
-        Self { last_sequence: 0, in_flight: SortedMap::new(), confirming, expiry: Scan::default() }
+        Self {
+            last_sequence: 0,
+            in_flight: SortedMap::new(),
+            confirming: Deferred::new(Barrier::KafkaCommit),
+            expiry: Scan::default(),
+            senders: Senders::default(),
+        }
     }
 }
 
@@ -125,6 +132,11 @@ impl KafkaGroups {
         (group, by): (&GroupName, &Committer),
         (name, offsets): (&TopicName, Offsets),
     ) -> Result<(), GroupError> {
+        if let Some(transaction) = by.transaction
+            && !self.commits.senders.admit(transaction, id.connection)
+        {
+            return Err(GroupError::Transaction(transactions::Error::MayBeLate));
+        }
         self.check_name(ctx, id.connection, session, group, by, name)?;
         let (topic, partitions) = resolve(&ctx.meta, name, offsets.keys().next())?;
         if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > COMMIT_METADATA_BYTES_MAX {

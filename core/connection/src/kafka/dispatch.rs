@@ -24,8 +24,8 @@ pub(super) enum Body {
     },
     /// The response has no field for this error, so the connection closes instead.
     Hangup(wire::Reason),
-    /// Closes the connection with [`Close::LateEndTxn`](super::Close::LateEndTxn).
-    LateEndTxn,
+    /// Closes the connection with [`Close::LateRequest`](super::Close::LateRequest).
+    LateRequest,
 }
 
 /// Calls `$visit` with the error code of each element along a path of nested lists.
@@ -51,8 +51,11 @@ macro_rules! requests {
                     admin::describe_topic_partitions(&cx, it).await.map_or_else(Body::Hangup, Body::of)
                 }),
                 Request::EndTxn(it) => {
-                    Box::pin(async move { transactions::end_txn(&cx, it).await.map_or(Body::LateEndTxn, Body::of) })
+                    Box::pin(async move { transactions::end_txn(&cx, it).await.map_or(Body::LateRequest, Body::of) })
                 }
+                Request::TxnOffsetCommit(it) => Box::pin(async move {
+                    transactions::txn_offset_commit(&cx, it).await.map_or(Body::LateRequest, Body::of)
+                }),
                 Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => unreachable!("the machine answers SASL"),
             }
         }
@@ -64,6 +67,7 @@ macro_rules! requests {
                 Response::Metadata(it) => it.topics.iter().for_each(|topic| visit(topic.error_code)),
                 Response::DescribeTopicPartitions(it) => { visit_codes!(visit, it, topics error_code); }
                 Response::EndTxn(it) => visit(it.error_code),
+                Response::TxnOffsetCommit(it) => { visit_codes!(visit, it, topics partitions error_code); }
                 Response::SaslHandshake(it) => visit(it.error_code),
                 Response::SaslAuthenticate(it) => visit(it.error_code),
             }
@@ -80,7 +84,6 @@ requests! {
     AddPartitionsToTxn => transactions::add_partitions_to_txn
         [results_by_topic_v3_and_below.results_by_partition.partition_error_code];
     AddOffsetsToTxn => transactions::add_offsets_to_txn [error_code];
-    TxnOffsetCommit => transactions::txn_offset_commit [topics.partitions.error_code];
     DescribeTransactions => transactions::describe_transactions [transaction_states.error_code];
     ListTransactions => transactions::list_transactions [error_code];
     DescribeProducers => fetch::describe_producers [topics.partitions.error_code];
@@ -156,7 +159,7 @@ impl Body {
         match self {
             Self::Message(response) => for_each_code(response, add),
             Self::Encoded { errors, .. } => errors.iter().for_each(|error| add(error.code())),
-            Self::Hangup(_) | Self::LateEndTxn => {}
+            Self::Hangup(_) | Self::LateRequest => {}
         }
         found
     }
@@ -173,7 +176,7 @@ impl Body {
                 response.set_throttle_ms(throttle.as_millis().try_into().unwrap_or(i32::MAX));
                 out.push_shared(kafka::encode(header, *response)?);
             }
-            Self::Hangup(_) | Self::LateEndTxn => {}
+            Self::Hangup(_) | Self::LateRequest => {}
             Self::Encoded { parts, .. } => {
                 out.push_shared(kafka::response_prefix(header, parts.iter().map(Bytes::len).sum()));
                 parts.into_iter().for_each(|part| out.push_shared(part));

@@ -132,9 +132,9 @@ pub enum Close {
     #[error("the token has expired, and the client did not log in again")]
     Expired,
     #[error(
-        "an EndTxn came on a connection older than its transaction, so it may be a delayed one; a live client retries"
+        "an EndTxn or TxnOffsetCommit came on an outdated connection, so it may be a delayed one; a live client retries"
     )]
-    LateEndTxn,
+    LateRequest,
     #[error("cannot encode the response to {0:?} version {1}")]
     Unencodable(ApiKey, i16),
     /// See [`Connection::stop`].

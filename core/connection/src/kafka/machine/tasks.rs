@@ -195,7 +195,7 @@ impl<H: Host> Connection<H> {
         merge(&mut self.unsent, task.reply_memory);
         match body {
             Body::Hangup(reason) => return self.abort(Close::Stopped(reason)),
-            Body::LateEndTxn => return self.abort(Close::LateEndTxn),
+            Body::LateRequest => return self.abort(Close::LateRequest),
             Body::Message(_) | Body::Encoded { .. } => {}
         }
         if !task.is_silent {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use broker::ConnectionId;
+use kafka::messages::txn_offset_commit_request::TxnOffsetCommitRequestPartition;
 
 use super::tests::{Fixture, x};
 use super::*;
@@ -30,6 +31,22 @@ impl Fixture {
             .with_producer_id(self.id)
             .with_group_id(string("g").into());
         assert_eq!(self.broker.call(connection, 3, request).error_code, 0);
+    }
+
+    /// Returns whether the offset was accepted. If not, the broker has closed the connection.
+    fn send_offset_on(&mut self, connection: ConnectionId, offset: i64) -> bool {
+        let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
+        let topic = TxnOffsetCommitRequestTopic::default().with_name(string("t").into());
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(x())
+            .with_producer_id(self.id)
+            .with_group_id(string("g").into())
+            .with_topics(vec![topic.with_partitions(vec![partition])]);
+        let ticket = self.broker.send(connection, 3, request);
+        self.broker.advance(Duration::from_millis(100));
+        let response = self.broker.try_receive(&ticket);
+        assert_eq!(response.is_none(), self.broker.is_closed(connection));
+        response.is_some_and(|response| response.topics[0].partitions[0].error_code == 0)
     }
 
     /// The error code, or `None` if the broker closes the connection instead.
@@ -109,4 +126,21 @@ fn transaction_that_a_write_began_is_protected_too() {
     assert_eq!(fixture.end_on(fixture.client, ABORT), None);
     let new = fixture.open_connection();
     assert_eq!(fixture.end_on(new, COMMIT), Some(0));
+}
+
+#[test]
+fn late_offsets_of_an_aborted_transaction_do_not_join_the_next() {
+    let mut fixture = Fixture::new();
+    let abandoned = fixture.client;
+    let live = fixture.open_connection();
+    fixture.add_offsets_on(live);
+    assert!(fixture.send_offset_on(live, 9));
+    assert_eq!(fixture.end_on(live, ABORT), Some(0));
+    fixture.add_offsets_on(live);
+    assert!(fixture.send_offset_on(live, 4));
+    let is_late_one_accepted = fixture.send_offset_on(abandoned, 9);
+    assert_eq!(fixture.end_on(live, COMMIT), Some(0));
+    fixture.client = live;
+    assert_eq!(fixture.offsets(false)[0], (4, 0));
+    assert!(!is_late_one_accepted);
 }

@@ -149,7 +149,11 @@ pub(super) async fn end_txn(cx: &Call, request: EndTxnRequest) -> Option<EndTxnR
     Some(EndTxnResponse::default().with_error_code(error).with_producer_id(id).with_producer_epoch(epoch))
 }
 
-pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
+/// Returns `None` if the request may be a delayed one, as [`end_txn`] does.
+pub(super) async fn txn_offset_commit(
+    cx: &Call,
+    request: TxnOffsetCommitRequest,
+) -> Option<TxnOffsetCommitResponse> {
     let producer = producer(request.producer_id, request.producer_epoch);
     let by = Committer {
         member: text(&request.member_id),
@@ -178,7 +182,9 @@ pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest
             topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic, permitted, &names));
         response.topics.extend(join_all(all).await);
     }
-    response
+    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let may_be_late = partitions.any(|partition| partition.error_code == code(Error::MayBeLate).code());
+    (!may_be_late).then_some(response)
 }
 
 async fn send_offsets(
@@ -423,7 +429,9 @@ fn fields(result: Result<Producer, Error>, knows_fencing: bool) -> (i16, message
 pub(super) fn code(error: Error) -> ErrorCode {
     match error {
         Error::NotCoordinator => ErrorCode::NotCoordinator,
-        Error::Unavailable | Error::Full | Error::MayBeLate => ErrorCode::CoordinatorNotAvailable,
+        Error::Unavailable | Error::Full => ErrorCode::CoordinatorNotAvailable,
+        // No response carries it, because the connection closes. Clients report that with this code.
+        Error::MayBeLate => ErrorCode::NetworkException,
         Error::Concurrent => ErrorCode::ConcurrentTransactions,
         Error::Denied => ErrorCode::TransactionalIdAuthorizationFailed,
         Error::InvalidId => ErrorCode::InvalidRequest,

@@ -91,7 +91,7 @@ impl Fixture {
         )
     }
 
-    fn offsets(&mut self, must_be_stable: bool) -> Vec<(i64, i16)> {
+    pub(super) fn offsets(&mut self, must_be_stable: bool) -> Vec<(i64, i16)> {
         let topic = OffsetFetchRequestTopic::default()
             .with_name(string("t").into())
             .with_partition_indexes(vec![0, 1]);

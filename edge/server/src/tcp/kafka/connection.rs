@@ -298,7 +298,7 @@ impl Driver<'_> {
             Close::LoginRequired => "login_required",
             Close::LoginFailed(_) => "login_failed",
             Close::ProduceFailed(_) => "produce_failed",
-            Close::LateEndTxn => "late_end_txn",
+            Close::LateRequest => "late_request",
             Close::Revoked => "revoked",
             Close::Expired => "token_expired",
             Close::Unencodable(..) => "internal_error",

@@ -298,7 +298,7 @@ impl World {
         }
         match exit {
             None => Ok(()),
-            Some(Close::Stopped(_) | Close::LateEndTxn) => self.hang_up(id),
+            Some(Close::Stopped(_) | Close::LateRequest) => self.hang_up(id),
             Some(cause) => unexpected(&cause),
         }
     }
