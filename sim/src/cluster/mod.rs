@@ -180,6 +180,8 @@ summary! {
     /// Lasting outages of a minority, and the partitions that took no writes in them.
     outages,
     stuck_partitions,
+    /// Times the spread of voters was checked in a cluster that had a choice among its nodes.
+    zone_checks,
     /// Records delivered to share groups, those with a count above 1, and those whose lock cannot have ended yet.
     share_deliveries,
     share_redeliveries,

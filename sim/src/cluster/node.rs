@@ -86,7 +86,7 @@ impl World {
     /// Adds a node with empty disks. The first node bootstraps the cluster and later ones join it.
     pub(super) fn add_node(&mut self) -> NodeId {
         let number = self.next_number();
-        let id = NodeId(u128::from(number) << 64 | u128::from(number));
+        let id = node_id(number);
         let ids = self.ids();
         let seeds = if ids.is_empty() {
             Vec::new()
@@ -115,6 +115,14 @@ impl World {
         self.nodes.insert(id, node);
         self.summary.nodes += 1;
         id
+    }
+
+    /// A node's rack follows from its id, so this passes over the ids of other racks.
+    pub(super) fn add_node_in_rack(&mut self, rack: u128) -> NodeId {
+        while control::rack(node_id(self.last_number + 1)) != rack {
+            self.next_number();
+        }
+        self.add_node()
     }
 
     fn config(&mut self, id: NodeId) -> Config {
@@ -524,6 +532,10 @@ impl World {
     pub(super) fn wake(&mut self, id: NodeId, at: u64) -> Result<(), Violation> {
         if self.process(id).wake_at == Some(at) { self.step(id, Event::Timer) } else { Ok(()) }
     }
+}
+
+fn node_id(number: u64) -> NodeId {
+    NodeId(u128::from(number) << 64 | u128::from(number))
 }
 
 /// Whether the event reports a load-triggered split or merge.

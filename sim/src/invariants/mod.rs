@@ -15,6 +15,7 @@ pub(crate) mod segments;
 pub(crate) mod tiering;
 pub(crate) mod transactions;
 pub(crate) mod verdicts;
+pub(crate) mod zones;
 
 use std::fmt;
 

@@ -20,7 +20,7 @@ fn every_scenario_passes() {
             | "retry-after-expiry"
             | "expiry-by-size"
             | "stuck-beside-healthy" => run(name, 0..2),
-            "steady-groups" => run(name, 0..4),
+            "steady-groups" | "zone-returns" => run(name, 0..4),
             "slow-and-blocked-members" => run(name, 0..3),
             "lagging-and-deleted-replicas" => run(name, 0..20),
             _ => run(name, 0..6),

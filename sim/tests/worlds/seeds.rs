@@ -137,7 +137,7 @@ fn operator() {
     exceeds(&total, &[("commands", 500), ("records_acknowledged", 2000), ("transactions_committed", 40)]);
     exceeds(&total, &[("drains_in_outages", 0), ("copies_removed", 50), ("min_insync_audits", 10)]);
     exceeds(&total, &[("late_retries", 50), ("records_dropped", 300), ("full_reads", 12), ("outages", 0)]);
-    exceeds(&total, &[("share_deliveries", 1000), ("dead_letters", 0)]);
+    exceeds(&total, &[("share_deliveries", 1000), ("dead_letters", 0), ("zone_checks", 2)]);
 }
 
 #[test]

@@ -116,6 +116,10 @@ fn run(
     world.run_script(|world| {
         world.setup_segment()?;
         let ids = world.ids();
+        // The first voters of a larger cluster may share a zone. Their move must not be taken for an effect of the fault.
+        if ids.len() > 3 {
+            world.check_zones()?;
+        }
         for op in [Op::Describe, Op::Split].repeat(3) {
             world.request_and_wait(ids[0], op("r0".to_owned()))?;
         }

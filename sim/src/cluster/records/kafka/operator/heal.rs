@@ -26,6 +26,7 @@ impl World {
             client.map(|client| format!("client {client} has no reply")).or(late)
         })?;
         self.lift_hard_rules()?;
+        self.spread_by_zone()?;
         self.set_throttled_rates(None)?;
         self.end_drains()?;
         self.wait(Self::unfinished_deletion)?;
@@ -45,6 +46,7 @@ impl World {
             self.audit_contents(topic)?;
         }
         self.check_queues()?;
+        self.check_zones()?;
         self.run_outage()
     }
 

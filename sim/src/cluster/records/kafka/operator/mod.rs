@@ -7,6 +7,7 @@
 //! - [`sizes`]: a size limit takes no more than it must.
 //! - [`assignments`]: reassignments and elections finish.
 //! - [`outage`]: a healthy range keeps serving beside one that is stuck.
+//! - [`zones`]: any one zone could be lost, although the zones are unequal.
 //! - [`queues`]: in odd seeds, share groups finish no record without a reason.
 //!
 //! Each seed draws its own subset of the [`commands`], [`kafka_commands`] and [`settings`], and its own table sizes.
@@ -27,6 +28,7 @@ pub mod scenarios;
 mod settings;
 mod sizes;
 mod writers;
+mod zones;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,6 +53,7 @@ use crate::cluster::records::Records;
 use crate::cluster::world::{SimEvent, World};
 use crate::harness::shrink::FaultKind;
 use crate::harness::{Options, Outcome, Simulation};
+use crate::invariants::control::RACK;
 
 const SECOND: u64 = 1_000_000;
 const FAULT_PHASE: u64 = 16 * SECOND;
@@ -72,14 +75,15 @@ pub(in crate::cluster) struct Careless {
     /// The settings that this seed changes.
     settings: Vec<&'static str>,
     has_small_tables: bool,
+    /// The nodes are told which attribute holds their zone. Otherwise they must find it.
+    sets_spread_by: bool,
     /// The nodes that the operator has tried to remove.
     dismissed: SortedSet<NodeId>,
 }
 
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Outcome {
-    let mut world = World::new(seed, options);
-    world.records = idle_records(seed);
+    let mut world = world_without_nodes(seed, options);
     // Set this late, it does not start the careful operator of the `tiering` world.
     world.options.is_tiered = world.chance(0.3);
     let segment_bytes = world.pick(&[1000, 1400, 4000]);
@@ -88,15 +92,14 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         settings.segment_bytes = segment_bytes;
         settings.split_rate = settings.split_rate.filter(|_| splits_by_load);
     }
-    let node_count = world.pick(&[3, 3, 3, 5]);
-    while world.nodes.len() < node_count {
-        world.add_node();
-    }
-    world.setup.vnode_replicas = world.pick(&[3, 5, 5]);
+    let layout = world.pick(&zones::LAYOUTS);
+    world.add_nodes_in_zones(layout);
+    world.setup.vnode_replicas = world.pick(&[3, 5]);
     let careless = Careless {
         commands: world.choose_commands(),
         settings: world.choose_settings(),
         has_small_tables: world.chance(0.3),
+        sets_spread_by: world.chance(0.5),
         ..Careless::new()
     };
     world.kafka().careless = Some(careless);
@@ -104,6 +107,13 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         world.add_queues(0.7);
     }
     world.run_with_operator(World::run_careless_faults)
+}
+
+fn world_without_nodes(seed: u64, options: Options) -> World {
+    let World { setup, rng, fault_rng, .. } = World::new(seed, options);
+    let mut world = World::with_setup(seed, options, setup, rng, fault_rng, 0);
+    world.records = idle_records(seed);
+    world
 }
 
 /// The settings of the `records` world, without its clients.
@@ -141,6 +151,9 @@ impl Careless {
         config.compaction.passes_max = 3;
         // No replica decays here.
         config.scrub.interval = None;
+        if self.sets_spread_by {
+            config.placement.spread_by = Some(RACK.into());
+        }
         if self.has_small_tables {
             config.budget.producer_requests = 40;
             config.budget.kafka_producers = 32;

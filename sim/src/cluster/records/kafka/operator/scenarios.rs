@@ -1,6 +1,8 @@
 //! Situations that the random operator reaches in only a few seeds of a hundred. The clients and the checks are
 //! those of its world.
 
+use std::time::Duration;
+
 use broker::Reply;
 use types::settings::{MIN_INSYNC_REPLICAS, RETENTION_BYTES, RETENTION_RANGE_BYTES};
 use types::{Offset, RangeId, RangeSeq};
@@ -11,11 +13,12 @@ use super::commands::{Target, text};
 use super::outage::DETECTION;
 use super::settings::{Changes, encode};
 use super::writers::{FIRST_IDEMPOTENT, FIRST_TRANSACTIONAL};
-use super::{AUDITOR, Careless, Checked, SECOND, idle_records, state};
+use super::{AUDITOR, Careless, Checked, SECOND, state, world_without_nodes};
 use crate::cluster::records::topic_name;
 use crate::cluster::world::{SimEvent, World};
 use crate::harness::shrink::FaultKind;
 use crate::harness::{Options, Outcome, Simulation};
+use crate::invariants::control::rack;
 use crate::invariants::{Violation, ensure};
 
 /// One of three nodes is down, and the operator drains another.
@@ -103,18 +106,49 @@ pub fn stuck_beside_healthy(seed: u64, options: Options) -> Outcome {
     })
 }
 
-fn run(seed: u64, mut options: Options, nodes: usize, script: impl FnOnce(&mut World) -> Checked) -> Outcome {
+/// Up to nine nodes start in three zones. The smallest zone is away until its voters are replaced, and returns.
+pub fn zone_returns(seed: u64, options: Options) -> Outcome {
+    const AWAY: u128 = 2;
+    let layouts: [&[u128]; 4] =
+        [&[0, 0, 1, 2], &[0, 0, 0, 0, 1, 1, 2], &[0, 0, 0, 0, 1, 2], &[0, 0, 0, 1, 1, 1, 2, 2, 2]];
+    let mut world = scripted_world(seed, options);
+    world.add_nodes_in_zones(layouts[seed as usize % layouts.len()]);
+    world.setup.vnode_replicas = world.pick(&[3, 3, 5]);
+    world.setup.replace_after = Duration::from_secs(2);
+    world.careless().sets_spread_by = true;
+    run_scripted(world, |world| {
+        world.check_zones()?;
+        world.create_scripted_topic(Some(2), &Changes::new())?;
+        for id in world.ids().into_iter().filter(|id| rack(*id) == AWAY) {
+            world.stop_process(id, false);
+        }
+        world.run_clients(DETECTION + 6 * SECOND)
+    })
+}
+
+fn run(seed: u64, options: Options, nodes: usize, script: impl FnOnce(&mut World) -> Checked) -> Outcome {
+    let mut world = scripted_world(seed, options);
+    for _ in 0..nodes {
+        world.add_node();
+    }
+    run_scripted(world, script)
+}
+
+/// A world without nodes, whose operator issues no commands at random.
+fn scripted_world(seed: u64, mut options: Options) -> World {
     options.scope = options.scope.without(FaultKind::Operator);
-    let World { mut setup, rng, fault_rng, .. } = World::new(seed, options);
-    setup.vnode_replicas = 5;
-    let mut world = World::with_setup(seed, options, setup, rng, fault_rng, nodes);
-    world.records = idle_records(seed);
+    let mut world = world_without_nodes(seed, options);
+    world.setup.vnode_replicas = 5;
     if let Some(settings) = &mut world.records.settings {
         settings.segment_bytes = 1400;
         settings.segment_age = None;
         settings.split_rate = None;
     }
     world.kafka().careless = Some(Careless::new());
+    world
+}
+
+fn run_scripted(mut world: World, script: impl FnOnce(&mut World) -> Checked) -> Outcome {
     world.run_script(|world| {
         world.boot_all();
         world.wait(World::convergence_blocker)?;
