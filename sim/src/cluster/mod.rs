@@ -141,6 +141,8 @@ summary! {
     transactions_committed,
     transactions_aborted,
     transactions_fenced,
+    /// EndTxn requests below version 5 that the network held until their producer's next transaction had records.
+    late_ends,
     /// Topics that shared a name and were read whole, and undeletes that needed force.
     namesakes,
     undeletes_refused,

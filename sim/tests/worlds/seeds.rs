@@ -112,7 +112,7 @@ fn transactions() {
         &total,
         &[("transactions_committed", 80), ("transactions_aborted", 30), ("transactions_fenced", 10)],
     );
-    exceeds(&total, &[("transaction_messages_delayed", 100), ("ring_changes", 1)]);
+    exceeds(&total, &[("transaction_messages_delayed", 100), ("ring_changes", 1), ("late_ends", 1)]);
     exceeds(&total, &[("transaction_batches_pipelined", 10), ("transaction_offsets_expired", 10)]);
 }
 

@@ -24,6 +24,8 @@ use crate::invariants::{Violation, ensure};
 
 /// Above the ids of all native connections.
 pub(super) const FIRST_ID: u64 = 1 << 50;
+/// How long the network holds requests that nobody releases, in microseconds.
+const HOLD_MAX: u64 = 5_000_000;
 const SETTINGS: Settings = Settings {
     node: connection::Settings {
         frame_bytes_max: limits::FRAME_BYTES_MAX,
@@ -169,6 +171,28 @@ impl World {
         if !std::mem::take(&mut socket.calls).is_empty() {
             self.on_kafka_disconnect(client);
         }
+    }
+
+    /// The network holds what the client has just sent to this node, as a proxy might. The client gives the
+    /// connection up, and the node does not learn that. Returns the connection, if there is one.
+    pub(super) fn hold_requests(&mut self, client: Client, node: NodeId) -> Option<ConnectionId> {
+        let id = self.socket_id(client, node)?;
+        let until = self.clock.now + HOLD_MAX;
+        self.clock.log(|| format!("the network holds the requests of Kafka {client:?} on {id:?}"));
+        self.socket(id).stalled_until = until;
+        self.abandon(id);
+        Some(id)
+    }
+
+    /// Delivers held requests. Returns `false` if they have arrived already, or never will.
+    pub(super) fn release_requests(&mut self, id: ConnectionId) -> bool {
+        let now = self.clock.now;
+        let socket = self.kafka().sockets.get_mut(&id);
+        let Some(socket) = socket.filter(|socket| now < socket.stalled_until) else { return false };
+        socket.stalled_until = now;
+        self.clock.log(|| format!("the network delivers the requests on {id:?}"));
+        self.clock.schedule_in(0, SimEvent::KafkaServe(id));
+        true
     }
 
     /// The nodes notice it a little later.

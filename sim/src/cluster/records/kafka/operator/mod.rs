@@ -27,6 +27,7 @@ mod readers;
 pub mod scenarios;
 mod settings;
 mod sizes;
+mod version_1;
 mod writers;
 mod zones;
 

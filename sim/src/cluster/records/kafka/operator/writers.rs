@@ -1,7 +1,7 @@
 //! Idempotent producers of both protocols, and transactional ones. Their clocks are wrong by up to years.
 //!
 //! A writer sometimes misses an acknowledgement, and retries after the original has been compacted, deleted or
-//! evicted, or its primary has restarted.
+//! evicted, or its primary has restarted. The last writer has [`version_1`] of transactions.
 
 use broker::{Produce, Reply, Request};
 use bytes::BytesMut;
@@ -19,13 +19,14 @@ use wire::{Payload, Reason};
 use super::super::transactions::{TRANSACTION, transactional_id};
 use super::super::{name_of, unexpected};
 use super::model::{Model, Place, Visibility};
-use super::{Checked, Client, SECOND, is_open, state};
+use super::{Checked, Client, SECOND, WRITERS, is_open, state, version_1};
 use crate::cluster::node::WALL_MS;
 use crate::cluster::records::{bytes, topic_name};
 use crate::cluster::world::World;
 
 pub(super) const FIRST_IDEMPOTENT: usize = 5;
 pub(super) const FIRST_TRANSACTIONAL: usize = 11;
+const VERSION_1_WRITER: usize = WRITERS - 1;
 pub(super) const TRANSACTION_TIMEOUT: u64 = 6 * SECOND;
 const MINUTE_MS: i64 = 60_000;
 const YEAR_MS: i64 = 365 * 24 * 60 * MINUTE_MS;
@@ -56,12 +57,12 @@ pub(super) struct Writer {
 
 /// One producer id and epoch.
 #[derive(Debug, Default)]
-struct Session {
-    id: u64,
-    epoch: i16,
+pub(super) struct Session {
+    pub(super) id: u64,
+    pub(super) epoch: i16,
 
     /// A native writer keeps its topic, and has the partition count in place of a number.
-    target: Partition,
+    pub(super) target: Partition,
     /// The broker's time less the simulator's, in milliseconds.
     clock_base_ms: u64,
     sequences: SortedMap<Partition, u32>,
@@ -69,8 +70,9 @@ struct Session {
     admitted: SortedSet<Partition>,
     /// The records without an acknowledgement.
     batch: Vec<usize>,
-    transaction: Vec<usize>,
-    last_error: String,
+    pub(super) transaction: Vec<usize>,
+    pub(super) progress: version_1::Progress,
+    pub(super) last_error: String,
 }
 
 impl Writer {
@@ -122,11 +124,11 @@ pub(super) fn produce_request(topic: usize, batches: Vec<PartitionProduceData>) 
 }
 
 impl World {
-    fn session_of(&mut self, client: usize) -> &mut Session {
+    pub(super) fn session_of(&mut self, client: usize) -> &mut Session {
         self.careless().writers[client].session.as_mut().expect("the writer has a producer id")
     }
 
-    fn end_session(&mut self, client: usize) {
+    pub(super) fn end_session(&mut self, client: usize) {
         let writer = &mut self.careless().writers[client];
         let gives_up = writer.session.take().is_some_and(|session| !session.batch.is_empty());
         if gives_up && writer.kind != Kind::Transactional {
@@ -145,8 +147,13 @@ impl World {
         let is_retry = !session.batch.is_empty();
         let may_commit = !is_retry && !session.transaction.is_empty();
         let is_refused = is_retry && !state(self).model.row(session.target.topic).is_some_and(is_open);
-        if may_commit && (self.healing || self.chance(0.4)) {
-            return self.end_careless_transaction(client, node);
+        let is_ending = session.progress.ending.is_some();
+        if may_commit && (is_ending || self.healing || self.chance(0.4)) {
+            return if client == VERSION_1_WRITER {
+                self.end_version_1_transaction(client, node)
+            } else {
+                self.end_careless_transaction(client, node)
+            };
         }
         if self.is_unlucky(if is_refused { 0.1 } else { 0.01 }) {
             self.end_session(client);
@@ -155,10 +162,13 @@ impl World {
         if !is_retry && (self.healing || !self.make_batch(client, kind)) {
             return Ok(());
         }
+        let session = self.session_of(client);
         if kind == Kind::Native {
             self.send_native_batch(client, node, is_retry)
+        } else if client == VERSION_1_WRITER && !session.progress.added.contains(&session.target) {
+            self.add_careless_partition(client, node)
         } else {
-            self.send_kafka_batch(client, node, kind)
+            self.send_kafka_batch(client, node)
         }
     }
 
@@ -287,7 +297,9 @@ impl World {
         })
     }
 
-    fn send_kafka_batch(&mut self, client: usize, node: NodeId, kind: Kind) -> Checked {
+    pub(super) fn send_kafka_batch(&mut self, client: usize, node: NodeId) -> Checked {
+        let kind = state(self).writers[client].kind;
+        let version = if client == VERSION_1_WRITER { 9 } else { 12 };
         let session = self.session_of(client);
         let Session { id, epoch, target, .. } = *session;
         let base_sequence = session.sequences.entry(target).or_default().cast_signed();
@@ -297,7 +309,7 @@ impl World {
         let data = state(self).model.kafka_batch(target.number, &batch, Some(producer));
         let request = produce_request(target.topic, vec![data])
             .with_transactional_id((kind == Kind::Transactional).then(|| transactional_id(client)));
-        self.ask((Client::Careless(client), node), 12, request, move |world, response| {
+        self.ask((Client::Careless(client), node), version, request, move |world, response| {
             let result = &response.responses[0].partition_responses[0];
             match ErrorCode::try_from_code(result.error_code) {
                 None => {
@@ -352,14 +364,14 @@ impl World {
         session.batch.clear();
         if is_transactional {
             session.transaction.extend(batch);
+            self.deliver_previous_end(client);
         }
         Ok(())
     }
 
-    /// Without a successful response, the writer starts again with a new epoch.
-    fn end_careless_transaction(&mut self, client: usize, node: NodeId) -> Checked {
-        let Session { id, epoch, transaction, .. } = std::mem::take(self.session_of(client));
-        self.end_session(client);
+    /// Returns whether the writer asks to commit its transaction, whose records may then appear.
+    pub(super) fn choose_end(&mut self, client: usize) -> bool {
+        let transaction = self.session_of(client).transaction.clone();
         let commits = self.chance(0.8);
         if commits {
             for number in &transaction {
@@ -368,6 +380,19 @@ impl World {
                 write.transaction.clone_from(&transaction);
             }
         }
+        commits
+    }
+
+    pub(super) fn on_careless_commit(&mut self, transaction: &[usize]) {
+        self.careless().model.set_visibility(transaction, Visibility::Required);
+        self.summary.transactions_committed += 1;
+    }
+
+    /// Without a successful response, the writer starts again with a new epoch.
+    fn end_careless_transaction(&mut self, client: usize, node: NodeId) -> Checked {
+        let commits = self.choose_end(client);
+        let Session { id, epoch, transaction, .. } = std::mem::take(self.session_of(client));
+        self.end_session(client);
         let request = EndTxnRequest::default()
             .with_transactional_id(transactional_id(client))
             .with_producer_id(id.cast_signed().into())
@@ -383,8 +408,7 @@ impl World {
                         return Ok(());
                     }
                     if commits {
-                        world.careless().model.set_visibility(&transaction, Visibility::Required);
-                        world.summary.transactions_committed += 1;
+                        world.on_careless_commit(&transaction);
                     }
                     let id = response.producer_id.0.cast_unsigned();
                     let session = Session { id, epoch: response.producer_epoch, ..Session::default() };

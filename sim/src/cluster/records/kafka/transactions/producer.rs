@@ -3,11 +3,14 @@
 //! consecutive batches.
 //!
 //! Version 1 cannot tell a late request from one of the next transaction, in Kafka either. After a transaction that
-//! may have left one behind, such a producer therefore starts with a new epoch.
+//! may have left one behind, such a producer therefore starts with a new epoch. An EndTxn that it has given up on its
+//! own connection is the exception, because the broker must recognise that. The network often holds one, and delivers
+//! it in the middle of the next transaction.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
+use broker::ConnectionId;
 use bytes::Bytes;
 use kafka::batch::{self, Codec};
 use kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
@@ -46,9 +49,17 @@ pub(super) struct Producer {
     /// The index in the history.
     transaction: usize,
     steps: VecDeque<Step>,
-    /// The requests of this epoch that may yet take effect.
+    /// The requests of this epoch that may yet take effect, and that no broker could recognise as late.
     unsettled: u32,
+    held_end: Option<HeldEnd>,
     has_last_commit: bool,
+}
+
+/// An EndTxn of version 1 that the network holds.
+#[derive(Clone, Copy, Debug)]
+struct HeldEnd {
+    transaction: usize,
+    connection: ConnectionId,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -141,6 +152,10 @@ impl World {
             self.transactor(index).steps = [Step::End { commits: false }].into();
             return Ok(());
         }
+        if self.deliver_held_end(index, &step) {
+            self.transactor(index).idle_until = now + 100_000;
+            return Ok(());
+        }
         let kind = match step {
             Step::Produce(..) => {
                 self.send_step(index, any_node, step)?;
@@ -156,6 +171,21 @@ impl World {
                 world.send_step(index, node, step)
             }),
         }
+    }
+
+    /// Delivers an earlier transaction's EndTxn where it can tear this one: after a batch, and before a request to
+    /// the coordinator. Returns whether it did.
+    fn deliver_held_end(&mut self, index: usize, next: &Step) -> bool {
+        let Producer { held_end, transaction, .. } = *self.transactor(index);
+        let Some(held) = held_end.filter(|held| held.transaction != transaction) else { return false };
+        let has_records = self.history().all[transaction].records.iter().any(|(_, offset)| offset.is_some());
+        if !has_records || !matches!(next, Step::AddPartition(_) | Step::AddOffsets | Step::End { .. }) {
+            return false;
+        }
+        self.transactor(index).held_end = None;
+        let is_delivered = self.release_requests(held.connection);
+        self.summary.late_ends += u64::from(is_delivered);
+        is_delivered
     }
 
     /// Sends the batches that follow the first step. One that fails is judged when it is the first itself.
@@ -359,7 +389,13 @@ impl World {
                     request,
                     |it| it.error_code,
                     move |world, it| world.on_ended(index, commits, (it.producer_id.0, it.producer_epoch)),
-                )
+                )?;
+                if !is_version_2 && self.is_unlucky(0.3) {
+                    let connection = self.hold_requests(Client::Transactional(index), node);
+                    self.transactor(index).held_end =
+                        connection.map(|connection| HeldEnd { transaction, connection });
+                }
+                Ok(())
             }
         }
     }
@@ -402,7 +438,9 @@ impl World {
                 world.ask((Client::Echo(index), node), version, copy, |_, _| Ok(()))
             });
         }
-        self.transactor(index).unsettled += 1;
+        let producer = self.transactor(index);
+        let unsettled = u32::from(!matches!(producer.steps[0], Step::End { .. }));
+        producer.unsettled += unsettled;
         self.ask((Client::Transactional(index), node), version, request, move |world, response| {
             let restart_at = world.clock.now + world.pick(&[0, 1_000_000, 10_000_000]);
             let producer = world.transactor(index);
@@ -418,11 +456,11 @@ impl World {
                         Step::CommitOffsets => producer.coordinators[GROUP] = Some(node),
                         _ => producer.coordinators[TRANSACTION] = Some(node),
                     }
-                    producer.unsettled -= 1;
+                    producer.unsettled -= unsettled;
                     producer.steps.pop_front();
                     return then(world, response);
                 }
-                (Some(E::ConcurrentTransactions), _) => producer.unsettled -= 1,
+                (Some(E::ConcurrentTransactions), _) => producer.unsettled -= unsettled,
                 (Some(E::NotEnoughReplicas | E::NotLeaderOrFollower | E::RequestTimedOut), Step::Produce(..))
                 | (Some(E::NotCoordinator | E::CoordinatorNotAvailable | E::CoordinatorLoadInProgress), _) => {}
                 // The transaction has timed out, or nothing was added to it.
