@@ -89,6 +89,7 @@ pub const SCENARIOS: &[World] = &[
     World("retry-after-expiry", records::kafka::operator::scenarios::retry_after_expiry),
     World("expiry-by-size", records::kafka::operator::scenarios::expiry_by_size),
     World("stuck-beside-healthy", records::kafka::operator::scenarios::stuck_beside_healthy),
+    World("abandoned-writes", records::kafka::operator::scenarios::abandoned_writes),
     World("zone-returns", records::kafka::operator::scenarios::zone_returns),
 ];
 

@@ -82,6 +82,12 @@ summary! {
     records_refused,
     /// Produce requests resent by idempotent producers.
     produce_retries,
+    /// Writes of impatient producers that were acknowledged, and those that timed out.
+    impatient_writes,
+    impatient_timeouts,
+    /// Writes that they gave up but that were stored, and those of them that a later write overtook in time.
+    abandoned_stored,
+    abandoned_overtaken,
     /// Produce attempts refused because the broker no longer had the state to deduplicate them.
     producer_state_expired,
     /// Records that had to be readable at the end.

@@ -163,7 +163,12 @@ impl World {
         let now = Instant(self.clock.now);
         while let Some(next) = self.link_end(id).and_then(|end| end.next_event(now).transpose()) {
             match next {
-                Ok((event, permit)) => self.process(id.node).links.events.push_back((id, event, permit)),
+                Ok((event, permit)) => {
+                    if let PeerEvent::Request { message, .. } = &event {
+                        self.on_request_arrived(id.node, message);
+                    }
+                    self.process(id.node).links.events.push_back((id, event, permit));
+                }
                 Err(peer::Error::IdleTimeout | peer::Error::HandshakeTimeout | peer::Error::BadPath) => {
                     self.close_link(id)
                 }
@@ -243,6 +248,7 @@ impl World {
         timeout: Duration,
     ) {
         self.clock.log(|| format!("node {node} sends {rpc:?} to {to}: {message:?}"));
+        self.on_request_sent(node, to, &message);
         let id = self.current_link(node, to);
         let now = Instant(self.clock.now);
         let Some(end) = self.link_end(id) else {

@@ -67,6 +67,8 @@ pub(super) enum SimEvent {
     Socket(super::records::sockets::SocketEvent),
     /// Kafka clients take their next action.
     KafkaTick,
+    /// Impatient producers write or time out.
+    ImpatientTick,
     /// The node's end of a Kafka connection has input.
     KafkaServe(broker::ConnectionId),
     /// The operator of a tiered cluster, or its rival, acts.
@@ -311,6 +313,7 @@ impl World {
             SimEvent::RecordsTick => self.records_tick(),
             SimEvent::Socket(event) => self.on_socket_event(event),
             SimEvent::KafkaTick => self.kafka_tick(),
+            SimEvent::ImpatientTick => self.impatient_tick(),
             SimEvent::KafkaServe(id) => self.serve_kafka(id),
             SimEvent::ConsumerTick => self.consumer_tick(),
             SimEvent::TieringTick => self.tiering_tick(),

@@ -1,6 +1,7 @@
 //! The invariants, grouped by subject. Each file states its rules and holds the checks that compute
 //! something. Where a world's oracle already knows the answer, it calls [`ensure`] with the rule's id.
 
+pub(crate) mod abandoned;
 pub(crate) mod compaction;
 pub(crate) mod control;
 pub(crate) mod deletion;

@@ -19,6 +19,7 @@ fn every_scenario_passes() {
             | "reassign-during-outage"
             | "retry-after-expiry"
             | "expiry-by-size"
+            | "abandoned-writes"
             | "stuck-beside-healthy" => run(name, 0..2),
             "steady-groups" | "zone-returns" => run(name, 0..4),
             "slow-and-blocked-members" => run(name, 0..3),

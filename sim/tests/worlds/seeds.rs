@@ -103,6 +103,7 @@ fn kafka() {
     exceeds(&total, &[("kafka_ends", 1200), ("kafka_assignments", 130), ("kafka_commits", 700)]);
     exceeds(&total, &[("incremental_fetches", 200), ("fetch_sessions_lost", 5)]);
     exceeds(&total, &[("kafka_stale_commits", 30), ("kafka_referrals", 10), ("ranges_removed", 0)]);
+    exceeds(&total, &[("impatient_writes", 200), ("impatient_timeouts", 3)]);
 }
 
 #[test]
@@ -138,6 +139,7 @@ fn operator() {
     exceeds(&total, &[("drains_in_outages", 0), ("copies_removed", 50), ("min_insync_audits", 10)]);
     exceeds(&total, &[("late_retries", 50), ("records_dropped", 300), ("full_reads", 12), ("outages", 0)]);
     exceeds(&total, &[("share_deliveries", 1000), ("dead_letters", 0), ("zone_checks", 2)]);
+    exceeds(&total, &[("impatient_writes", 200), ("impatient_timeouts", 3)]);
 }
 
 #[test]
@@ -166,6 +168,7 @@ fn reads() {
 fn pipelines() {
     let total = run("pipelines", 0..20);
     exceeds(&total, &[("records_acknowledged", 15_000), ("records_unknown", 1000), ("produce_retries", 500)]);
+    exceeds(&total, &[("impatient_writes", 200), ("impatient_timeouts", 5)]);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! those of [`super::model`].
 //!
 //! One seed in five has no faults and no in-flight limit. Splits, merges and rolls alone must fail no request
-//! (`SEAMLESS`).
+//! (`SEAMLESS`). The others have two [`super::kafka::impatient`] producers, and end with a fault that outlasts those.
 //!
 //! In the `growth` world, the topic becomes fixed and doubles its partitions instead. A key then moves only to a
 //! higher partition, so the partitions in ascending order must have its records in send order, and each once.
@@ -21,6 +21,7 @@ use types::{NodeId, RangeId, TopicName};
 
 use super::consume::Reader;
 use super::idempotent::IdempotentProducers;
+use super::kafka::impatient::Protocol;
 use super::model::Progress;
 use super::produce::Producer;
 use super::{Records, Settings, bytes, topic_name};
@@ -73,12 +74,18 @@ fn run_with(seed: u64, options: Options, change: Change) -> Outcome {
         world.boot_all();
         world.wait(World::convergence_blocker)?;
         world.create_missing_topics()?;
+        if has_faults && matches!(change, Change::SplitOrMerge) {
+            world.add_impatient_producers(&[Protocol::Native; 2]);
+        }
         // The rate of splits and merges differs, because a range needs time to build up a queue.
         let change_chance = [0.01, 0.04, 0.12][world.rng.random_range(0..3)];
         for _ in 0..ROUNDS {
             world.run_pipeline_round(has_faults, change, change_chance)?;
         }
+        world.send_burst()?;
+        world.stall_impatient_producer()?;
         world.finish_pipelines(change)?;
+        world.check_abandoned_writes()?;
         let failed = world.summary.records_unknown + world.summary.records_refused;
         ensure(has_faults || failed == 0, "SEAMLESS", || format!("{failed} records failed without a fault"))
     })

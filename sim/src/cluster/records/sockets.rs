@@ -2,7 +2,9 @@
 //!
 //! Bytes take no time, so the checks see a reply at the moment that the node sends it. A connection breaks
 //! when its node crashes, or at random. The node may notice that late, and serves the requests it has until
-//! then. Both ends run from the event queue, and never in the middle of a node's actions.
+//! then. A client may also close it, and the node then reads the end of the stream after the last request.
+//!
+//! Both ends run from the event queue, and never in the middle of a node's actions.
 
 use broker::test_hooks::TestHooks;
 use broker::{ConnectionId, Event, Reply, Request, RequestId};
@@ -36,6 +38,7 @@ pub(in crate::cluster) enum Client {
     Producer(usize),
     Reader(usize),
     Member(usize),
+    Impatient(usize),
 }
 
 /// A client has at most one connection to each node.
@@ -45,6 +48,8 @@ pub(super) type Socket = (Client, NodeId);
 pub(in crate::cluster) enum SocketEvent {
     /// The node's end has input.
     Serve(ConnectionId),
+    /// The node reads the end of the client's stream.
+    Eof(ConnectionId),
     /// The node notices that the connection is broken.
     HangUp(ConnectionId),
     /// A client has input, or its timer is due.
@@ -60,7 +65,9 @@ pub(super) struct Sockets {
 struct ServerEnd {
     socket: Socket,
     connection: Connection,
+    /// Nothing that the node sends reaches the client.
     is_broken: bool,
+    has_read_eof: bool,
 }
 
 impl Sockets {
@@ -93,7 +100,8 @@ impl World {
             if let Some(process) = self.nodes.get(&socket.1).and_then(|node| node.process.as_ref()) {
                 let connection =
                     client_port::open(id, process.node.session(ADMIN), limits::FRAME_BYTES_MAX, FEATURES);
-                sockets.server_ends.insert(id, ServerEnd { socket, connection, is_broken: false });
+                let server = ServerEnd { socket, connection, is_broken: false, has_read_eof: false };
+                sockets.server_ends.insert(id, server);
             }
             (id, Link::new(limits::FRAME_BYTES_MAX))
         });
@@ -124,6 +132,16 @@ impl World {
         self.wake_client(socket.0, 0);
     }
 
+    /// As in TCP, the node still gets what was sent before.
+    pub(super) fn close_socket(&mut self, socket: Socket) {
+        if let Some((id, _, server)) = self.records.sockets.intact(socket) {
+            server.is_broken = true;
+            self.clock.log(|| format!("the client closes {socket:?}"));
+            self.clock.schedule_in(0, SimEvent::Socket(SocketEvent::Eof(id)));
+        }
+        self.records.sockets.client_ends.remove(&socket);
+    }
+
     pub(super) fn wake_client(&mut self, client: Client, micros: u64) {
         self.clock.schedule_in(micros, SimEvent::Socket(SocketEvent::Wake(client)));
     }
@@ -136,7 +154,8 @@ impl World {
             SocketEvent::Wake(Client::Producer(index)) => return self.run_producer(index),
             SocketEvent::Wake(Client::Reader(index)) => return self.run_reader(index),
             SocketEvent::Wake(Client::Member(index)) => return self.run_member(index),
-            SocketEvent::Serve(id) | SocketEvent::HangUp(id) => id,
+            SocketEvent::Wake(Client::Impatient(index)) => return self.receive_impatiently(index),
+            SocketEvent::Serve(id) | SocketEvent::Eof(id) | SocketEvent::HangUp(id) => id,
         };
         let Some(&ServerEnd { socket: (_, node), .. }) = self.records.sockets.server_ends.get(&id) else {
             return Ok(());
@@ -149,6 +168,11 @@ impl World {
             self.records.sockets.server_ends.remove(&id);
             self.records.pending.retain(|(_, request), _| request.connection != id);
             self.step(node, Event::Disconnected(id))
+        } else if let SocketEvent::Eof(_) = event {
+            let server = self.records.sockets.server_ends.get_mut(&id).expect("it was found above");
+            server.has_read_eof = true;
+            let next = if server.connection.on_eof() { SocketEvent::Serve } else { SocketEvent::HangUp };
+            self.on_socket_event(next(id))
         } else {
             self.serve(node, id)
         }
@@ -162,6 +186,9 @@ impl World {
         server.connection.on_written(0);
         let socket = server.socket;
         let events = client_port::run(&mut server.connection);
+        if server.has_read_eof && server.connection.exit().is_some() {
+            self.clock.schedule_in(0, SimEvent::Socket(SocketEvent::HangUp(id)));
+        }
         if !server.is_broken && server.connection.outgoing().0.has_remaining() {
             self.send_output(socket);
         }
@@ -234,6 +261,7 @@ impl World {
 fn classify(client: Client, request: &Request) -> Result<RequestKind, Violation> {
     Ok(match (client, request) {
         (Client::Reader(reader), _) => RequestKind::Fetch { reader },
+        (Client::Impatient(_), _) => RequestKind::Other,
         (_, Request::Produce(produce)) => {
             let records = decode_records(produce.compression, &produce.records)?;
             let id = records.first().and_then(|record| parse_record_id(&record.value));

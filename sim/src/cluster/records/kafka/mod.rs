@@ -5,6 +5,7 @@
 //! [`super::model`] like the native ones, and [`crate::invariants::kafka`] adds the rules for offsets and commits.
 //!
 //! - Topic 0 splits and merges all the time, and so refuses Kafka producers. Topic 1 is fixed, and grows.
+//! - There is an [`impatient`] producer of each protocol.
 //! - Every third consumer has a rack.
 //! - Even seeds have the faults of `records`, and odd ones the brief faults of `pipelines`.
 //! - In one seed in three, topic 0 keeps its range until a Kafka write makes it fixed. The operator undoes that,
@@ -15,6 +16,7 @@
 pub mod compaction;
 mod consumer;
 mod fetch_session;
+pub(super) mod impatient;
 mod member;
 pub mod namesakes;
 pub mod operator;
@@ -65,6 +67,7 @@ pub(in crate::cluster) struct Kafka {
     consumers: Vec<Consumer>,
     groups: Vec<Group>,
     fetch_sessions: SortedMap<(Client, NodeId), fetch_session::FetchSession>,
+    impatient: impatient::Impatient,
     transactions: transactions::Transactions,
     namesakes: Option<namesakes::Namesakes>,
     pub(super) careless: Option<operator::Careless>,
@@ -117,6 +120,11 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         };
     }
     world.records = records;
+    if topics > FIXED_TOPIC {
+        world.add_impatient_producers(&[impatient::Protocol::Native, impatient::Protocol::Kafka]);
+    } else {
+        world.add_impatient_producers(&[impatient::Protocol::Native]);
+    }
     run_world(world, seed.is_multiple_of(2))
 }
 
@@ -224,7 +232,7 @@ impl World {
             }
             self.run_until(self.clock.now + 200_000)?;
         }
-        Ok(())
+        self.stall_impatient_producer()
     }
 
     /// Lets one producer and one consumer act, and sometimes the operator.
@@ -331,6 +339,7 @@ impl World {
         } else {
             (0..topics.len()).for_each(|topic| kafka.add_group(topic, Protocol::None, rng));
             self.wait_for(|world| Ok(world.find_unconsumed()))?;
+            self.check_abandoned_writes()?;
         }
         self.kafka().is_closed = true;
         Vec::from_iter(self.kafka().sockets.keys().copied()).into_iter().try_for_each(|id| self.hang_up(id))

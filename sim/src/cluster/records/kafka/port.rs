@@ -1,7 +1,8 @@
 //! Kafka connections. The node's end is the real connection machine, and the client's a queue of callbacks.
 //!
 //! A client abandons a connection after a timeout, or at random. The node notices that late, and may receive the
-//! last requests only after the client has sent newer ones on another connection.
+//! last requests only after the client has sent newer ones on another connection. An impatient producer closes its
+//! connection instead, and the node reads the end of the stream right after the last request.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -49,6 +50,7 @@ pub(super) enum Client {
     Worker(usize),
     ShareMember(usize),
     Producer(usize),
+    Impatient(usize),
     Consumer(usize),
     Transactional(usize),
     /// Repeats the requests of a producer.
@@ -69,6 +71,8 @@ pub(super) struct Socket {
     calls: VecDeque<Call>,
     stalled_until: u64,
     hangs_up_at: u64,
+    /// The client has closed it, and the node has yet to read that.
+    has_unread_eof: bool,
 }
 
 impl Socket {
@@ -109,9 +113,17 @@ impl World {
             return Ok(());
         };
         let sent_at = self.clock.now;
-        let is_delayed = self.is_unlucky(0.005);
+        // It has its own timeouts, and no broker could keep its order if the network delayed it.
+        let is_impatient = matches!(client, Client::Impatient(_));
+        let is_delayed = !is_impatient && self.is_unlucky(0.005);
         let delay = if is_delayed { self.pick(&[50_000, 500_000, 5_000_000]) } else { 0 };
-        let timeout = if is_delayed { 0 } else { self.pick(&[2_000_000, 6_000_000, TIMEOUT]) };
+        let timeout = if is_delayed {
+            0
+        } else if is_impatient {
+            TIMEOUT
+        } else {
+            self.pick(&[2_000_000, 6_000_000, TIMEOUT])
+        };
         let arrives_at = self.clock(node).plus(Duration::from_micros(delay));
         let socket = self.socket(id);
         let frame = client::request(version, correlation_id, &request);
@@ -157,6 +169,7 @@ impl World {
             calls: VecDeque::new(),
             stalled_until: 0,
             hangs_up_at: u64::MAX,
+            has_unread_eof: false,
         };
         self.kafka().sockets.insert(id, socket);
         Some(id)
@@ -171,6 +184,17 @@ impl World {
         if !std::mem::take(&mut socket.calls).is_empty() {
             self.on_kafka_disconnect(client);
         }
+    }
+
+    /// As in TCP, the node still gets what was sent before.
+    pub(super) fn close_kafka_socket(&mut self, client: Client, node: NodeId) {
+        let Some(id) = self.socket_id(client, node) else { return };
+        self.clock.log(|| format!("Kafka {client:?} closes {id:?}"));
+        let socket = self.socket(id);
+        socket.client = None;
+        socket.calls.clear();
+        socket.has_unread_eof = true;
+        self.clock.schedule_in(0, SimEvent::KafkaServe(id));
     }
 
     /// The network holds what the client has just sent to this node, as a proxy might. The client gives the
@@ -209,6 +233,7 @@ impl World {
             Client::Compaction(_) | Client::Namesake(_) | Client::Careless(_) | Client::SessionCloser => {}
             Client::Worker(_) | Client::ShareMember(_) => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
+            Client::Impatient(index) => self.on_impatient_disconnect(index),
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),
             Client::Transactional(_) | Client::Echo(_) | Client::Committed(_) | Client::Monitor(_) => {}
         }
@@ -320,9 +345,14 @@ impl World {
             }
             self.socket(id).calls.pop_front().map_or(Ok(()), |call| (call.on_response)(self, frame))?;
         }
+        let socket = self.socket(id);
+        if std::mem::take(&mut socket.has_unread_eof) {
+            socket.connection.on_eof();
+            self.clock.schedule_in(0, SimEvent::KafkaServe(id));
+        }
         match exit {
             None => Ok(()),
-            Some(Close::Stopped(_) | Close::LateRequest) => self.hang_up(id),
+            Some(Close::Finished | Close::Stopped(_) | Close::LateRequest) => self.hang_up(id),
             Some(cause) => unexpected(&cause),
         }
     }

@@ -45,6 +45,7 @@ impl World {
         for topic in state(self).model.topics_where(|row| !row.life.is_deleted()) {
             self.audit_contents(topic)?;
         }
+        self.check_abandoned_writes()?;
         self.check_queues()?;
         self.check_zones()?;
         self.run_outage()

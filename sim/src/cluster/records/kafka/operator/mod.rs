@@ -4,6 +4,7 @@
 //!
 //! - [`copies`]: the number of copies on the disks never falls by the cluster's own action.
 //! - [`model`]: a retry is stored once, and a key's history has no hole.
+//! - [`impatient`]: a write that its producer has given up is not stored after its later ones.
 //! - [`sizes`]: a size limit takes no more than it must.
 //! - [`assignments`]: reassignments and elections finish.
 //! - [`outage`]: a healthy range keeps serving beside one that is stuck.
@@ -19,6 +20,7 @@ mod backups;
 mod commands;
 mod copies;
 mod heal;
+mod impatient;
 mod kafka_commands;
 mod model;
 mod outage;
@@ -49,6 +51,7 @@ use self::model::{Model, Visibility};
 use self::queues::Queues;
 use self::readers::Reader;
 use self::writers::Writer;
+use super::impatient::Protocol;
 use super::{Checked, Client};
 use crate::cluster::records::Records;
 use crate::cluster::world::{SimEvent, World};
@@ -104,6 +107,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         ..Careless::new()
     };
     world.kafka().careless = Some(careless);
+    world.add_impatient_producers(&[Protocol::Native, Protocol::Kafka]);
     if seed % 2 == 1 {
         world.add_queues(0.7);
     }
@@ -304,6 +308,7 @@ impl World {
             13..15 => {
                 self.clock.schedule_in(1, SimEvent::StartShutdown((victim, self.nodes[&victim].boot_id)))
             }
+            15..19 if down == 0 => return self.stall_impatient_producer(),
             // A cluster that never has a quorum would carry out no command.
             _ if down > 0 && self.chance(0.7) => {}
             _ => self.inject_brief_fault(micros),

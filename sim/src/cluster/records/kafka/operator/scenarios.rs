@@ -9,6 +9,7 @@ use types::{Offset, RangeId, RangeSeq};
 use wire::Request;
 use wire::request::{ConfigScope, NodeChange};
 
+use super::super::impatient::Protocol;
 use super::commands::{Target, text};
 use super::outage::DETECTION;
 use super::settings::{Changes, encode};
@@ -103,6 +104,24 @@ pub fn stuck_beside_healthy(seed: u64, options: Options) -> Outcome {
     run(seed, options, 5, |world| {
         world.create_scripted_topic(Some(10), &Changes::new())?;
         world.run_clients(SECOND)
+    })
+}
+
+/// One node after another is paused or cut off while it has the request of an impatient producer. Even seeds have
+/// native producers, and odd ones Kafka's.
+pub fn abandoned_writes(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 4, |world| {
+        for writer in &mut world.careless().writers {
+            writer.idle_until = u64::MAX;
+        }
+        world.create_scripted_topic(Some(1), &Changes::new())?;
+        let protocol = if seed.is_multiple_of(2) { Protocol::Native } else { Protocol::Kafka };
+        world.add_impatient_producers(&[protocol; 3]);
+        for _ in 0..4 {
+            world.run_clients(2 * SECOND)?;
+            world.stall_impatient_producer()?;
+        }
+        ensure(world.summary.impatient_writes > 0, "SCENARIO", || "no write was acknowledged".to_owned())
     })
 }
 
