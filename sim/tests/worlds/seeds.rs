@@ -140,6 +140,8 @@ fn operator() {
     exceeds(&total, &[("late_retries", 50), ("records_dropped", 300), ("full_reads", 12), ("outages", 0)]);
     exceeds(&total, &[("share_deliveries", 1000), ("dead_letters", 0), ("zone_checks", 2)]);
     exceeds(&total, &[("impatient_writes", 200), ("impatient_timeouts", 3)]);
+    // Dead records are in the object store, and the read cache holds only a few downloads.
+    run("operator", [179_906_383_100_123].into_iter());
 }
 
 #[test]

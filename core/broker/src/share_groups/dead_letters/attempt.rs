@@ -30,6 +30,8 @@ const BATCH_BYTES: usize = 1024 * 1024;
 const READ_BYTES_PER_OFFSET: u64 = 4096;
 /// Bounds the Raft entry that finishes them.
 const RUNS_MAX: usize = 4096;
+/// How long an attempt waits for records that are in the object store.
+const DOWNLOAD_WAIT: Duration = Duration::from_secs(5);
 
 /// The leading dead runs of one partition, and the state in which they were found.
 #[derive(Debug)]
@@ -283,20 +285,24 @@ async fn read(job: &Job, work: &Work, session: Session) -> Result<Read, Cause> {
         continues: false,
         turn: 0,
     };
-    let request = fetch::Request::Fetch(Fetch {
-        partitions: vec![partition],
-        idle: Idle::default(),
-        wait: Duration::ZERO,
-        bytes_min: 1,
-        bytes_max,
-        accepts_zstd: true,
-        is_committed: work.is_committed,
-    });
-    if let Ok(fetch::Reply::Fetched(mut fetched)) = job.request(session.clone(), request).await
-        && let Some(Ok(PartitionData { frames, next, .. })) = fetched.partitions.pop()
-        && next > work.start()
-    {
-        return Ok(Read { frames, end: next, holes: work.holes, memory: Some(fetched.memory) });
+    // The first fetch only starts a download. By the next attempt, other reads could have evicted it from the cache.
+    for wait in [Duration::ZERO, DOWNLOAD_WAIT] {
+        let request = fetch::Request::Fetch(Fetch {
+            partitions: vec![partition],
+            idle: Idle::default(),
+            wait,
+            bytes_min: 1,
+            bytes_max,
+            accepts_zstd: true,
+            is_committed: work.is_committed,
+        });
+        let Ok(fetch::Reply::Fetched(mut fetched)) = job.request(session.clone(), request).await else {
+            break;
+        };
+        let Some(Ok(PartitionData { frames, next, .. })) = fetched.partitions.pop() else { break };
+        if next > work.start() {
+            return Ok(Read { frames, end: next, holes: work.holes, memory: Some(fetched.memory) });
+        }
     }
     // A fetch does not tell a denial from a topic that it cannot find.
     check_source(job, work, session).await?;
