@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use connection::kafka::{Close, Connection, Login, Mechanisms, Settings, Step, Verdict};
 use connection::{ClientEvent, Unlimited};
 use kafka::client;
-use types::{ControlPlaneId, NodeId, limits};
+use types::{ControlPlaneId, Instant, NodeId, limits};
 
 use super::{Checked, unexpected};
 use crate::cluster::node::ADMIN;
@@ -124,7 +124,9 @@ impl World {
         } else {
             self.pick(&[2_000_000, 6_000_000, TIMEOUT])
         };
-        let arrives_at = self.clock(node).plus(Duration::from_micros(delay));
+        // A client may still have a socket to a node that was removed.
+        let node_now = if self.nodes.contains_key(&node) { self.clock(node) } else { Instant(0) };
+        let arrives_at = node_now.plus(Duration::from_micros(delay));
         let socket = self.socket(id);
         let frame = client::request(version, correlation_id, &request);
         socket.connection.incoming().0.extend_from_slice(&frame);
