@@ -26,7 +26,7 @@ use crate::runtime::{InternalEvent, ReplicaResponse};
 const REPLICAS_MAX: usize = 65_536;
 /// Limit on the waits. Further segments get their turn when others are complete.
 const WAITS_MAX: usize = 4096;
-/// The leader is told again after this long, because it may have changed, or have found no node for the copy.
+/// The interval between reports to the vnode leader, which may have changed or found no node for a new replica.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A wait ends if no retry has come for this long.
 const WAIT_EXPIRY: Duration = Duration::from_secs(5);
