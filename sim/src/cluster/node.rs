@@ -396,7 +396,10 @@ impl World {
                 let message = round_trip(&message)?;
                 self.send_message(id, to, message);
             }
-            Action::SendRequest { to, rpc, message, timeout } => {
+            Action::SendRequest { to, rpc, send_by: Some(send_by), .. } if self.clock(id) > send_by => {
+                self.fail_unsent_rpc(id, to, rpc);
+            }
+            Action::SendRequest { to, rpc, message, timeout, .. } => {
                 let message = round_trip(&message)?;
                 if let peer::Message::Replica(request) = &message
                     && request.request == peer::message::replica::Request::Verify

@@ -258,6 +258,12 @@ impl World {
         self.flush_link(id);
     }
 
+    pub(super) fn fail_unsent_rpc(&mut self, node: NodeId, to: NodeId, rpc: RpcId) {
+        self.clock.log(|| format!("node {node} is too late to send {rpc:?} to {to}"));
+        let id = self.current_link(node, to);
+        self.queue_peer_event(id, PeerEvent::RpcFailed { rpc });
+    }
+
     pub(super) fn send_message(&mut self, node: NodeId, to: NodeId, mut message: Message) {
         if let Message::Raft(envelopes) = &mut message {
             let cut =

@@ -211,7 +211,7 @@ impl Process {
                     end.link.send(&message).expect("the message fits");
                 }
             }
-            Action::SendRequest { to, rpc, message, timeout } => match self.count_on_link(to, &message) {
+            Action::SendRequest { to, rpc, message, timeout, .. } => match self.count_on_link(to, &message) {
                 Some(end) => {
                     let call = end.link.call(&message, now, now.plus(timeout));
                     end.rpcs.insert(call.expect("the request fits"), rpc);

@@ -142,6 +142,8 @@ fn operator() {
     exceeds(&total, &[("impatient_writes", 200), ("impatient_timeouts", 3)]);
     // Dead records are in the object store, and the read cache holds only a few downloads.
     run("operator", [179_906_383_100_123].into_iter());
+    // A node is paused between deciding to forward a batch and sending it.
+    run("operator", [179_906_522_900_082].into_iter());
 }
 
 #[test]

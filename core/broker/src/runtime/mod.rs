@@ -220,7 +220,7 @@ impl Runtime {
         if to == self.config.node {
             self.continue_with(Completion::LocalRequest(CallId(rpc.0), Box::new(message)));
         } else {
-            self.out.push(Action::SendRequest { to, rpc, message, timeout });
+            self.out.push(Action::SendRequest { to, rpc, message, timeout, send_by: None });
         }
         rpc
     }

@@ -65,6 +65,9 @@ pub enum Action {
         rpc: RpcId,
         message: peer::Message,
         timeout: Duration,
+        /// If the request has not been handed to its connection by then, it must fail instead. The node cannot check
+        /// that itself, because its thread may stop after it has last seen the time.
+        send_by: Option<Instant>,
     },
     /// Respond to a peer's RPC.
     SendResponse { to: NodeId, call: CallId, message: peer::Message },

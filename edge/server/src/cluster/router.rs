@@ -115,8 +115,9 @@ impl PeerRouter {
         request: RpcId,
         message: Message,
         timeout: std::time::Duration,
+        send_by: Option<tokio::time::Instant>,
     ) {
-        self.enqueue(to, Command::Call { token: request.0, message, timeout });
+        self.enqueue(to, Command::Call { token: request.0, message, timeout, send_by });
     }
 
     /// Queues the reply to an inbound RPC. It is dropped if the caller disconnected or cancelled.
@@ -271,7 +272,7 @@ mod tests {
     fn unsendable_rpc_is_reported_as_failed() {
         let mut router = PeerRouter::standalone(super::super::fatal_channel().0);
         let message = Message::ReadIndex { vnode: types::VnodeId(0) };
-        router.request(A, RpcId(7), message, std::time::Duration::from_secs(1));
+        router.request(A, RpcId(7), message, std::time::Duration::from_secs(1), None);
         router.flush();
         assert!(router.has_unsent());
         match &router.take_unsent()[..] {

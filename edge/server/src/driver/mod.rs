@@ -598,8 +598,9 @@ impl Driver {
             Action::Suspended => self.set_state(State::Suspended),
             Action::RaiseFormat(format) => self.raise_format(format),
             Action::Send { to, message } => self.deps.peer_router.send(to, message),
-            Action::SendRequest { to, rpc, message, timeout } => {
-                self.deps.peer_router.request(to, rpc, message, timeout)
+            Action::SendRequest { to, rpc, message, timeout, send_by } => {
+                let send_by = send_by.map(|instant| self.deps.clock.to_tokio(instant));
+                self.deps.peer_router.request(to, rpc, message, timeout, send_by)
             }
             Action::SendResponse { to, call, message } => self.deps.peer_router.reply(to, call, message),
             Action::SetPeers(nodes) => {

@@ -105,7 +105,7 @@ impl Reporter {
         let mut queries = Vec::new();
         let waiting_for = node.poll_join(&mut state.check, &mut queries);
         for (target, query) in queries {
-            router.request(target, RpcId(self.next_rpc), query, PROBE_TIMEOUT);
+            router.request(target, RpcId(self.next_rpc), query, PROBE_TIMEOUT, None);
             self.next_rpc += 1;
         }
         if let Some(state) = self.joining.take_if(|_| waiting_for.is_none()) {
@@ -125,7 +125,7 @@ impl Reporter {
         }
         self.probed_at = now;
         for target in targets {
-            router.request(target, RpcId(self.next_rpc), Node::QUORUM_PROBE, PROBE_TIMEOUT);
+            router.request(target, RpcId(self.next_rpc), Node::QUORUM_PROBE, PROBE_TIMEOUT, None);
             self.next_rpc += 1;
         }
     }

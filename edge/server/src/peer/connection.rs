@@ -13,7 +13,7 @@ use peer::message::replica;
 use peer::{CallId, Error, Link, Peer, PeerIdentity, Received, Refusal, SendError, WindowPermit};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use types::collections::SortedMap;
 use types::{NodeId, VectoredBuf};
 
@@ -422,7 +422,12 @@ impl Connection {
                 self.pending.push_back((PeerEvent::Failed { node, token, failure }, None));
                 Ok(())
             }
-            Command::Call { token, message, timeout } => {
+            Command::Call { token, send_by: Some(send_by), .. } if Instant::now() > send_by => {
+                let node = self.peer_id();
+                self.pending.push_back((PeerEvent::Failed { node, token, failure: Failure::Late }, None));
+                Ok(())
+            }
+            Command::Call { token, message, timeout, .. } => {
                 let now = self.shared.clock.now();
                 match self.link.call(&message, now, now.plus(timeout)) {
                     Ok(call) => {

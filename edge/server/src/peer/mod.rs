@@ -149,6 +149,8 @@ pub enum Failure {
     Disconnected,
     /// The call was never sent.
     Unsent(SendError),
+    /// The call was not sent, because it reached its connection after its `send_by`.
+    Late,
 }
 
 impl From<CallFailure> for Failure {
@@ -172,6 +174,9 @@ pub enum Command {
         message: Message,
         /// How long to wait for the response.
         timeout: Duration,
+        /// The call fails without being sent if it reaches its connection later than this. It is not a core
+        /// instant, because the peers' clock has another origin than the core's.
+        send_by: Option<tokio::time::Instant>,
     },
     /// Cancels a call. No response is delivered for it.
     Cancel { token: u64 },

@@ -130,7 +130,36 @@ pub(super) fn send(peers: &Peers, node: NodeId, command: Command) -> Result<(), 
 }
 
 fn read_index_call(token: u64) -> Command {
-    Command::Call { token, message: Message::ReadIndex { vnode: VnodeId(4) }, timeout: TIMEOUT }
+    Command::Call {
+        token,
+        message: Message::ReadIndex { vnode: VnodeId(4) },
+        timeout: TIMEOUT,
+        send_by: None,
+    }
+}
+
+#[tokio::test]
+async fn call_that_reaches_its_connection_too_late_is_not_sent() {
+    let before_start = Instant::now();
+    let mut a = Node::start(settings(1)).await;
+    let mut b = Node::start(settings(2)).await;
+    a.dial(&[&b]);
+    both_up(&mut a, &mut b).await;
+    let query = |vnode| Message::ReadIndex { vnode: VnodeId(vnode) };
+    let late = Command::Call { token: 1, message: query(1), timeout: TIMEOUT, send_by: Some(before_start) };
+    let in_time = Command::Call {
+        token: 2,
+        message: query(2),
+        timeout: TIMEOUT,
+        send_by: Some(Instant::now() + TIMEOUT),
+    };
+    send(&a.peers, NodeId(2), late).unwrap();
+    send(&a.peers, NodeId(2), in_time).unwrap();
+    let PeerEvent::Request { message, .. } = b.next().await else { panic!("expected a request") };
+    assert_eq!(message, query(2));
+    assert_eq!(a.next().await, PeerEvent::Failed { node: NodeId(2), token: 1, failure: Failure::Late });
+    a.stop().await;
+    b.stop().await;
 }
 
 #[tokio::test]

@@ -139,6 +139,19 @@ fn paused_primary_leaves_a_forwarded_batch_to_the_node_that_knows_its_client() {
 }
 
 #[test]
+fn forwarded_batch_must_leave_the_node_before_a_pause_could_have_passed() {
+    let (mut cluster, primary) = with_primary();
+    let node = &mut cluster.nodes[(primary + 1) % 3];
+    node.outgoing.clear();
+    send(node, "v1");
+    let forward = node.outgoing.iter().find_map(|action| match action {
+        Action::SendRequest { message: Message::Append(_), send_by, .. } => Some(*send_by),
+        _ => None,
+    });
+    assert_eq!(forward, Some(Some(node.now.plus(SECOND))));
+}
+
+#[test]
 fn batch_that_waits_for_its_segment_during_a_pause_is_refused() {
     for (gap, expected) in [(SECOND / 2, produced(1)), (2 * SECOND, failed(Reason::Unavailable))] {
         let mut broker = TestBroker::with_topic();

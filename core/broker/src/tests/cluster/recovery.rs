@@ -236,7 +236,7 @@ impl Cluster {
             for (to, message) in queries {
                 let rpc = RpcId(u64::MAX);
                 let timeout = JoinCheck::INTERVAL;
-                self.route(node, Action::SendRequest { to, rpc, message, timeout });
+                self.route(node, Action::SendRequest { to, rpc, message, timeout, send_by: None });
             }
             self.deliver_all();
             self.rpc_log.iter().for_each(|message| check.on_reply(message));

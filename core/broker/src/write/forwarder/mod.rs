@@ -3,7 +3,8 @@
 //! - A range's sub-batches are sent in acceptance order, and those that were definitely not stored are
 //!   retried in that order. Once a later one may be stored, an earlier one fails instead of being retried.
 //! - A sub-batch that may have been stored is never resent.
-//! - A sub-batch that its client may have given up fails when it is about to leave the queue.
+//! - A sub-batch that its client may have given up fails when it is about to leave the queue. If the node is paused
+//!   after that, the driver fails its RPC.
 //! - After a split or merge, sub-batches for a child wait for those accepted for its parent.
 //! - Queueing is limited to [`QUEUE_TIMEOUT`], or [`ISOLATED_QUEUE_TIMEOUT`] on an isolated node. Queued
 //!   sub-batches count against the produce admission limits.
@@ -25,6 +26,7 @@ use crate::api::action::Action;
 use crate::api::append::Appended;
 use crate::api::event::RpcId;
 use crate::api::trace::TraceEvent;
+use crate::arrival::PAUSE_THRESHOLD;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::payload::Records;
@@ -80,6 +82,8 @@ struct OutgoingRpc {
     rpc: RpcId,
     sub_batches: Vec<primary::SubBatch>,
     bytes: usize,
+    /// Set once it has a sub-batch that must not be stored late.
+    send_by: Option<Instant>,
 }
 
 /// The forwarding state of one range.
@@ -266,10 +270,11 @@ impl Forwarders {
     }
 
     /// Moves the range's next sub-batch into `rpc`, which is sent at the end of the event batch.
-    fn stage(&mut self, id: RangeId, to: NodeId, rpc: RpcId) {
+    fn stage(&mut self, now: Instant, id: RangeId, to: NodeId, rpc: RpcId) {
         let forwarder = self.range_mut(id);
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
+        let send_by = queued.request.receipt.map(|_| now.plus(PAUSE_THRESHOLD));
         let Records { records, encoding, count, crc, sequence, user, transaction, import, acks, .. } =
             queued.request.records.clone();
         forwarder.target = Some(to);
@@ -282,7 +287,7 @@ impl Forwarders {
         let load = self.loads.entry(to).or_default();
         load.sub_batches += 1;
         load.bytes += bytes;
-        let new = || OutgoingRpc { to, rpc, sub_batches: Vec::new(), bytes: 0 };
+        let new = || OutgoingRpc { to, rpc, sub_batches: Vec::new(), bytes: 0, send_by: None };
         let outgoing = self.outgoing.entry(id).or_insert_with(new);
         outgoing.sub_batches.push(primary::SubBatch {
             count,
@@ -296,6 +301,7 @@ impl Forwarders {
             acks,
         });
         outgoing.bytes += bytes;
+        outgoing.send_by = outgoing.send_by.or(send_by);
     }
 
     /// Releases the next sub-batch of `rpc` and returns its index in `sent`.
@@ -516,7 +522,7 @@ impl Forwarders {
                 ctx.rt.out.extend(self.outgoing.remove_entry(&id).map(send_request));
                 ctx.rt.rpcs.register(to, WriteRpc(id).into())
             });
-            self.stage(id, to, rpc);
+            self.stage(ctx.rt.now, id, to, rpc);
             ctx.rt.trace(|| TraceEvent::Forwarded { requester, rpc });
         }
     }
@@ -652,12 +658,13 @@ impl Forwarders {
 }
 
 fn send_request((range, outgoing): (RangeId, OutgoingRpc)) -> Action {
-    let OutgoingRpc { to, rpc, sub_batches, .. } = outgoing;
+    let OutgoingRpc { to, rpc, sub_batches, send_by, .. } = outgoing;
     Action::SendRequest {
         to,
         rpc,
         message: Message::Append(Append { range, sub_batches }),
         timeout: RPC_TIMEOUT,
+        send_by,
     }
 }
 
