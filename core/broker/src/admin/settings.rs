@@ -19,6 +19,7 @@ use crate::api::event::RequestId;
 use crate::api::session::Session;
 use crate::api::settings::ReportedSetting;
 pub(super) use crate::api::settings::parse;
+use crate::auth::RecordedUser;
 use crate::context::Context;
 use crate::control::matching_node;
 use crate::metadata::{Catalog, placement_rules, redundancy};
@@ -128,10 +129,10 @@ pub(super) fn configure(
     changes: &SettingChanges,
     dry_run: bool,
 ) -> Outcome {
-    let changes = with_dead_letter_user(parse(scope.kind(), changes)?, &session.user);
-    // Only the name is stored.
-    if changes.contains_key(settings::DEAD_LETTER_USER) && !crate::auth::can_act_by_name(ctx, session) {
-        return Err(Reason::PermissionDenied);
+    let mut changes = parse(scope.kind(), changes)?;
+    if directs_dead_letters(&changes) {
+        let user = RecordedUser::of(ctx, session)?;
+        changes.insert(settings::DEAD_LETTER_USER.to_owned(), Some(user.to_stored(&ctx.meta)?));
     }
     if let ConfigScope::Topic(name) = scope {
         let (topic, mut row) = row_of(&ctx.meta, name)?;
@@ -160,19 +161,19 @@ pub(super) fn restore_group(
     changes: &SettingChanges,
     user: &[u8],
 ) -> Outcome {
-    let user = cluster::UserName::new(user).map_err(|_| Reason::InvalidSetting)?;
-    let changes = with_dead_letter_user(parse(Scope::Group, changes)?, user.as_str());
+    let user = RecordedUser::from_backup(user).ok_or(Reason::InvalidSetting)?;
+    let mut changes = parse(Scope::Group, changes)?;
+    if directs_dead_letters(&changes) {
+        changes.insert(settings::DEAD_LETTER_USER.to_owned(), Some(user.to_stored(&ctx.meta)?));
+    }
     let scope = checked_scope(&ctx.meta, &ConfigScope::Group(Some(group)), &changes)?;
     propose_cluster(ctx, id, &cluster::Command::Configure { scope, changes }, ClusterChange::Plain)
 }
 
-/// Records who has chosen where a group's dead letters go, or what they contain.
-fn with_dead_letter_user(mut changes: Changes, user: &str) -> Changes {
+/// Whether `changes` choose where a group's dead letters go, or what they contain. The group records who chose.
+fn directs_dead_letters(changes: &Changes) -> bool {
     let is_set = |name: &str| matches!(changes.get(name), Some(Some(_)));
-    if is_set(settings::DEAD_LETTER_TOPIC) || is_set(settings::DEAD_LETTER_COPY) {
-        changes.insert(settings::DEAD_LETTER_USER.to_owned(), Some(user.to_owned()));
-    }
-    changes
+    is_set(settings::DEAD_LETTER_TOPIC) || is_set(settings::DEAD_LETTER_COPY)
 }
 
 /// Makes `changes` that were computed from the values in `expected`, unless another change has come between.

@@ -10,7 +10,7 @@ use wire::access::{Basis, Decision, Question};
 use super::access::is_revoked;
 use super::authorizer::decide;
 use super::declared::permits;
-use super::names::{other_name, session_for};
+use super::names::{session_for, subjects_of};
 use crate::api::certificate::Certificate;
 use crate::api::needs::Access;
 use crate::api::session::{Operation, Resource, Session, UserName};
@@ -52,8 +52,7 @@ fn denied_subject(
     operation: Operation,
     resource: Resource<'_>,
 ) -> Option<String> {
-    let users = ctx.meta.cluster().rules().users(resource.kind());
-    let mut subjects = users.filter(|user| other_name(ctx, user).as_deref() == Some(&*session.user));
+    let mut subjects = subjects_of(ctx, &session.user, resource.kind());
     let rule = subjects.find_map(|subject| {
         let certificate = Some(Arc::new(Certificate { other_name: Some(subject.into()) }));
         let decision = explain_request(ctx, &Session { certificate, ..session.clone() }, operation, resource);

@@ -9,6 +9,7 @@ mod check;
 mod declared;
 mod login;
 mod names;
+mod recorded;
 mod seed;
 mod sign_on;
 
@@ -36,7 +37,7 @@ pub(crate) use authorizer::{
 pub(crate) use check::check_access;
 pub(crate) use declared::permits;
 pub(crate) use login::locked_users;
-pub(crate) use names::{can_act_by_name, session_for};
+pub(crate) use recorded::RecordedUser;
 
 const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 

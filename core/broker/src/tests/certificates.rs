@@ -1,8 +1,13 @@
 //! Client certificates, which have one name on the Kafka ports and another on the rest.
 
+use metadata::machine::Version;
+use types::GroupName;
 use types::acl::{Operation, Resource, ResourceType, Rule};
+use types::settings::DEAD_LETTER_TOPIC;
 use wire::access::{Basis, Decision, Question};
+use wire::request::ConfigScope;
 
+use super::settings::set;
 use super::*;
 use crate::api::certificate::{AccountUse, Certificate, CertificateLogin};
 use crate::api::request::{Login, NewPassword};
@@ -84,13 +89,27 @@ fn deny_rule_under_either_name_binds_the_certificate_on_every_port() {
         let decision = check(&broker, COMMON_NAME);
         assert_eq!(decision.basis.allows(), denied == SUBJECT);
         assert_eq!(decision.notes.iter().any(|note| note.contains(SUBJECT)), denied == SUBJECT);
-
-        // Dead letters are written under the name alone.
-        let [native, kafka] = &sessions;
-        assert_eq!(auth::can_act_by_name(&broker.node.ctx, native), denied == COMMON_NAME);
-        assert!(auth::can_act_by_name(&broker.node.ctx, kafka));
-        assert!(!reads_payroll(&broker, &auth::session_for(&broker.node.ctx, SUBJECT.into())));
     }
+}
+
+#[test]
+fn dead_letters_record_a_name_alone_until_the_upgrade_is_finalized() {
+    let mut broker = TestBroker::with(|config| {
+        config.certificates_have_two_names = true;
+        config.machine_version_pin = Some(Version::SHARE_GROUPS);
+    });
+    create_account(&mut broker, COMMON_NAME);
+    add_rule(&mut broker, Rule::allow("*", Operation::All, Resource::Group(b"g")));
+    let request = set(ConfigScope::Group(name("g")), DEAD_LETTER_TOPIC, "dead");
+    for login in logins() {
+        let session = session(&mut broker, login);
+        assert_eq!(broker.call_in_session(&session, request.clone()), Reply::DONE);
+        let config = broker.node.ctx.meta.share_config(&GroupName::new(b"g").unwrap());
+        assert_eq!(config.dead_letters.unwrap().user, session.user);
+    }
+    // Nothing leads from this name to the deny rules of the common name.
+    let mapped = session(&mut broker, login("shop", Some(COMMON_NAME), AccountUse::Ignored));
+    assert_eq!(broker.call_in_session(&mapped, request), failed(Reason::UpgradePending));
 }
 
 #[test]

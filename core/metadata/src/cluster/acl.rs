@@ -91,8 +91,7 @@ impl Rules {
     }
 
     /// Like [`Rules::has_deny_rules`], but without those of `User:*`.
-    #[must_use]
-    pub fn has_own_deny_rules(&self, user: &str) -> bool {
+    fn has_own_deny_rules(&self, user: &str) -> bool {
         self.candidates(&Filter::of_user(user), None).any(|rule| rule.effect == Effect::Deny)
     }
 

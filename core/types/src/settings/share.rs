@@ -35,6 +35,7 @@ pub const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
 /// The user who last set [`DEAD_LETTER_TOPIC`] or [`DEAD_LETTER_COPY`], and whose permissions each dead letter needs.
 ///
 /// It is stored among a group's settings. It is not in the table, so no client can set it or is shown it as one.
+/// Its value may be more than a name: `core/broker/src/auth/recorded.rs` describes the forms.
 pub const DEAD_LETTER_USER: &str = "malachi.dead.letter.user";
 
 /// Whether a cluster can have this value only once it offers share groups.

@@ -132,7 +132,7 @@ pub(super) async fn run(job: &Job, work: &Work) -> Result<(), Cause> {
 async fn write_letters(job: &Job, work: &Work, configured: &DeadLetterTarget) -> Result<(), Cause> {
     let mut room_bytes = BATCH_BYTES;
     loop {
-        let session = session_of(job, configured).await;
+        let session = session_of(job, work, configured).await;
         let target = Target::open(job, session, configured.topic.clone(), work.key.topic).await?;
         in_flight::reserve(job, room_bytes).await;
         let copied = copy(job, work, configured, target, room_bytes).await;
@@ -203,7 +203,8 @@ async fn copy(
     target: Target,
     room_bytes: usize,
 ) -> Result<Copied, Cause> {
-    let Read { frames, end, holes, memory } = read(job, work, session_of(job, configured).await).await?;
+    let Read { frames, end, holes, memory } =
+        read(job, work, session_of(job, work, configured).await).await?;
     let dead = DeadRecords {
         topic: work.source.clone(),
         partition: work.partition,
@@ -221,7 +222,7 @@ async fn copy(
     match prepared.map_err(|_| work.unreadable())? {
         Prepared::Done(copied) => Ok(copied),
         Prepared::Append { request, count, incomplete, end } => {
-            let session = session_of(job, configured).await;
+            let session = session_of(job, work, configured).await;
             target.append(job, session, *request, work.key.topic).await?;
             job.with_env(move |env| env.share.dead_letters.written += u64::from(count)).await;
             if let Some(incomplete) = incomplete {
@@ -340,7 +341,9 @@ async fn finish(job: &Job, work: &Work, end: u64) -> Result<(), Cause> {
 }
 
 /// Each request gets a new session, because a change of password ends the earlier ones.
-async fn session_of(job: &Job, configured: &DeadLetterTarget) -> Session {
-    let user = configured.user.clone();
-    job.with(move |ctx| auth::session_for(ctx, user)).await
+async fn session_of(job: &Job, work: &Work, configured: &DeadLetterTarget) -> Session {
+    let user = auth::RecordedUser::from_stored(&configured.user);
+    let source = work.source.clone();
+    let target = configured.topic.clone();
+    job.with(move |ctx| user.session(ctx, source.as_str().as_bytes(), target.as_str().as_bytes())).await
 }

@@ -1,5 +1,7 @@
 //! A dead record of a share group waits until its dead letter is durable, whatever its target and its leader do.
 
+mod certificates;
+
 use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;

@@ -37,6 +37,8 @@ pub struct DeadLetterTarget {
     /// Whether a dead letter has the key, value and headers of its record.
     pub copies_record: bool,
     /// Who configured the target. Each dead letter needs this user's permissions.
+    ///
+    /// This is the stored text, which may be more than a name: `core/broker/src/auth/recorded.rs` describes the forms.
     pub user: Arc<str>,
 }
 
