@@ -5,6 +5,7 @@ mod lookup;
 mod partition;
 mod request;
 mod sessions;
+mod stragglers;
 mod time_search;
 
 use metadata::vnode::{Chain, Link, Live};
@@ -15,6 +16,7 @@ use wire::Reason;
 use self::lookup::{Change, Lookup};
 use self::request::ActiveFetch;
 use self::sessions::Sessions;
+use self::stragglers::Stragglers;
 use super::Deps;
 use crate::api::event::{RequestId, requests_of};
 use crate::api::kafka::fetch::{Error, Reply, Request, SessionStats, Target};
@@ -35,6 +37,7 @@ pub(crate) struct Fetches {
     searches: time_search::Cache,
     skips: SkipTracker,
     sessions: Sessions,
+    stragglers: Stragglers,
     fetched_partitions: u64,
 }
 
@@ -46,6 +49,7 @@ impl Fetches {
             searches: time_search::Cache::default(),
             skips: SkipTracker::default(),
             sessions: Sessions::new(limits.fetch_session_bytes),
+            stragglers: Stragglers::default(),
             fetched_partitions: 0,
         }
     }
@@ -159,7 +163,9 @@ impl Fetches {
     }
 
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, id: RequestId) {
-        self.advance_fetch(deps, id, |fetch, _| fetch.on_timer());
+        let Some(fetch) = self.fetches.get_mut(&id) else { return };
+        fetch.on_timer(deps.ctx, &mut self.stragglers);
+        self.advance_fetch(deps, id, |_, _| {});
     }
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, id: RequestId, result: &VnodeResult) {
@@ -173,6 +179,7 @@ impl Fetches {
             InternalEvent::ClientDisconnected(closed) => {
                 deps.ctx.rt.kafka_readers.forget(closed);
                 self.sessions.on_disconnected(closed);
+                self.stragglers.on_disconnected(closed);
                 let fetches = self.fetches.range(requests_of(closed)).map(|(id, _)| *id);
                 let lookups = self.lookups.range(requests_of(closed)).map(|(id, _)| *id);
                 for id in fetches.chain(lookups).collect::<Vec<_>>() {
@@ -204,6 +211,7 @@ impl Fetches {
         update(fetch, deps);
         if fetch.advance(deps, &mut self.skips).is_ready() {
             self.fetched_partitions += fetch.partition_count() as u64;
+            self.stragglers.forget(id.connection, fetch.read_in_time());
             self.fetches.remove(&id).expect("looked up above").reply(deps);
         }
     }

@@ -147,7 +147,7 @@ impl Totals {
     }
 
     /// Whether only partitions after this one have taken records, or none.
-    fn leads(&self, rank: Rank) -> bool {
+    pub(super) fn leads(&self, rank: Rank) -> bool {
         self.first.is_none_or(|first| rank < first)
     }
 
@@ -222,6 +222,10 @@ impl Partition {
     /// Whether it wants only some offsets, and waiting would bring no more of them.
     pub(super) fn has_ended(&self) -> bool {
         self.asked.until < u64::MAX && matches!(self.state, State::Full | State::Failed(_))
+    }
+
+    pub(super) fn has_advanced(&self) -> bool {
+        self.next > self.asked.offset
     }
 
     fn is_complete(&self) -> bool {

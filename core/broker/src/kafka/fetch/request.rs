@@ -1,8 +1,8 @@
 //! One fetch: when it reads its partitions, waits and replies.
 //!
-//! Partitions are read concurrently, so that an unavailable one holds up no other for long. Each topic has one
-//! wait, and a wake-up revisits only the partitions of its keys. A fetch that ends without records first confirms
-//! all its ends.
+//! Partitions are read concurrently, so that an unavailable one holds up no other for long. One that is always
+//! too slow is waited for now and then: see [`Stragglers`]. Each topic has one wait, and a wake-up revisits only the
+//! partitions of its keys. A fetch that ends without records first confirms all its ends.
 //!
 //! A partition that the connection has declared idle joins the fetch only when its range or its topic changes, or for
 //! that confirmation. Every topic is still resolved and authorized in every fetch.
@@ -17,6 +17,7 @@ use types::{KeySpan, TopicId, limits};
 
 use super::idle::IdlePartitions;
 use super::partition::{Partition, Rank, State, Totals};
+use super::stragglers::{Key, Late, Stragglers};
 use crate::api::event::RequestId;
 use crate::api::kafka::fetch::{Error, Fetch, Fetched, Idle, PartitionFetch, Reply, Woken, keys_of};
 use crate::api::session::Session;
@@ -31,6 +32,9 @@ use crate::skips::SkipTracker;
 
 /// How long a fetch that has enough records waits for its other reads.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
+/// How much longer it waits for a partition that has missed earlier fetches. Clients allow a fetch 10 s or more beyond
+/// its deadline.
+const OVERTIME: Duration = Duration::from_millis(4500);
 /// How long a fetch without records may exceed its deadline, to finish its reads and confirm its ends.
 const CONFIRM_WAIT: Duration = Duration::from_secs(3);
 
@@ -55,6 +59,8 @@ pub(super) struct ActiveFetch {
     unwatched: Vec<usize>,
     /// The reads and end checks in progress.
     awaited: usize,
+    /// The partitions that [`Phase::Overtime`] waits for, in ascending order.
+    overdue: Vec<usize>,
     phase: Phase,
 }
 
@@ -66,6 +72,8 @@ enum Phase {
     Confirming,
     /// There are enough records.
     Finishing,
+    /// Only the overdue partitions are still waited for.
+    Overtime,
     Expired,
 }
 
@@ -109,6 +117,7 @@ impl ActiveFetch {
             queued: VecDeque::new(),
             unwatched: Vec::new(),
             awaited: 0,
+            overdue: Vec::new(),
             phase: Phase::Collecting,
         };
         for of_topic in request.partitions.chunk_by(|a, b| a.topic == b.topic) {
@@ -198,8 +207,48 @@ impl ActiveFetch {
         }
     }
 
-    pub(super) fn on_timer(&mut self) {
-        self.phase = if self.phase == Phase::Collecting { Phase::Due } else { Phase::Expired };
+    pub(super) fn on_timer(&mut self, ctx: &mut Context, stragglers: &mut Stragglers) {
+        self.phase = match self.phase {
+            Phase::Collecting => Phase::Due,
+            Phase::Finishing => {
+                self.overdue = stragglers.select_overdue(self.id.connection, &self.late_partitions());
+                ctx.rt.after(OVERTIME, FetchTimer(self.id));
+                Phase::Overtime
+            }
+            Phase::Due | Phase::Confirming | Phase::Overtime | Phase::Expired => Phase::Expired,
+        };
+    }
+
+    /// Whether the partition has nothing for the reply yet, but may have once the work in progress ends.
+    fn is_late(&self, index: usize) -> bool {
+        let partition = &self.partitions[index];
+        let is_in_progress = match partition.state {
+            State::Reading(_) | State::Queued => true,
+            State::Unconfirmed => self.topics[partition.topic].view == View::Confirming,
+            State::Idle | State::Unavailable | State::Downloading | State::Full | State::Failed(_) => false,
+        };
+        is_in_progress && !partition.has_advanced()
+    }
+
+    fn late_partitions(&self) -> Vec<Late> {
+        let mut late = Vec::new();
+        for (index, partition) in self.partitions.iter().enumerate() {
+            if self.is_late(index) {
+                let leads = self.totals.leads(partition.rank);
+                late.push(Late { key: Key::of(&partition.asked), index, leads });
+            }
+        }
+        late
+    }
+
+    /// The partitions whose reads have succeeded during this fetch.
+    pub(super) fn read_in_time(&self) -> impl Iterator<Item = Key> {
+        self.partitions.iter().enumerate().filter_map(|(index, partition)| {
+            // Any other that has found no room may not have been read at all.
+            let lacked_room = partition.state == State::Full && self.overdue.binary_search(&index).is_ok();
+            let is_read = partition.has_advanced() || partition.state == State::Idle || lacked_room;
+            is_read.then(|| Key::of(&partition.asked))
+        })
     }
 
     pub(super) fn on_read(&mut self, deps: &Deps<'_>, tag: KafkaRead, outcome: ReadOutcome) {
@@ -257,7 +306,10 @@ impl ActiveFetch {
         match self.phase {
             Phase::Expired => return Poll::Ready(()),
             Phase::Finishing if self.awaited == 0 => return Poll::Ready(()),
-            Phase::Finishing => {}
+            Phase::Overtime if !self.overdue.iter().any(|index| self.is_late(*index)) => {
+                return Poll::Ready(());
+            }
+            Phase::Finishing | Phase::Overtime => {}
             Phase::Confirming
                 if self.awaited == 0 && !self.partitions.iter().any(Partition::awaits_fsync) =>
             {

@@ -2,6 +2,8 @@
 
 use super::false_end::read_to_the_end;
 use super::races::carries_entries;
+use super::regressions::SECOND;
+use super::remote_reads::stored_on_one_node;
 use super::*;
 use crate::api::kafka::fetch::{Error, PartitionFetch, Target};
 use crate::tests::kafka_fetch::{at, kafka_fetch, list, results, with_first_idle};
@@ -117,6 +119,60 @@ fn silent_primary_holds_up_no_other_partition() {
     let id = cluster.nodes[node].send(kafka_fetch(&[silent, other], 10_000));
     cluster.advance(Duration::from_secs(1));
     assert_eq!(results(cluster.nodes[node].reply(id).unwrap()), [Err(Error::Unavailable), Ok((1, 1, 1))]);
+}
+
+/// Returns a node that must read `t` from a peer, and the partitions of `t` and `u`. Each has a record, and it is the
+/// turn of `t`.
+fn with_remote_partition() -> (Cluster, usize, [PartitionFetch; 2]) {
+    let (mut cluster, primary, [node, _]) = stored_on_one_node(1);
+    assert_eq!(cluster.call(primary, produce("t", &["a"])), produced(1));
+    let remote = at(&cluster.nodes[node], 0);
+    assert_eq!(cluster.call(node, create("u")), Reply::DONE);
+    assert_eq!(cluster.call(node, produce("u", &["a"])), produced(1));
+    let topic = cluster.nodes[node].node.ctx.meta.topic(&"u".into()).unwrap();
+    (cluster, node, [remote, PartitionFetch { topic, turn: 1, ..remote }])
+}
+
+fn hold_reads(cluster: &mut Cluster, node: usize, topic: types::TopicId) {
+    cluster.hold(move |from, _, message| {
+        from == node && matches!(message, peer::Message::Replica(read) if read.segment.range.topic == topic)
+    });
+}
+
+#[test]
+fn partition_whose_every_read_is_slow_gets_records_in_every_third_fetch() {
+    let (mut cluster, node, partitions) = with_remote_partition();
+    let mut counts = Vec::new();
+    for _ in 0..6 {
+        hold_reads(&mut cluster, node, partitions[0].topic);
+        let id = cluster.nodes[node].send(kafka_fetch(&partitions, 500));
+        cluster.advance(2 * SECOND);
+        cluster.release();
+        cluster.deliver_all();
+        let results = results(cluster.nodes[node].reply(id).expect("the wait ends with the read"));
+        assert_eq!(results[1], Ok((1, 1, 1)));
+        counts.push(results[0].map_or(0, |(count, ..)| count));
+    }
+    assert_eq!(counts, [0, 0, 1, 0, 0, 1]);
+}
+
+#[test]
+fn partition_whose_read_never_ends_is_seldom_waited_for() {
+    let (mut cluster, node, partitions) = with_remote_partition();
+    hold_reads(&mut cluster, node, partitions[0].topic);
+    let mut delayed = Vec::new();
+    for round in 0..12 {
+        let id = cluster.nodes[node].send(kafka_fetch(&partitions, 500));
+        cluster.advance(SECOND);
+        let mut reply = cluster.nodes[node].reply(id);
+        if reply.is_none() {
+            delayed.push(round);
+            cluster.advance(5 * SECOND);
+            reply = cluster.nodes[node].reply(id);
+        }
+        assert_eq!(results(reply.expect("the wait is bounded"))[1], Ok((1, 1, 1)));
+    }
+    assert_eq!(delayed, [2]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ const RANGES: u64 = 64;
 const RECORDS: usize = 900;
 
 /// Returns a cluster, the node that alone stores the topic's ranges, and the two others.
-fn stored_on_one_node(ranges: u64) -> (Cluster, usize, [usize; 2]) {
+pub(super) fn stored_on_one_node(ranges: u64) -> (Cluster, usize, [usize; 2]) {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for range in 0..ranges - 1 {
