@@ -62,17 +62,11 @@ pub(super) fn dead_runs<'a>(
     runs.iter().filter(|run| matches!(run.state, RunState::Dead { .. }))
 }
 
-/// In a compacted topic, a hole may be anything. A needless dead letter is better than none.
+/// A needless dead letter is better than none. In a compacted topic, a hole may be anything. In a range that has split,
+/// the frames also have the other half's records, so those are no holes. A lost record's key is lost with it, and each
+/// half in which its offset is dead writes a letter.
 fn holes_in(topic: Live<'_>, is_committed: bool) -> Holes {
-    if topic.settings.is_compacted() {
-        Holes::Gone
-    } else if !topic.is_fixed() && topic.range_count() > 1 {
-        Holes::Foreign
-    } else if is_committed {
-        Holes::GoneOrAborted
-    } else {
-        Holes::Gone
-    }
+    if is_committed && !topic.settings.is_compacted() { Holes::GoneOrAborted } else { Holes::Gone }
 }
 
 impl Work {

@@ -83,7 +83,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(nodes: usize, create_source: Request) -> Self {
-        let mut cluster = Cluster::with_nodes(nodes);
+        Self::on(Cluster::with_nodes(nodes), create_source)
+    }
+
+    fn on(mut cluster: Cluster, create_source: Request) -> Self {
         // The leadership first moves to its preferred node.
         cluster.advance(4 * SECOND);
         cluster.succeed(0, create_source);
@@ -540,6 +543,36 @@ fn halves_of_a_split_write_only_their_own_dead_letters() {
     let mut offsets = it.offsets();
     offsets.sort_unstable();
     assert_eq!(offsets, [0, 1]);
+}
+
+#[test]
+fn lost_record_of_a_split_topic_gets_a_dead_letter_that_says_so() {
+    let mut it = Fixture::on(Cluster::with_nodes_on(OnDisk, 1), create("t"));
+    let (low, high) = low_and_high_keys();
+    for (key, value) in [(&low, "low"), (&low, "lost"), (&high, "high")] {
+        assert_eq!(it.call(produce_keyed("t", &[(key, value)])), produced(1));
+    }
+    it.reject(0..3);
+    assert!(matches!(it.call(split(0)), Reply::Ok(_)));
+    it.cluster.advance(2 * SECOND);
+    it.cluster.restart(0);
+    it.cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
+    let log = it.cluster.nodes[0].log.content_mut("s0/00000000000000000000.log");
+    let value_at = log.windows(4).position(|bytes| bytes == b"lost").unwrap();
+    log[value_at] ^= 1;
+
+    it.add_target(create("dlq"));
+    it.await_finished(0, 0..3);
+    it.await_finished(1, 0..3);
+    let mut letters = it.letters(0);
+    letters.sort_by_key(|letter| letter.headers["offset"].clone());
+    // Neither half can tell whose key the lost record had.
+    assert_eq!(values(&letters), [Some("low"), None, None, Some("high")]);
+    for letter in &letters[1..3] {
+        assert_eq!(letter.headers["offset"], "1");
+        assert_eq!(letter.omitted.as_deref(), Some("key,value,headers"));
+    }
+    assert_eq!(it.stats().incomplete_letters, 2);
 }
 
 /// Three nodes, whose leader has read the first record. Its dead letter goes out once `messages` are held.
