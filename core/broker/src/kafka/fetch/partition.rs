@@ -47,6 +47,8 @@ pub(super) struct Partition {
     is_blocked: bool,
     next: u64,
     frames: Frames,
+    /// Whether `next` has passed lost records.
+    has_loss: bool,
     /// Whether another partition has needed the room of its frames.
     is_discarded: bool,
     /// The range at whose end the last visit stopped, if a wake-up will follow its next records.
@@ -202,6 +204,7 @@ impl Partition {
             next: asked.offset,
             frames,
             is_discarded: false,
+            has_loss: false,
             idle_in: None,
             first_end: None,
         }
@@ -255,7 +258,7 @@ impl Partition {
         // After a seal, only a lower bound is known until the ledger follows.
         let floor = if self.caller.reads_uncommitted || next == asked.offset { bounds.start } else { next };
         let stable = self.stable.map_or(bounds.end, |stable| stable.max(floor).min(bounds.end));
-        Ok(PartitionData { bounds, stable, span, frames, next, idle_in })
+        Ok(PartitionData { bounds, stable, span, frames, next, has_loss: self.has_loss, idle_in })
     }
 
     /// Reads until it has to wait or stop. `is_confirmed` describes the metadata of the topic, or has its error.
@@ -419,6 +422,7 @@ impl Partition {
                 let at = SpanPosition { range: range.seq, span: selected, next: from };
                 let user = gap.is_loss().then(|| self.caller.allowance.user().to_owned());
                 skips.log_skip(deps.ctx, (range.topic, None, user), SkipOrigin::Cursor, at, gap);
+                self.has_loss |= gap.is_loss();
                 self.next = place.link.partition_offset(gap.next);
                 return ControlFlow::Continue(());
             }

@@ -294,9 +294,11 @@ async fn read(job: &Job, work: &Work, session: Session) -> Result<Read, Cause> {
         let Ok(fetch::Reply::Fetched(mut fetched)) = job.request(session.clone(), request).await else {
             break;
         };
-        let Some(Ok(PartitionData { frames, next, .. })) = fetched.partitions.pop() else { break };
+        let Some(Ok(PartitionData { frames, next, has_loss, .. })) = fetched.partitions.pop() else { break };
         if next > work.start() {
-            return Ok(Read { frames, end: next, holes: work.holes, memory: Some(fetched.memory) });
+            // Nobody can tell whether a lost record was aborted.
+            let holes = if has_loss { Holes::Gone } else { work.holes };
+            return Ok(Read { frames, end: next, holes, memory: Some(fetched.memory) });
         }
     }
     // A fetch does not tell a denial from a topic that it cannot find.

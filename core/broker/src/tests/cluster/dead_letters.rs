@@ -175,6 +175,16 @@ impl Fixture {
         assert!(self.state(group, partition, offsets.start).is_some(), "the outcome was refused");
     }
 
+    /// Damages the record with this value on the only node.
+    fn lose(&mut self, value: &[u8]) {
+        self.cluster.advance(2 * SECOND);
+        self.cluster.restart(0);
+        self.cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
+        let log = self.cluster.nodes[0].log.content_mut("s0/00000000000000000000.log");
+        let value_at = log.windows(value.len()).position(|bytes| bytes == value).unwrap();
+        log[value_at] ^= 1;
+    }
+
     fn reject(&mut self, offsets: Range<u64>) {
         self.store("g", 0, offsets, REJECTED);
     }
@@ -554,12 +564,7 @@ fn lost_record_of_a_split_topic_gets_a_dead_letter_that_says_so() {
     }
     it.reject(0..3);
     assert!(matches!(it.call(split(0)), Reply::Ok(_)));
-    it.cluster.advance(2 * SECOND);
-    it.cluster.restart(0);
-    it.cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
-    let log = it.cluster.nodes[0].log.content_mut("s0/00000000000000000000.log");
-    let value_at = log.windows(4).position(|bytes| bytes == b"lost").unwrap();
-    log[value_at] ^= 1;
+    it.lose(b"lost");
 
     it.add_target(create("dlq"));
     it.await_finished(0, 0..3);
@@ -573,6 +578,22 @@ fn lost_record_of_a_split_topic_gets_a_dead_letter_that_says_so() {
         assert_eq!(letter.omitted.as_deref(), Some("key,value,headers"));
     }
     assert_eq!(it.stats().incomplete_letters, 2);
+}
+
+#[test]
+fn lost_record_is_not_taken_for_an_aborted_one() {
+    let mut it = Fixture::on(Cluster::with_nodes_on(OnDisk, 1), create("t"));
+    it.succeed(set(of_group("g"), SHARE_ISOLATION, "read_committed"));
+    for value in ["before", "lost", "after"] {
+        assert_eq!(it.call(produce("t", &[value])), produced(1));
+    }
+    it.store("g", 0, 0..3, RunState::Dead { deliveries: 5, cause: DeadCause::DeliveryLimit });
+    it.lose(b"lost");
+
+    it.add_target(create("dlq"));
+    it.await_finished(0, 0..3);
+    assert_eq!(values(&it.letters(0)), [Some("before"), None, Some("after")]);
+    assert_eq!(it.stats().incomplete_letters, 1);
 }
 
 /// Three nodes, whose leader has read the first record. Its dead letter goes out once `messages` are held.

@@ -185,6 +185,8 @@ pub struct PartitionData {
     /// All of the partition's records from the requested offset up to `next`.
     pub frames: Frames,
     pub next: u64,
+    /// Whether the read has passed records that are lost.
+    pub has_loss: bool,
     /// Set if the partition may be [`Idle`] in the next fetch: the range at whose end it waits.
     pub idle_in: Option<RangeSeq>,
 }

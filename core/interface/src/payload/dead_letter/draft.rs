@@ -67,7 +67,7 @@ impl<'a> Draft<'a> {
                 return;
             }
             match (dead.holes, death.cause) {
-                (Holes::Foreign, _) | (Holes::GoneOrAborted, DeadCause::DeliveryLimit) => {}
+                (Holes::GoneOrAborted, DeadCause::DeliveryLimit) => {}
                 (Holes::Gone | Holes::GoneOrAborted, _) => {
                     self.add_without_record(death, Omission::RecordGone)
                 }

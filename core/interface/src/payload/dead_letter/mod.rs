@@ -48,8 +48,6 @@ pub enum Holes {
     Gone,
     /// The same if a consumer rejected it. Otherwise, its locks may have timed out before a read found it aborted.
     GoneOrAborted,
-    /// A record of the other half of a split, which writes its dead letter.
-    Foreign,
 }
 
 /// Why a dead letter lacks parts of its record. The header `malachi-dlq-cause` has its name. The last header,

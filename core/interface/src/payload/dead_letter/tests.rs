@@ -71,7 +71,7 @@ fn rejected(offsets: Range<u64>) -> DeadRecords {
         runs: vec![run(offsets, 1, DeadCause::Rejected)],
         now: WallTime(99),
         copies_record: true,
-        holes: Holes::Foreign,
+        holes: Holes::GoneOrAborted,
         limits: up_to(usize::MAX),
         room_bytes: usize::MAX,
     }
@@ -204,5 +204,5 @@ fn large_dead_letter_asks_for_the_room_that_it_needs() {
 fn malformed_frame_fails_only_its_own_dead_records() {
     let frames = frame_of(Bytes::from_static(b"garbage"), 2);
     assert!(matches!(rejected(111..112).build(&frames), Err(MalformedBatch)));
-    assert!(matches!(rejected(112..113).build(&frames), Ok(Built::Nothing)));
+    assert!(matches!(rejected(112..113).build(&frames), Ok(Built::Letters { .. })));
 }
