@@ -1,9 +1,10 @@
 //! `make check`: formatting, clippy, tidy and the unit tests of changed crates.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
 
-use crate::harness::{self, WORKSPACE};
+use crate::harness;
 use crate::shell::{Result, cargo, command, output, run};
 use crate::stage::processors;
 
@@ -18,18 +19,25 @@ pub(crate) fn lint() -> Result {
 pub(crate) fn changed_crates() -> Result {
     format()?;
     lint()?;
-    let root = std::env::current_dir()?;
     let files = changed_files()?;
-    let affects_all = files.lines().any(|file| matches!(file, "Cargo.toml" | "Cargo.lock"));
-    let changed: BTreeSet<PathBuf> =
-        files.lines().chain(["tidy"]).filter_map(|file| crate_dir(&root.join(file))).collect();
-    // Selecting crates with `-p` would resolve different features and rebuild their dependencies. Reuse the
-    // build of `make test` instead, and pick from its test binaries.
-    let messages = harness::build(&mut cargo(&format!("test --no-run --lib --bins {WORKSPACE}")))?;
-    for binary in harness::binaries(&messages) {
-        if affects_all || changed.contains(&binary.dir) {
-            binary.run(processors())?;
-        }
+    if files.lines().any(|file| matches!(file, "Cargo.toml" | "Cargo.lock")) {
+        return unit_tests(&mut cargo("test --no-run --locked --lib --bins"));
+    }
+    let changed: BTreeSet<&Path> = files.lines().chain(["tidy"]).filter_map(crate_dir).collect();
+    // One crate at a time: cargo then resolves the same features whatever else has changed, and reuses the build of
+    // `cargo test -p`.
+    for dir in changed {
+        let mut build = cargo("test --no-run --locked --manifest-path");
+        build.arg(dir.join("Cargo.toml"));
+        build.arg(if dir.join("src/lib.rs").exists() { "--lib" } else { "--bins" });
+        unit_tests(&mut build)?;
+    }
+    Ok(())
+}
+
+fn unit_tests(build: &mut Command) -> Result {
+    for binary in harness::binaries(&harness::build(build)?) {
+        binary.run(processors())?;
     }
     Ok(())
 }
@@ -45,7 +53,8 @@ fn changed_files() -> Result<String> {
     Ok(tracked + &output(&mut command("git", "ls-files --others --exclude-standard"))?)
 }
 
-/// The directory of the innermost crate that contains `file`.
-fn crate_dir(file: &Path) -> Option<PathBuf> {
-    file.ancestors().find(|dir| dir.join("Cargo.toml").exists()).map(Path::to_owned)
+/// The directory of the innermost crate that contains `file`. Both are relative to the root, which is no crate.
+fn crate_dir(file: &str) -> Option<&Path> {
+    let mut dirs = Path::new(file).ancestors().filter(|dir| !dir.as_os_str().is_empty());
+    dirs.find(|dir| dir.join("Cargo.toml").exists())
 }
