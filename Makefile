@@ -3,10 +3,10 @@
 define HELP
 make run            Start a development broker and its web console, with its data in ./data
 make check          Quick check: formatting, clippy and the unit tests of changed crates
-make test           The unit, process, Python and console tests, and a few simulator seeds. Lists the tests that
-                    this machine cannot run as skipped. Or only some stages: STAGES=name,name
+make test           The unit, process, Python and console tests. Lists the tests that this machine cannot run
+                    as skipped. Or only some stages: STAGES=name,name
 make lint           Check the formatting, and run clippy and ruff
-make test-sim       Fixed seeds of every world and scenario, in the optimised simulator
+make test-sim       The optimised simulator's tests, with fixed seeds of every world, and the benchmarks' tests
 make test-console   All browser tests of the web console; make test runs a short form
 make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make test-kafka     Kafka clients' own test suites and Kafka's tools (see compat/README.md for what they need):
@@ -107,7 +107,7 @@ compare:
 	@$(if $(ONLY),,$(MAKE) --no-print-directory bench NAME=compare)
 	@$(if $(or $(ONLY),$(if $(ARGS)$(SECONDS_EACH),,all)),ulimit -n 16384; python3 -B bench/compare/cpu/main.py $(ARGS))
 
-SIM = $(CARGO) run --profile sim --locked --quiet --package malachi-sim --
+SIM = $(CARGO) xtask sim
 flag = $(if $($2),--$1 $($2))
 
 sim:

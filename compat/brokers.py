@@ -38,7 +38,7 @@ def malachi_binary() -> str:
     if not binary:
         # With the examples, cargo resolves the same features as `make test`, and reuses its build.
         cargo = os.environ.get("CARGO", "cargo")
-        call([cargo, "build", "--locked", "--workspace", "--bins", "--examples"], ROOT)
+        call([cargo, "build", "--locked", "--bins", "--examples"], ROOT)
         binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/malachi"
     return str(Path(binary).resolve())
 

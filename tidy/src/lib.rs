@@ -28,4 +28,5 @@ mod portability;
 mod publishing;
 mod topic_lookups;
 mod tree;
+mod unrun_tests;
 mod vocabulary;

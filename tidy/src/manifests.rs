@@ -110,8 +110,7 @@ fn simulator_skips_no_debug_assertion() {
             continue;
         }
         for file in files.iter().filter(|file| file.is_rust() && file.path.starts_with(&dir)) {
-            let code = file.text.replace(r#"any(debug_assertions, feature = "test-hooks")"#, "");
-            assert!(!code.contains("debug_assert"), "the tests skip an assertion in {}", file.path);
+            assert!(!file.text.contains("debug_assert"), "the tests skip an assertion in {}", file.path);
         }
     }
 }

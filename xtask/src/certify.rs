@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::harness;
 use crate::shell::{Result, cargo, command, output, run, variable};
+use crate::simulator::Simulator;
 use crate::stage::{self, Stage};
 use crate::target_dir;
 
@@ -85,9 +85,9 @@ pub(crate) fn stage(name: &str) -> Result {
         "seeds" => {
             // Far enough apart that no two runs share a seed.
             let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() * 100_000;
-            // `cargo run` would resolve other features than `make test-sim`, and compile the broker again.
-            harness::build_simulator()?;
-            run(command(&format!("{}/sim/malachi-sim", target_dir()?), "--world all --require-probes")
+            run(Simulator::build()?
+                .command()
+                .args(["--world", "all", "--require-probes"])
                 .args(["--from", &or_default("FROM", &fresh.to_string())])
                 .args(["--seconds", &or_default("SIM_SECONDS", SIM_SECONDS)]))
         }

@@ -11,17 +11,13 @@ use std::process::{Command, Stdio};
 use crate::capabilities;
 use crate::shell::{Result, cargo, check_status, command, json_path, output, variable};
 
-/// Every task selects the same packages, so that cargo resolves the same features and all share one build.
-/// The simulator is among them, so this build's broker has the `test-hooks` feature.
-pub(crate) const WORKSPACE: &str = "--locked --workspace";
-pub(crate) const SIMULATOR: &str = "--locked --profile sim -p malachi-sim";
 /// `--lib` adds the native module of the Python package.
 const TARGETS: &str = "--lib --bins --tests --examples";
 
 pub(crate) struct Binary {
     path: String,
     /// The directory of its package.
-    pub(crate) dir: PathBuf,
+    dir: PathBuf,
 }
 
 /// Decides which stage runs a test binary.
@@ -31,10 +27,6 @@ pub(crate) enum Kind {
     Processes,
     /// Tests that use no clock, and so pass however little processor time they get.
     Core,
-    /// The simulator's unit tests, and a few seeds of its fast worlds.
-    FewSeeds,
-    /// The tests in `sim/tests/worlds`, which are too slow without optimisation.
-    Worlds,
     /// All other tests.
     Edge,
 }
@@ -44,14 +36,17 @@ pub(crate) fn build(cargo: &mut Command) -> Result<String> {
     output(cargo.arg("--message-format=json-render-diagnostics"))
 }
 
-/// Builds every program and test, without optimisation.
+/// Builds every program and test of the workspace's default members, without optimisation. Other tasks select the
+/// same packages, so that cargo resolves the same features and they share this build.
 pub(crate) fn build_workspace() -> Result<String> {
-    build(&mut cargo(&format!("build {WORKSPACE} {TARGETS}")))
+    build(&mut cargo(&format!("build --locked {TARGETS}")))
 }
 
-/// Builds the optimised simulator and the tests that need it.
-pub(crate) fn build_simulator() -> Result<String> {
-    build(&mut cargo(&format!("test --no-run --test worlds {SIMULATOR}")))
+/// Builds the tests of `bench`. Selecting the other packages too keeps the features of [`build_workspace`], so no
+/// dependency is compiled again.
+pub(crate) fn build_benchmark_tests() -> Result<String> {
+    let packages = "--workspace --exclude malachi-sim";
+    build(&mut cargo(&format!("test --no-run --locked {packages} --bin malachi-compare --test benchmarks")))
 }
 
 /// The test binaries that the messages of a [`build`] name.
@@ -69,10 +64,6 @@ impl Binary {
     pub(crate) fn kind(&self) -> Kind {
         if self.dir.ends_with("edge/cli") && self.path.contains("/deps/program-") {
             Kind::Processes
-        } else if self.dir.ends_with("sim") && self.path.contains("/deps/worlds-") {
-            Kind::Worlds
-        } else if self.dir.ends_with("sim") {
-            Kind::FewSeeds
         } else if self.dir.parent().is_some_and(|parent| parent.ends_with("core")) {
             Kind::Core
         } else {

@@ -9,9 +9,12 @@ mod console;
 mod drill;
 mod fuzz;
 mod harness;
+mod line_numbers;
 mod mutants;
 mod python;
 mod shell;
+mod simulator;
+mod sources;
 mod stage;
 mod test;
 mod upgrade_drill;
@@ -20,6 +23,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use shell::{Result, cargo, command, json_path, output, run, variable};
+use simulator::Simulator;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -46,7 +50,8 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["screenshots"] => console::in_browser("screenshots"),
         ["certify"] => certify::all(),
         ["certify", stage] => certify::stage(stage),
-        ["mutants"] => mutants::check_all(target_dir()?.as_ref()),
+        ["sim", arguments @ ..] => Err(Simulator::build()?.command().args(arguments).exec().into()),
+        ["mutants"] => mutants::check_all(),
         ["fix"] => fix(),
         ["dist"] => dist(),
         ["docs"] => docs(),

@@ -6,8 +6,9 @@
 use std::fs;
 use std::time::Instant;
 
-use crate::harness::{self, Kind, WORKSPACE};
+use crate::harness::{self, Binary, Kind};
 use crate::shell::{Result, cargo, run};
+use crate::simulator::Simulator;
 use crate::stage::{self, Outcome, Stage, in_parallel, processors};
 use crate::{check, console, python, target_dir};
 
@@ -18,12 +19,12 @@ const AFTER_BUILD: [&[Stage]; 3] = [
     &[Stage::new("python", "test python"), Stage::new("console", "test console")],
     &[
         Stage::new("core", "test core").in_background(),
-        Stage::new("seeds", "test seeds").in_background(),
         Stage::new("doctests", "test doctests").in_background(),
     ],
 ];
 const LINT: [Stage; 2] = [Stage::new("format", "test format"), Stage::new("clippy", "test clippy")];
-const SIMULATION: [Stage; 1] = [Stage::new("simulator", "test simulator")];
+const SIMULATION: [Stage; 2] =
+    [Stage::new("simulator", "test simulator"), Stage::new("benchmarks", "test benchmarks")];
 /// The capabilities that are a tool to install, each with what `make test` skips without it.
 const OPTIONAL_TOOLS: [(&str, &str); 9] = [
     ("node", "npm and Node.js 20.19, 22.12 or later, the console's tests"),
@@ -67,7 +68,7 @@ pub(crate) fn lint() -> Result {
     in_sequence(&LINT)
 }
 
-/// `make test-sim`. It has its own build directory, so it can run beside the other two.
+/// `make test-sim`. The simulator has its own build directory, so it can run beside the other two.
 pub(crate) fn simulator() -> Result {
     in_sequence(&SIMULATION)
 }
@@ -92,7 +93,11 @@ fn finish(outcomes: &[Outcome], started: Instant) -> Result {
 /// Runs the work of one stage in this process.
 pub(crate) fn stage(name: &str) -> Result {
     let messages_file = format!("{}/build.json", log_dir()?);
-    let run_built = |kind, threads| run_all(&fs::read_to_string(&messages_file)?, kind, threads);
+    let run_built = |kind, threads| {
+        let mut binaries = harness::binaries(&fs::read_to_string(&messages_file)?);
+        binaries.retain(|binary| binary.kind() == kind);
+        run_all(&binaries, threads)
+    };
     match name {
         "build" => {
             console::build()?;
@@ -104,33 +109,29 @@ pub(crate) fn stage(name: &str) -> Result {
         }
         "edge" => run_built(Kind::Edge, processors()),
         "core" => run_built(Kind::Core, processors()),
-        "seeds" => run_built(Kind::FewSeeds, processors()),
         "python" => python::test_if_possible(),
         "console" => console::test(),
-        "doctests" => harness::run_quietly(&mut cargo(&format!("test --doc --no-fail-fast {WORKSPACE}"))),
+        // Only the client has any, as `tidy` checks. With the CLI, cargo resolves the features of the build above.
+        "doctests" => {
+            harness::run_quietly(&mut cargo("test --doc --locked -p malachi-client -p malachi-cli"))
+        }
         "format" => {
             check::format()?;
             python::lint()?;
             console::check_format()
         }
         "clippy" => clippy(),
-        "simulator" => run_all(&harness::build_simulator()?, Kind::Worlds, processors()),
+        "simulator" => run_all(&harness::binaries(&Simulator::build()?.messages), processors()),
+        "benchmarks" => run_all(&harness::binaries(&harness::build_benchmark_tests()?), processors()),
         _ => Err("unknown stage".into()),
     }
 }
 
-/// Checks every combination of features that somebody builds.
+/// Checks the workspace, and then the sans-I/O client and the client-only CLI.
 fn clippy() -> Result {
     check::lint()?;
-    for selection in [
-        // The broker as it is shipped, without the simulator's hooks. With the examples, cargo resolves the
-        // other features as above, and checks no dependency again.
-        "--workspace --exclude malachi-sim --bins --examples",
-        // The sans-I/O client and the client-only CLI.
-        "-p malachi-client --no-default-features",
-        "-p malachi-cli --no-default-features",
-    ] {
-        run(&mut cargo(&format!("clippy --locked {selection} -- -D warnings")))?;
+    for package in ["malachi-client", "malachi-cli"] {
+        run(&mut cargo(&format!("clippy --locked -p {package} --no-default-features -- -D warnings")))?;
     }
     Ok(())
 }
@@ -141,10 +142,9 @@ fn log_dir() -> Result<String> {
     Ok(dir)
 }
 
-/// Runs every binary of one kind that the messages of a build name, also after a failure.
-fn run_all(messages: &str, kind: Kind, threads: usize) -> Result {
-    let binaries = harness::binaries(messages).into_iter().filter(|binary| binary.kind() == kind);
-    let results: Vec<Result> = binaries.map(|binary| binary.run(threads)).collect();
+/// Runs every binary, also after a failure.
+fn run_all(binaries: &[Binary], threads: usize) -> Result {
+    let results: Vec<Result> = binaries.iter().map(|binary| binary.run(threads)).collect();
     if results.is_empty() {
         return Err("cargo reported no test binary".into());
     }

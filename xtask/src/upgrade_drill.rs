@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use crate::harness::WORKSPACE;
 use crate::shell::{Result, cargo, command, output, run, variable};
 use crate::{drill, target_dir};
 
@@ -19,7 +18,7 @@ pub(crate) fn build_and_run() -> Result {
         None => build_commit(&dir, &variable("FROM").unwrap_or_else(|| PREVIOUS_RELEASE.to_owned()))?,
     };
     // With the examples, cargo resolves the same features as for the tests, and builds only the top crate again.
-    run(&mut cargo(&format!("build {WORKSPACE} --bins --examples --features canary")))?;
+    run(&mut cargo("build --locked --bins --examples --features canary"))?;
     let new = format!("{dir}/malachi-canary");
     std::fs::copy(format!("{target}/debug/malachi"), &new)?;
     // Each of these first builds the workspace again, which puts back the binary without the canary.

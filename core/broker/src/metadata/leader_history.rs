@@ -6,7 +6,7 @@ use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::origin::Origin;
 
-/// The simulator takes the decisions after every step. The server that `make test` builds never takes them.
+/// The simulator takes the decisions after every step. The broker's unit tests never take them.
 const DECISIONS_MAX: usize = 65_536;
 
 /// An applied command that only the vnode leader may propose.

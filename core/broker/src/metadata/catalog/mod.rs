@@ -165,7 +165,7 @@ impl Catalog {
         if last.as_ref().is_none_or(|(last, ..)| last.as_str().as_bytes() != name) {
             *last = look_up();
         }
-        #[cfg(any(debug_assertions, feature = "test-hooks"))]
+        #[cfg(any(test, feature = "test-hooks"))]
         assert_eq!(*last, look_up(), "a change did not clear the last lookup");
         last.as_ref().map(|(_, id, range)| (*id, *range))
     }
