@@ -51,6 +51,9 @@ struct Arguments {
     /// Stop after this many seconds, even if seeds remain. With `--world all`, the worlds share the time.
     #[arg(long)]
     seconds: Option<u64>,
+    /// Ignore the time limit until a world has run this many seeds. `--world all` exempts the scenarios.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    min_seeds: u64,
     /// Continue with the next seed after a failure.
     #[arg(long)]
     keep_going: bool,
@@ -87,8 +90,9 @@ fn main() -> ExitCode {
         "all" => passed = run_all(&arguments),
         name => {
             let world = World::named(name).inspect_err(|error| println!("{error}"));
-            let limit = arguments.seconds.map(Duration::from_secs);
-            passed = world.is_ok_and(|world| run_seeds(world, &arguments, limit, 1).failures == 0);
+            let time = arguments.seconds.map(Duration::from_secs);
+            let plan = Plan { time, seeds_min: arguments.min_seeds, stride: 1 };
+            passed = world.is_ok_and(|world| run_seeds(world, &arguments, plan).failures == 0);
         }
     }
     if arguments.probes || arguments.require_probes {
@@ -103,9 +107,13 @@ fn share(world: World) -> u32 {
         "records" | "groups" | "pipelines" | "growth" | "reads" | "kafka" | "transactions" | "namesakes"
         | "backups" | "operator" | "queues" | "tiering" => 25,
         "cluster" | "loss" | "histories" | "broker" | "fault-sweep" | "compaction" => 12,
-        name if WORLDS.iter().any(|world| world.0 == name) => 5,
-        _ => 1,
+        _ if is_scenario(world) => 1,
+        _ => 5,
     }
+}
+
+fn is_scenario(world: World) -> bool {
+    SCENARIOS.iter().any(|scenario| scenario.0 == world.0)
 }
 
 /// Runs every world and scenario, on all processors. Returns whether all seeds passed.
@@ -118,16 +126,23 @@ fn run_all(arguments: &Arguments) -> bool {
     let mut queue = worlds;
     queue.sort_by_key(|world| std::cmp::Reverse(share(*world)));
     let next = AtomicUsize::new(0);
+    let plan = |world| Plan {
+        time: Some(per_share * share(world)),
+        seeds_min: if is_scenario(world) { 1 } else { arguments.min_seeds },
+        stride: STRIDE,
+    };
     let worker = || {
         let worlds = std::iter::from_fn(|| queue.get(next.fetch_add(1, Ordering::Relaxed)));
-        let limit = |world| Some(per_share * share(world));
-        worlds.map(|world| run_seeds(*world, arguments, limit(*world), STRIDE)).collect::<Vec<_>>()
+        worlds.map(|world| run_seeds(*world, arguments, plan(*world))).collect::<Vec<_>>()
     };
-    let tallies: Vec<Tally> = std::thread::scope(|scope| {
+    let mut tallies: Vec<Tally> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
         workers.into_iter().flat_map(|worker| worker.join().expect("a simulator thread panicked")).collect()
     });
-    let (runs, failures) = tallies.iter().fold((0, 0), |sum, it| (sum.0 + it.runs, sum.1 + it.failures));
+    tallies.sort_by_key(|tally| tally.name);
+    print_table(&tallies);
+    let runs: u64 = tallies.iter().map(|tally| tally.runs).sum();
+    let failures: u64 = tallies.iter().map(|tally| tally.failures).sum();
     let probes = broker::probe::counts();
     println!(
         "summary: {runs} seeds from {} in {} worlds and scenarios, {failures} failed; {} of {} probes reached",
@@ -137,6 +152,27 @@ fn run_all(arguments: &Arguments) -> bool {
         probes.len()
     );
     failures == 0
+}
+
+/// `make certify` copies this table into its record.
+fn print_table(tallies: &[Tally]) {
+    println!("\n| world or scenario | seeds | failed | processor seconds |\n|---|---:|---:|---:|");
+    for Tally { name, runs, failures, processor_seconds } in tallies {
+        let seconds =
+            processor_seconds.map_or_else(|| "unknown".to_owned(), |seconds| format!("{seconds:.1}"));
+        println!("| {name} | {runs} | {failures} | {seconds} |");
+    }
+    println!();
+}
+
+/// The processor time that this thread has used, if Linux tells it.
+fn thread_processor_seconds() -> Option<f64> {
+    const TICKS_PER_SECOND: f64 = 100.0;
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").ok()?;
+    // The thread's name may contain spaces. `utime` and `stime` are the 12th and 13th fields after it.
+    let (_, fields) = stat.rsplit_once(") ")?;
+    let ticks: Option<f64> = fields.split(' ').skip(11).take(2).map(|field| field.parse::<f64>().ok()).sum();
+    Some(ticks? / TICKS_PER_SECOND)
 }
 
 /// Prints the code probes, the rarest last. Returns whether all were reached.
@@ -170,27 +206,40 @@ fn start_watchdog(world: &'static str, timeout: Duration) -> Sender<u64> {
     sender
 }
 
-struct Tally {
-    runs: u64,
-    failures: u64,
+/// How long a world runs, and which seeds.
+#[derive(Clone, Copy)]
+struct Plan {
+    /// No seed starts later than this, once `seeds_min` have run.
+    time: Option<Duration>,
+    seeds_min: u64,
+    /// The distance between seeds.
+    stride: usize,
 }
 
-fn run_seeds(world: World, arguments: &Arguments, limit: Option<Duration>, stride: usize) -> Tally {
+struct Tally {
+    name: &'static str,
+    runs: u64,
+    failures: u64,
+    processor_seconds: Option<f64>,
+}
+
+fn run_seeds(world: World, arguments: &Arguments, plan: Plan) -> Tally {
     let World(name, run) = world;
     let mut scope = arguments.without.iter().copied().fold(RunScope::default(), RunScope::without);
     scope.until = arguments.until.map(|ms| ms.saturating_mul(1000));
     let options = Options { verbose: arguments.seed.is_some() && !arguments.shrink, scope, is_tiered: false };
-    let count = if limit.is_some() { arguments.seeds.unwrap_or(u64::MAX) } else { arguments.seeds() };
+    let count = if plan.time.is_some() { arguments.seeds.unwrap_or(u64::MAX) } else { arguments.seeds() };
     let (first, count) = arguments.seed.map_or((arguments.from, count), |seed| (seed, 1));
     let started = Instant::now();
+    let used_before = thread_processor_seconds();
     let mut total = Report::default();
     let mut runs = 0;
     let mut failures = 0;
     // Tracing and shrinking take much longer, and have a person watching.
     let heartbeat =
         start_watchdog(name, if options.verbose || arguments.shrink { Duration::MAX } else { SEED_TIMEOUT });
-    for seed in (first..=u64::MAX).step_by(stride) {
-        let is_late = runs > 0 && limit.is_some_and(|limit| started.elapsed() >= limit);
+    for seed in (first..=u64::MAX).step_by(plan.stride) {
+        let is_late = runs >= plan.seeds_min && plan.time.is_some_and(|time| started.elapsed() >= time);
         if runs == count || is_late || failures > 0 && !arguments.keep_going {
             break;
         }
@@ -209,5 +258,6 @@ fn run_seeds(world: World, arguments: &Arguments, limit: Option<Duration>, strid
     let seconds = started.elapsed().as_secs_f64();
     let rate = runs as f64 / seconds;
     println!("{name}: {runs} seeds, {failures} failures, {seconds:.1} s, {rate:.1} seeds/s; {total}");
-    Tally { runs, failures }
+    let processor_seconds = thread_processor_seconds().zip(used_before).map(|(after, before)| after - before);
+    Tally { name, runs, failures, processor_seconds }
 }

@@ -87,7 +87,7 @@ pub(crate) fn stage(name: &str) -> Result {
             let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() * 100_000;
             run(Simulator::build()?
                 .command()
-                .args(["--world", "all", "--require-probes"])
+                .args(["--world", "all", "--require-probes", "--min-seeds", "200"])
                 .args(["--from", &or_default("FROM", &fresh.to_string())])
                 .args(["--seconds", &or_default("SIM_SECONDS", SIM_SECONDS)]))
         }

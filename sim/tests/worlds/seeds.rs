@@ -243,6 +243,15 @@ fn fault_sweep() {
 
 #[test]
 #[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
+fn minimum_of_seeds_outlasts_the_time_limit() {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
+    let output = command.args(["--world", "store", "--seconds", "0", "--min-seeds", "7"]).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.starts_with("store: 7 seeds, 0 failures"), "{text}");
+}
+
+#[test]
+#[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
 fn every_world_is_deterministic_across_processes() {
     // From here on, each seed runs a whole cluster, and takes seconds.
     let first_slow = WORLDS.iter().position(|World(name, _)| *name == "cluster").unwrap();
