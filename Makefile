@@ -12,8 +12,9 @@ make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make test-kafka     Kafka clients' own test suites and Kafka's tools (see compat/README.md for what they need):
                     ALL=1 ONLY=name,name TESTS=pattern BINARY=path RECORD=kafka|malachi|page RESUME=1 SEEDS=a-b
 make screenshots    Capture every page of the console in both themes, into console/screenshots
-make certify        Fresh seeds in every world, the mutants, all drills and the docs (needs root, minio, mdbook):
-                    SIM_SECONDS=n DRILL_SECONDS=n. Continue a run: RESUME=1, or STAGES=name,name
+make certify        Fresh seeds in every world, the mutants, all drills and the docs (needs root, minio, mdbook).
+                    Runs the stages whose inputs have changed since CERTIFICATION.md recorded their pass.
+                    LIST=1 only says which, FORCE=1 runs the others too. STAGES=name,name SIM_SECONDS=n DRILL_SECONDS=n
 make fix            Apply clippy's fixes and format the code
 make docs           Build the searchable documentation site and check its links (needs mdbook and Python 3)
 make dist           Build a stripped binary and a separate symbols file

@@ -1,4 +1,5 @@
-# Runs `make certify` every night, and before a release. See docs/internals/certification.md.
+# Runs every stage of `make certify` each night, and before a release.
+# See docs/internals/certification.md.
 name: certify
 
 on:
@@ -16,7 +17,7 @@ env:
 jobs:
   certify:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
@@ -28,9 +29,9 @@ jobs:
           conda create --yes --prefix "$RUNNER_TEMP/tools" --override-channels -c conda-forge minio-server mdbook=0.5.2
           echo "$RUNNER_TEMP/tools/bin" >> "$GITHUB_PATH"
       - name: Run as root, for network namespaces and loop devices
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make certify
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make certify FORCE=1
       - if: always()
-        run: cat target/certify/record.md >> "$GITHUB_STEP_SUMMARY"
+        run: cat CERTIFICATION.md >> "$GITHUB_STEP_SUMMARY"
       - if: always()
         uses: actions/upload-artifact@v4
         with: { name: certification, path: target/certify }

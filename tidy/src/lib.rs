@@ -14,6 +14,7 @@ mod capabilities;
 mod catalog;
 mod code;
 mod commands;
+mod compiled_documents;
 mod dependencies;
 mod docs;
 mod features;

@@ -38,6 +38,11 @@ fn dispatch(arguments: &[&str]) -> Result {
     let manifest_dir = variable("CARGO_MANIFEST_DIR").ok_or("run this program with `cargo xtask`")?;
     std::env::set_current_dir(format!("{manifest_dir}/.."))?;
     match arguments {
+        ["stage", task @ ..] => {
+            let result = dispatch(task);
+            stage::print_processor_seconds();
+            result
+        }
         ["run"] => run_broker(),
         ["build"] => build_broker(),
         ["check"] => check::changed_crates(),

@@ -8,6 +8,9 @@ use std::time::Instant;
 
 use crate::shell::{Result, command, variable};
 
+/// Starts the line with which a stage reports its processor time.
+const PROCESSOR_SECONDS: &str = "processor seconds: ";
+
 #[derive(Clone, Copy)]
 pub(crate) struct Stage {
     pub(crate) name: &'static str,
@@ -17,10 +20,13 @@ pub(crate) struct Stage {
     niceness: u8,
 }
 
+#[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) name: &'static str,
     pub(crate) passed: bool,
     pub(crate) seconds: u64,
+    /// Of the stage and all processes that it waited for. Zero if the stage was killed.
+    pub(crate) processor_seconds: u64,
     pub(crate) output: String,
 }
 
@@ -45,12 +51,14 @@ impl Stage {
         output.extend(result.as_ref().err().map(|error| format!("error: {error}\n")));
         let passed = result.unwrap_or(false);
         let seconds = started.elapsed().as_secs();
+        let reported = output.lines().rev().find_map(|line| line.strip_prefix(PROCESSOR_SECONDS));
+        let processor_seconds = reported.and_then(|text| text.parse().ok()).unwrap_or(0);
         if passed {
-            println!("{name}: passed in {seconds} s");
+            println!("{name}: passed in {seconds} s, with {processor_seconds} processor seconds");
         } else {
             println!("{output}{name}: FAILED after {seconds} s; this output is also in {log}");
         }
-        Outcome { name, passed, seconds, output }
+        Outcome { name, passed, seconds, processor_seconds, output }
     }
 
     fn run_into(self, log: &str) -> Result<bool> {
@@ -58,9 +66,19 @@ impl Stage {
         // Not `current_exe`, which names a deleted file once a stage has rebuilt this program.
         let program = std::env::args().next().ok_or("this program has no name")?;
         let mut child = command("nice", &format!("-n {}", self.niceness));
-        child.arg(program).args(self.task.split_whitespace()).stdin(Stdio::null());
+        child.arg(program).arg("stage").args(self.task.split_whitespace()).stdin(Stdio::null());
         Ok(child.stdout(file.try_clone()?).stderr(file).status()?.success())
     }
+}
+
+/// Prints the processor time of this process and of the descendants that have ended, for [`Stage::run`].
+pub(crate) fn print_processor_seconds() {
+    const TICKS_PER_SECOND: u64 = 100;
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The program's name may contain spaces. `utime`, `stime`, `cutime` and `cstime` follow 11 fields after it.
+    let (_, fields) = stat.rsplit_once(") ").unwrap_or_default();
+    let ticks: u64 = fields.split(' ').skip(11).take(4).filter_map(|field| field.parse::<u64>().ok()).sum();
+    println!("{PROCESSOR_SECONDS}{}", ticks.div_ceil(TICKS_PER_SECOND));
 }
 
 /// The names of those `stages` that the variable `STAGES` lists, or of all if it is not set.

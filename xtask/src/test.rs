@@ -161,15 +161,21 @@ fn summarize(outcomes: &[Outcome], seconds: u64) -> bool {
         let panics = with_next.filter(|(line, _)| line.contains(" panicked at ")).take(10);
         panics.for_each(|(place, message)| println!("{place} {message:.500}"));
     }
-    println!("\n{:10} {:>7} {:>7} {:>7} {:>7}", "stage", "seconds", "passed", "failed", "skipped");
+    println!(
+        "\n{:10} {:>7} {:>9} {:>7} {:>7} {:>7}",
+        "stage", "seconds", "processor", "passed", "failed", "skipped"
+    );
     let mut totals = [0; 3];
     for outcome in outcomes {
         let counts @ [passed, failed, skipped] = count_tests(outcome);
-        println!("{:10} {:7} {passed:7} {failed:7} {skipped:7}", outcome.name, outcome.seconds);
+        let Outcome { name, seconds, processor_seconds, .. } = outcome;
+        println!("{name:10} {seconds:7} {processor_seconds:9} {passed:7} {failed:7} {skipped:7}");
         totals.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
     }
     let [passed, failed, skipped] = totals;
-    println!("{:10} {seconds:7}\n\n{passed} passed, {failed} failed, {skipped} skipped", "overall");
+    let processor_seconds: u64 = outcomes.iter().map(|outcome| outcome.processor_seconds).sum();
+    println!("{:10} {seconds:7} {processor_seconds:9}", "overall");
+    println!("\n{passed} passed, {failed} failed, {skipped} skipped");
     failed == 0
 }
 
@@ -194,7 +200,7 @@ fn count_tests(outcome: &Outcome) -> [usize; 3] {
 #[test]
 fn totals_of_every_test_runner_are_counted() {
     let count =
-        |passed, output: &str| count_tests(&Outcome { name: "", passed, seconds: 0, output: output.into() });
+        |passed, output: &str| count_tests(&Outcome { passed, output: output.into(), ..Outcome::default() });
     let libtest = "SKIPPED a::b: needs netns\ntest result: ok. 7 passed; 0 failed; 0 ignored\n\
         test result: FAILED. 20 passed; 2 failed; 0 ignored\n";
     assert_eq!(count(false, libtest), [27, 2, 1]);
