@@ -229,7 +229,8 @@ impl View<'_> {
             let fault = self.health.fault_of(*node).or((!self.is_up(*node)).then_some("unreachable"))?;
             Some(format!("{} ({fault})", self.node_name(*node)))
         };
-        let missing: Vec<String> = voters.iter().filter_map(describe).collect();
+        let missing = voters.iter().filter(|node| !self.health.only_votes(**node));
+        let missing: Vec<String> = missing.filter_map(describe).collect();
         if missing.is_empty() || 2 * missing.len() < voters.len() {
             return None;
         }

@@ -35,7 +35,7 @@ pub(super) fn text(bytes: &Bytes) -> &str {
 }
 
 impl Cluster {
-    fn explain(&mut self, node: usize, request: Request) -> Explanation {
+    pub(super) fn explain(&mut self, node: usize, request: Request) -> Explanation {
         as_explanation(self.call(node, request))
     }
 

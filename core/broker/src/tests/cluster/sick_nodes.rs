@@ -137,6 +137,8 @@ fn assert_served_without(cluster: &mut Cluster, sick: &[usize], topic: &'static 
     assert_eq!(cluster.call(healthy[0], create(topic)), Reply::DONE);
     for node in healthy {
         assert_eq!(cluster.call(node, produce(topic, &["a"])), produced(1), "through {node}");
+        let explanation = cluster.explain(node, super::explain::explain_node(node));
+        assert_eq!(crate::tests::lag::facts(&explanation, "no_quorum"), [""; 0], "on {node}");
     }
 }
 
