@@ -11,7 +11,9 @@
 //! The first stops a member that a successor has already removed. The second shows that the successor's members
 //! will see the change. One that fails only the second may still apply, but never over a later write.
 //!
-//! The vnode refuses the first change after a native commit. It starts again, and then names what it replaces.
+//! If a native consumer has committed since the last change, the vnode stores nothing and replies with the native
+//! offsets. The coordinator then passes the first barrier again, and sends the change once more, with those offsets in
+//! [`OffsetChanges::replaces`]. A change that was merely delayed lacks them, so it cannot undo the native commit.
 //!
 //! The offsets of a transaction are only held at the vnode, and a producer that gets an error aborts them. A
 //! confirmation by the transaction's coordinator therefore takes the place of the first barrier.
@@ -80,8 +82,11 @@ impl Default for Commits {
 impl Commits {
     /// The client's successor may commit natively, which a second attempt would overwrite.
     pub(super) fn on_disconnect(&mut self, connection: ConnectionId) {
-        let orphans = self.in_flight.values_mut().filter(|it| it.call.id.connection == connection);
-        orphans.for_each(|change| change.may_repeat = false);
+        for change in self.in_flight.values_mut() {
+            if change.call.id.connection == connection {
+                change.may_repeat = false;
+            }
+        }
     }
 }
 
@@ -107,9 +112,18 @@ struct InFlight {
     epoch: u64,
     group: GroupName,
     user: Arc<str>,
-    changes: (OffsetChanges, ResetEpoch),
+    body: CommitBody,
+    /// Whether the vnode has stored it, so that only the second barrier is left.
     is_stored: bool,
+    /// Whether it may be sent a second time, to replace native offsets.
     may_repeat: bool,
+}
+
+/// What [`OffsetCommit::changes`] encodes.
+#[derive(Debug, Codec)]
+struct CommitBody {
+    changes: OffsetChanges,
+    reset_epoch: ResetEpoch,
 }
 
 impl InFlight {
@@ -118,7 +132,7 @@ impl InFlight {
             key: GroupKey { topic: self.call.topic, group: self.group.clone() },
             user: self.user.clone(),
             is_from_member: self.call.is_from_member,
-            changes: self.changes.to_bytes(),
+            changes: self.body.to_bytes(),
         }))
     }
 }
@@ -334,7 +348,7 @@ impl KafkaGroups {
             epoch: coordinator_epoch,
             group: group.clone(),
             user: session.user.clone(),
-            changes: (changes, reset_epoch),
+            body: CommitBody { changes, reset_epoch },
             call,
             is_stored: false,
             may_repeat: true,
@@ -354,12 +368,15 @@ impl KafkaGroups {
     pub(super) fn on_confirmed(&mut self, ctx: &mut Context, sequence: u64, result: CallResult) {
         let change = self.commits.in_flight.get_mut(&sequence).expect("a change ends once");
         let Question { producer, name, .. } = *change.call.question.clone().expect("it was asked");
-        let answer =
-            if let Ok((_, Message::TransactionReply(it))) = result { it } else { Answer::Unavailable };
+        let answer = if let Ok((_, Message::TransactionReply(answer))) = result {
+            answer
+        } else {
+            Answer::Unavailable
+        };
         let error = match answer {
             Answer::Open { number, .. } => {
                 let hold = OffsetsStep::Hold(change.user.clone());
-                change.changes.0.transaction = Some((TransactionKey { producer, number }, hold));
+                change.body.changes.transaction = Some((TransactionKey { producer, number }, hold));
                 let target = Target::Topic(change.call.topic);
                 let tag = KafkaGroupsCall::Commit(sequence);
                 ctx.call_leader(target, change.message(), Retry::IfNotExecuted, tag);
@@ -389,8 +406,10 @@ impl KafkaGroups {
     pub(crate) fn on_commit_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
         for (_, sequence, is_fresh) in self.commits.confirming.on_barrier(ctx, scope, confirmed) {
             let change = self.commits.in_flight.get(&sequence).expect("a change ends once");
-            let topic = self.topics.get(&change.coordinator).filter(|it| it.epoch == Some(change.epoch));
-            if !(is_fresh && topic.is_some_and(|it| it.is_current(ctx, &change.coordinator))) {
+            let still_coordinates = self.topics.get(&change.coordinator).is_some_and(|topic| {
+                topic.epoch == Some(change.epoch) && topic.is_current(ctx, &change.coordinator)
+            });
+            if !is_fresh || !still_coordinates {
                 self.finish_change(ctx, sequence, Some(GroupError::NotCoordinator));
             } else if !change.is_stored {
                 let commit = change.message();
@@ -407,15 +426,16 @@ impl KafkaGroups {
             return self.finish_change(ctx, sequence, Some(GroupError::Unavailable));
         };
         let change = self.commits.in_flight.get_mut(&sequence).expect("a change ends once");
-        let is_commit = !change.changes.0.is_deletion();
+        let is_commit = !change.body.changes.is_deletion();
         let error = match reply {
             CommitReply::Stored { .. } => {
                 change.is_stored = true;
                 return self.confirm_leadership(ctx, sequence);
             }
             CommitReply::NativeOffsets(mut native) if change.may_repeat => {
-                native.retain(|partition, _| change.changes.0.offsets.contains_key(partition));
-                (change.changes.0.replaces, change.may_repeat) = (Some(native), false);
+                native.retain(|partition, _| change.body.changes.offsets.contains_key(partition));
+                change.body.changes.replaces = Some(native);
+                change.may_repeat = false;
                 return self.confirm_leadership(ctx, sequence);
             }
             CommitReply::Refused(Refusal::NoSuchTopic) => GroupError::UnknownPartition,
@@ -461,7 +481,8 @@ impl KafkaGroups {
         let rest = |bounds| self.groups.range::<GroupName, _>(bounds).map(|(name, _)| name.clone());
         let (names, is_done) = self.commits.expiry.next_keys(EXPIRY_CHECKS_PER_STEP, rest);
         for name in names {
-            let empty_since = self.group(&name).filter(|it| !it.is_deleting).and_then(Group::empty_since);
+            let empty_since =
+                self.group(&name).filter(|group| !group.is_deleting).and_then(Group::empty_since);
             if empty_since.is_some_and(|since| has_expired(ctx, since)) {
                 // It fails, and the group stays, if a member is joining or its offsets are being changed.
                 _ = self.delete(ctx, &name, None);
@@ -490,7 +511,7 @@ fn describe(ctx: &Context, group: &Group, topic: &TopicName) -> KafkaGroup {
                 .partitions
                 .into_iter()
                 .filter(|(name, _)| name == topic)
-                .flat_map(|(_, it)| it)
+                .flat_map(|(_, partitions)| partitions)
                 .collect(),
             ranges: Default::default(),
             idle_ms: member.heard_at.map_or(0, |at| ctx.rt.now.since(at).as_millis() as u64),

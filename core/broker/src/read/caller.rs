@@ -78,20 +78,26 @@ impl Caller {
 
     pub(crate) fn start_pass(&mut self) {
         self.bounds_barrier = self.bounds_barrier.filter(|has_passed| *has_passed);
-        (self.allowance.was_queued, self.was_suspended, self.is_recheck) = (false, false, false);
+        self.allowance.was_queued = false;
+        self.was_suspended = false;
+        self.is_recheck = false;
     }
 
     /// Whether a caller that is about to wait may have missed a wake-up, and must first visit all its ranges
     /// again.
     pub(crate) fn start_recheck(&mut self) -> bool {
-        let is_needed = std::mem::take(&mut self.was_suspended) && (self.waits || self.awaits_download);
+        let is_needed = self.was_suspended && (self.waits || self.awaits_download);
+        self.was_suspended = false;
         self.is_recheck |= is_needed;
         is_needed
     }
 
     /// The recheck that follows polls the primaries of the other ranges, whose new records end the wait.
     pub(crate) fn await_download(&mut self) {
-        self.was_suspended |= !std::mem::replace(&mut self.awaits_download, true) && !self.waits;
+        if !self.awaits_download && !self.waits {
+            self.was_suspended = true;
+        }
+        self.awaits_download = true;
     }
 
     /// Whether this pass only looks for what the previous one may have missed.
@@ -102,7 +108,8 @@ impl Caller {
     /// Follows a successful `confirm_end`. From now on, a read finds the end only after all records that were
     /// acknowledged before the ticket.
     pub(crate) fn on_end_confirmed(&mut self, now: Instant) {
-        (self.final_deadline, self.waits) = (Some(now.plus(WATERMARK_WAIT)), false);
+        self.final_deadline = Some(now.plus(WATERMARK_WAIT));
+        self.waits = false;
     }
 
     pub(crate) fn final_deadline(&self) -> Option<Instant> {

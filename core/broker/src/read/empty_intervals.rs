@@ -69,7 +69,8 @@ impl EmptyIntervals {
             if old.is_valid(&segment_at) {
                 new.offsets.start = new.offsets.start.min(old.offsets.start);
                 if old.offsets.end > new.offsets.end {
-                    (new.offsets.end, new.segment) = (old.offsets.end, old.segment);
+                    new.offsets.end = old.offsets.end;
+                    new.segment = old.segment;
                 }
             }
             self.by_end.remove(&key);

@@ -91,7 +91,10 @@ impl EndChecks {
     }
 
     pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
-        self.rounds.values().flat_map(|round| round.waiting.iter().chain(&round.queued)).map(|it| it.topic)
+        self.rounds
+            .values()
+            .flat_map(|round| round.waiting.iter().chain(&round.queued))
+            .map(|waiter| waiter.topic)
     }
 }
 
@@ -139,7 +142,9 @@ impl Reader {
             }
         }
         if !confirmed {
-            round.idle_topics.iter().for_each(|topic| self.fail_idle_readers(ctx, topic));
+            for topic in &round.idle_topics {
+                self.fail_idle_readers(ctx, topic);
+            }
         }
     }
 
@@ -160,7 +165,9 @@ impl Reader {
             return;
         }
         let checks = &mut self.ranges.end_checks;
-        checks.rounds.values_mut().for_each(|round| round.idle_topics.clear());
+        for round in checks.rounds.values_mut() {
+            round.idle_topics.clear();
+        }
         for topic in self.long_polls.topics() {
             let Ok(name) = TopicName::new(&topic) else { continue };
             let vnode = ctx.meta.vnode_for_name(&name);

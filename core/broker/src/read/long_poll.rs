@@ -42,7 +42,9 @@ impl<T: Copy + Ord> LongPolls<T> {
     pub(super) fn insert(&mut self, tag: T, topic: Bytes, keys: Keys) {
         assert!(self.has_capacity(), "the caller must check for capacity");
         let by_span = self.by_topic.entry(topic.clone()).or_default();
-        index_keys(keys.as_deref()).for_each(|span| _ = by_span.entry(span).or_default().insert(tag));
+        for span in index_keys(keys.as_deref()) {
+            by_span.entry(span).or_default().insert(tag);
+        }
         assert!(self.entries.insert(tag, (topic, keys)).is_none(), "a tag has one wait at a time");
     }
 
@@ -51,7 +53,9 @@ impl<T: Copy + Ord> LongPolls<T> {
         let Some((topic, keys)) = self.entries.remove(&tag) else { return false };
         let by_span = self.by_topic.get_mut(&topic).expect("every poll is in the index");
         for span in index_keys(keys.as_deref()) {
-            if by_span.get_mut(&span).is_some_and(|tags| tags.remove(&tag) && tags.is_empty()) {
+            let Some(tags) = by_span.get_mut(&span) else { continue };
+            tags.remove(&tag);
+            if tags.is_empty() {
                 by_span.remove(&span);
             }
         }

@@ -119,10 +119,9 @@ impl Reader {
         for name in self.long_polls.topics().iter().filter_map(|name| types::TopicName::new(name).ok()) {
             ctx.follower.want_name(&ctx.meta, &name);
         }
-        self.ranges
-            .topics()
-            .chain(self.searches.topics())
-            .for_each(|topic| ctx.follower.want_topic(&ctx.meta, topic));
+        for topic in self.ranges.topics().chain(self.searches.topics()) {
+            ctx.follower.want_topic(&ctx.meta, topic);
+        }
     }
 
     pub(crate) fn on_event(&mut self, ctx: &mut Context, writer: &Writer, event: &InternalEvent) {
@@ -133,7 +132,9 @@ impl Reader {
                 self.check_idle_readers(ctx);
             }
             E::Suspended => {
-                self.long_polls.topics().iter().for_each(|topic| self.fail_idle_readers(ctx, topic))
+                for topic in self.long_polls.topics() {
+                    self.fail_idle_readers(ctx, &topic);
+                }
             }
             E::PeerConnection { node, .. } => {
                 self.publisher.remove_node(*node);
@@ -151,8 +152,14 @@ impl Reader {
             E::TopicCreated(name) | E::TopicTrashed(_, name) => self.wake_readers(ctx, name),
             E::TopicDeleted { topic, name, .. } => {
                 let ranges = self.ranges.watermarks.tracked_ranges();
-                self.revalidate_watermarks(ctx, writer, ranges.into_iter().filter(|it| it.topic == *topic));
-                name.iter().for_each(|name| self.wake_readers(ctx, name));
+                self.revalidate_watermarks(
+                    ctx,
+                    writer,
+                    ranges.into_iter().filter(|range| range.topic == *topic),
+                );
+                if let Some(name) = name {
+                    self.wake_readers(ctx, name);
+                }
             }
             E::TopicEvicted(topic) => {
                 self.revalidate_watermarks(ctx, writer, self.ranges.watermarks.ranges_of(*topic));

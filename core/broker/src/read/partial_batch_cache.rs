@@ -13,12 +13,26 @@ const ENTRIES_MAX: usize = 128;
 
 #[derive(Debug, Default)]
 pub(crate) struct PartialBatchCache {
-    /// Each slice with its key in `order`, and the size of the buffer that it keeps alive.
-    slices: SortedMap<(SegmentId, Offset), (u64, Remainder, usize)>,
+    slices: SortedMap<(SegmentId, Offset), Entry>,
     order: SortedMap<u64, (SegmentId, Offset)>,
     bytes: usize,
     bytes_max: usize,
     next: u64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// Its key in `order`.
+    number: u64,
+    slice: Remainder,
+    /// The size of the buffer that the slice keeps alive.
+    buffer_bytes: usize,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        self.buffer_bytes + self.slice.index_bytes()
+    }
 }
 
 impl PartialBatchCache {
@@ -33,10 +47,10 @@ impl PartialBatchCache {
 
     /// Removes a slice, and returns it with the size of its buffer.
     pub(crate) fn take(&mut self, segment: SegmentId, first: Offset) -> Option<(Remainder, usize)> {
-        let (order, slice, buffer_bytes) = self.slices.remove(&(segment, first))?;
-        self.order.remove(&order);
-        self.bytes -= buffer_bytes + slice.index_bytes();
-        Some((slice, buffer_bytes))
+        let entry = self.slices.remove(&(segment, first))?;
+        self.order.remove(&entry.number);
+        self.bytes -= entry.bytes();
+        Some((entry.slice, entry.buffer_bytes))
     }
 
     pub(crate) fn put(&mut self, segment: SegmentId, slice: Remainder, buffer_bytes: usize) {
@@ -45,9 +59,10 @@ impl PartialBatchCache {
         }
         drop(self.take(segment, slice.span().start));
         let key = (segment, slice.span().start);
-        self.bytes += buffer_bytes + slice.index_bytes();
+        let entry = Entry { number: self.next, slice, buffer_bytes };
+        self.bytes += entry.bytes();
         self.order.insert(self.next, key);
-        self.slices.insert(key, (self.next, slice, buffer_bytes));
+        self.slices.insert(key, entry);
         self.next += 1;
         while self.slices.len() > ENTRIES_MAX || (self.bytes > self.bytes_max && self.slices.len() > 1) {
             let Some((_, (segment, first))) = self.order.pop_first() else { return };

@@ -73,8 +73,18 @@ pub(super) struct Searches {
     waiting: SortedMap<ReadTag, Search>,
     /// The searches that wait for a local high watermark to reach an offset.
     awaiting_fsync: SortedMap<ReadTag, (RangeId, Offset)>,
-    /// The searches that wait for a read barrier, each with the row whose replicas seem lost, and its result.
-    confirming: SortedMap<ReadTag, (SegmentId, Option<Segment>, Offset)>,
+    /// The searches that wait for a read barrier.
+    confirming: SortedMap<ReadTag, SuspectedLoss>,
+}
+
+/// A segment whose replicas all seem lost.
+#[derive(Debug)]
+struct SuspectedLoss {
+    segment: SegmentId,
+    /// Its row before the barrier.
+    row: Option<Segment>,
+    /// The result of the search, if the row stays the same.
+    next: Offset,
 }
 
 impl Searches {
@@ -89,7 +99,7 @@ impl Searches {
         tag: ReadTag,
         result: Result<(), ReadError>,
     ) -> Option<ReadOutcome> {
-        let (segment, row, next) = self.confirming.remove(&tag)?;
+        let SuspectedLoss { segment, row, next } = self.confirming.remove(&tag)?;
         let is_lost = meta.segment(segment) == row.as_ref();
         let found = is_lost.then_some(TimeOffset::At(next)).ok_or(ReadError::Unavailable);
         Some(ReadOutcome::Searched(result.and(found)))
@@ -239,9 +249,8 @@ impl Reader {
             Err(_) if is_lost && is_swapping => Err(ReadError::Unavailable),
             // Stop before the lost segment, so that the reader learns of it.
             Err(_) if is_lost => {
-                self.searches
-                    .confirming
-                    .insert(tag, (segment, ctx.meta.segment(segment).cloned(), search.next));
+                let row = ctx.meta.segment(segment).cloned();
+                self.searches.confirming.insert(tag, SuspectedLoss { segment, row, next: search.next });
                 return self.await_end_barrier(ctx, EndWaiter::new(tag, segment.range.topic));
             }
             // This is backpressure, not a storage failure.
@@ -316,7 +325,7 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
     // from older segments with the same dates.
     let older = slow_dates(ctx, search).and_then(|dates| {
         let is_older = |sealed| *dates.end() < sealed && sealed < at;
-        Some(vnode.segments_of(range).rev().find(|(_, it)| it.sealed_at().is_some_and(is_older))?.0)
+        Some(vnode.segments_of(range).rev().find(|(_, row)| row.sealed_at().is_some_and(is_older))?.0)
     });
     // A slow clock may have dated the opening of a successor too.
     let earliest = slow_dates(ctx, search).map_or(at, |dates| *dates.start());

@@ -34,7 +34,8 @@ impl AppendGroup {
         let bytes = self.bytes.saturating_add(bytes);
         let fits = self.batches.len() < limits::APPEND_GROUP_BATCHES && bytes <= limits::APPEND_GROUP_BYTES;
         let Some(step) = self.step.merge(step).filter(|_| fits) else { return false };
-        (self.step, self.bytes) = (step, bytes);
+        self.step = step;
+        self.bytes = bytes;
         true
     }
 }
@@ -52,14 +53,14 @@ impl Replicas {
     ) {
         let WriteIo(segment, step) = tag;
         let bytes = batch.header.frame_len();
-        let existing = self.appends.get_mut(&(node, segment));
-        let group = match existing.and_then(|group| group.try_reserve(step, bytes).then_some(group)) {
-            Some(group) => group,
-            None => {
-                self.flush_appends_to(rt, meta, node, segment);
-                let new = AppendGroup { step, batches: Vec::with_capacity(GROUP_INITIAL_CAPACITY), bytes };
-                self.appends.entry((node, segment)).or_insert(new)
-            }
+        let group = if let Some(group) = self.appends.get_mut(&(node, segment))
+            && group.try_reserve(step, bytes)
+        {
+            group
+        } else {
+            self.flush_appends_to(rt, meta, node, segment);
+            let new = AppendGroup { step, batches: Vec::with_capacity(GROUP_INITIAL_CAPACITY), bytes };
+            self.appends.entry((node, segment)).or_insert(new)
         };
         group.batches.push(batch);
         if group.bytes >= limits::APPEND_GROUP_BYTES {

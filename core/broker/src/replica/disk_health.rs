@@ -56,7 +56,10 @@ impl DiskHealth {
     }
 
     pub(crate) fn on_reply(&mut self, now: Instant, id: store::RequestId, reply: &store::Reply) {
-        if let Some((_, since)) = self.sampled.take_if(|(sampled, _)| *sampled == id) {
+        if let Some((sampled, since)) = self.sampled
+            && sampled == id
+        {
+            self.sampled = None;
             self.slow_streak = if now.since(since) >= SLOW_APPEND_THRESHOLD {
                 self.slow_streak.saturating_add(1)
             } else {

@@ -324,7 +324,7 @@ fn is_bulk(meta: &Catalog, tag: Io, request: &Request) -> bool {
         }
         // Reads of sealed segments are catch-up traffic.
         Request::Read { segment, .. } => {
-            is_background || meta.segment(*segment).is_none_or(|it| !it.is_active())
+            is_background || meta.segment(*segment).is_none_or(|row| !row.is_active())
         }
         _ => false,
     }

@@ -58,6 +58,19 @@ pub(super) struct Ending {
     is_logged: bool,
 }
 
+impl Ending {
+    /// With one marker due for each part of the transaction.
+    fn new(id: &GroupName, row: &Row, coordinator_epoch: u64, now: Instant) -> Self {
+        let mut due = Vec::new();
+        for (&topic, (name, parts)) in &row.topics {
+            for part in parts.iter().cloned() {
+                due.push(Delivery { id: id.clone(), coordinator_epoch, topic, name: name.clone(), part });
+            }
+        }
+        Self { due, in_flight: 0, failed: Vec::new(), retry_at: now, since: now, is_logged: false }
+    }
+}
+
 impl Transactions {
     /// Sends those that are due, or finishes the transaction if none is left.
     pub(super) fn send_markers(
@@ -70,26 +83,7 @@ impl Transactions {
         let now = ctx.rt.now;
         let entry = self.ids.get_mut(id).expect("it is ending");
         let coordinator_epoch = self.topics[&entry.topic].epoch.expect("only an open topic has ids");
-        let ending = entry.ending.get_or_insert_with(|| {
-            let due = entry.row.topics.iter().flat_map(|(&topic, (name, parts))| {
-                let to = move |part| Delivery {
-                    id: id.clone(),
-                    coordinator_epoch,
-                    topic,
-                    name: name.clone(),
-                    part,
-                };
-                parts.iter().cloned().map(to)
-            });
-            Ending {
-                due: due.collect(),
-                in_flight: 0,
-                failed: Vec::new(),
-                retry_at: now,
-                since: now,
-                is_logged: false,
-            }
-        });
+        let ending = entry.ending.get_or_insert_with(|| Ending::new(id, &entry.row, coordinator_epoch, now));
         if ending.retry_at <= now {
             ending.due.append(&mut ending.failed);
         } else {
@@ -104,17 +98,22 @@ impl Transactions {
             self.deliveries.last += 1;
             let number = self.deliveries.last;
             self.deliveries.in_flight.insert(number, delivery.clone());
-            if !self.deliver(ctx, writer, (number, delivery), marker) {
+            if !self.deliver(ctx, writer, number, delivery, marker) {
                 self.on_marker(ctx, number, false);
             }
         }
     }
 
     fn finish(&mut self, ctx: &mut Context, id: &GroupName, marker: Marker) {
-        *if marker.is_commit { &mut self.stats.committed } else { &mut self.stats.aborted } += 1;
+        if marker.is_commit {
+            self.stats.committed += 1;
+        } else {
+            self.stats.aborted += 1;
+        }
         self.update(ctx, id, Row::finish);
         let entry = self.ids.get_mut(id).expect("it was just updated");
-        (entry.ending, entry.store_at) = (None, ctx.rt.now.plus(COMPLETION_DELAY));
+        entry.ending = None;
+        entry.store_at = ctx.rt.now.plus(COMPLETION_DELAY);
     }
 
     /// Returns whether a result will follow.
@@ -122,7 +121,8 @@ impl Transactions {
         &mut self,
         ctx: &mut Context,
         writer: &mut Writer,
-        (number, to): (u64, Delivery),
+        number: u64,
+        to: Delivery,
         marker: Marker,
     ) -> bool {
         if !load_topic(ctx, &to.name) {
@@ -168,7 +168,7 @@ impl Transactions {
             return;
         }
         let ending =
-            self.ids.get_mut(&id).and_then(|it| it.ending.as_mut()).expect("it waits for its markers");
+            self.ids.get_mut(&id).and_then(|entry| entry.ending.as_mut()).expect("it waits for its markers");
         ending.in_flight -= 1;
         wake(ctx, &id, now);
         if is_done {
@@ -180,7 +180,8 @@ impl Transactions {
             ending.retry_at = now.plus((waited / 4).clamp(BACKOFF_MIN, BACKOFF_MAX));
         }
         ending.failed.push(delivery);
-        if waited >= STALLED_AFTER && !std::mem::replace(&mut ending.is_logged, true) {
+        if waited >= STALLED_AFTER && !ending.is_logged {
+            ending.is_logged = true;
             super::log(ctx, &id, Change::Stalled { topic });
         }
     }

@@ -102,18 +102,16 @@ enum AfterBarrier {
 
 impl Default for Transactions {
     fn default() -> Self {
-        let (topics, ids, by_producer, deliveries, orphans, usage, stats) = Default::default();
-        let barriers = Deferred::new(Barrier::Transactions);
         Self {
-            topics,
-            ids,
-            by_producer,
-            barriers,
-            deliveries,
-            orphans,
+            topics: SortedMap::new(),
+            ids: SortedMap::new(),
+            by_producer: SortedMap::new(),
+            barriers: Deferred::new(Barrier::Transactions),
+            deliveries: markers::Deliveries::default(),
+            orphans: orphans::Orphans::default(),
             pauses: pause::Pauses::default(),
-            usage,
-            stats,
+            usage: Usage::default(),
+            stats: Stats::default(),
         }
     }
 }
@@ -183,8 +181,8 @@ impl Transactions {
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        let open = self.ids.values().filter(|it| it.row.state == State::Open).count();
-        let ending = self.ids.values().filter(|it| it.row.marker().is_some()).count();
+        let open = self.ids.values().filter(|entry| entry.row.state == State::Open).count();
+        let ending = self.ids.values().filter(|entry| entry.row.marker().is_some()).count();
         Stats { ids: self.ids.len(), open, ending, ..self.stats }
     }
 
@@ -220,13 +218,16 @@ impl Transactions {
     fn unload(&mut self, ctx: &mut Context, id: &GroupName) {
         self.charge(id, self.ids[id].row.bytes() + id.excess_bytes(), 0);
         let Entry { row, held, parked, .. } = self.ids.remove(id).expect("it was just charged");
-        row.producer_ids().for_each(|producer| drop(self.by_producer.remove(&producer)));
+        for producer in row.producer_ids() {
+            self.by_producer.remove(&producer);
+        }
         ctx.rt.timers.cancel(TransactionsTimer::Id(id.clone()));
-        let waiting = held
-            .iter()
-            .map(|(_, response)| response.requester())
-            .chain(parked.iter().map(TransactionWork::requester));
-        waiting.for_each(|requester| requester.fail(ctx, Error::NotCoordinator));
+        for (_, response) in held {
+            response.requester().fail(ctx, Error::NotCoordinator);
+        }
+        for job in parked {
+            job.requester().fail(ctx, Error::NotCoordinator);
+        }
     }
 
     fn step(&self, ctx: &mut Context, topic: &TopicName, owner: &str) -> Step {
@@ -251,13 +252,16 @@ impl Transactions {
         let result = work(&mut entry.row, &mut step);
         self.pauses.commits += u64::from(entry.is_committing() && !was_committing);
         if step.has_changed {
-            (entry.row.used_at, entry.store_at) = (step.now, ctx.rt.now);
+            entry.row.used_at = step.now;
+            entry.store_at = ctx.rt.now;
             entry.changed += 1;
             if entry.row.number != number {
                 entry.deadline = deadline(&ctx.rt, &entry.row);
                 entry.deciders = Deciders::new(ctx.rt.now);
             }
-            producers.for_each(|producer| drop(self.by_producer.remove(&producer)));
+            for producer in producers {
+                self.by_producer.remove(&producer);
+            }
             self.by_producer.extend(entry.row.producer_ids().map(|producer| (producer, id.clone())));
             let after = entry.row.bytes();
             self.charge(id, before, after);
@@ -294,7 +298,10 @@ impl Transactions {
             _ if idle < retention || entry.has_expired => {
                 wake(ctx, id, now.plus((retention / 10).clamp(Duration::from_secs(1), EXPIRY_INTERVAL)))
             }
-            _ => (entry.has_expired, entry.changed) = (true, entry.changed + 1),
+            _ => {
+                entry.has_expired = true;
+                entry.changed += 1;
+            }
         }
         self.resume_parked(ctx, id);
         self.store(ctx, id);
@@ -329,7 +336,9 @@ impl Transactions {
         let entry = self.ids.get_mut(id).expect("an id stays while it is being stored");
         entry.stored = entry.proposed;
         let due = entry.held.extract_if(.., |(change, _)| *change <= entry.stored);
-        due.for_each(|(_, response)| response.send(ctx));
+        for (_, response) in due {
+            response.send(ctx);
+        }
         if entry.has_expired && entry.stored == entry.changed {
             return self.unload(ctx, id);
         }

@@ -80,9 +80,8 @@ impl Orphans {
     ) {
         self.in_flight -= 1;
         self.ask(ctx);
-        let (Ok((_, Message::TransactionReply(answer))), (key, transaction)) = (result, suspect) else {
-            return;
-        };
+        let Ok((_, Message::TransactionReply(answer))) = result else { return };
+        let (key, transaction) = suspect;
         if answer == Answer::Committed {
             return end_offsets(ctx, key, (transaction, OffsetsStep::Commit), TransactionsCall::EndOrphan);
         }

@@ -150,14 +150,15 @@ impl Transactions {
     pub(super) fn run(&mut self, ctx: &mut Context, job: TransactionWork) {
         let (topic, id) = match &job.work {
             Work::Client(_, _, id, _) | Work::Abort(_, _, id, _) => (coordinator_topic(id), Some(id.clone())),
-            Work::Peer(.., it) => {
-                (TopicName::transactions(it.producer), self.by_producer.get(&it.producer).cloned())
-            }
+            Work::Peer(.., question) => (
+                TopicName::transactions(question.producer),
+                self.by_producer.get(&question.producer).cloned(),
+            ),
         };
         let requester = job.requester();
         let entry = id.as_ref().and_then(|id| self.ids.get(id));
-        let is_busy =
-            entry.is_some_and(|it| it.has_expired || it.held.len() + it.parked.len() >= WAITING_MAX);
+        let is_busy = entry
+            .is_some_and(|entry| entry.has_expired || entry.held.len() + entry.parked.len() >= WAITING_MAX);
         let Some(coordinated) = self.open(ctx, &topic) else { return requester.redirect(ctx, &topic) };
         if is_busy || coordinated.waiting.len() >= WAITING_MAX {
             return requester.fail(ctx, Error::Unavailable);
@@ -165,13 +166,13 @@ impl Transactions {
         let Some(epoch) = coordinated.epoch else { return coordinated.waiting.push(job) };
         let result = match &job.work {
             Work::Client(to, session, id, op) => {
-                self.execute(ctx, to.connection, session, id, op).map(|it| Response::Client(*to, it))
+                self.execute(ctx, to.connection, session, id, op).map(|reply| Response::Client(*to, reply))
             }
             Work::Abort(tag, session, id, number) => {
                 self.abort(ctx, session, id, *number).map(|()| Response::Job(*tag, Ok(())))
             }
             Work::Peer(node, call, question) => {
-                self.answer(ctx, id.as_ref(), question).map(|it| Response::Peer(*node, *call, it))
+                self.answer(ctx, id.as_ref(), question).map(|answer| Response::Peer(*node, *call, answer))
             }
         };
         match (&result, &id) {
@@ -195,8 +196,8 @@ impl Transactions {
         }
         let response = result.unwrap_or_else(|error| requester.refusal(error));
         let entry = id.as_ref().and_then(|id| self.ids.get(id));
-        let after = id.zip(entry.map(|it| it.changed));
-        if entry.is_some_and(|it| it.changed > it.proposed) {
+        let after = id.zip(entry.map(|entry| entry.changed));
+        if entry.is_some_and(|entry| entry.changed > entry.proposed) {
             return self.send_once_stored(ctx, response, after);
         }
         let needs = Freshness::Vnode(ctx.meta.vnode_for_name(&topic));
@@ -213,8 +214,12 @@ impl Transactions {
         let entry = self.ids.get_mut(id).expect("it is loaded");
         let is_due = |job: &mut TransactionWork| entry.row.marker().is_none() || job.deadline <= ctx.rt.now;
         let due = Vec::from_iter(entry.parked.extract_if(.., is_due));
-        entry.parked.iter().map(|job| job.deadline).min().into_iter().for_each(|at| wake(ctx, id, at));
-        due.into_iter().for_each(|job| self.run(ctx, job));
+        if let Some(at) = entry.parked.iter().map(|job| job.deadline).min() {
+            wake(ctx, id, at);
+        }
+        for job in due {
+            self.run(ctx, job);
+        }
     }
 
     fn execute(
@@ -239,11 +244,12 @@ impl Transactions {
                 result
             }
             Op::AddPartitions(by, topics) => self.add(ctx, connection, id, |row, step| {
-                topics.iter().try_for_each(|(topic, name, partitions)| {
-                    partitions
-                        .iter()
-                        .try_for_each(|it| row.add(step, *by, (*topic, name), &Part::Partition(*it)))
-                })
+                for (topic, name, partitions) in topics {
+                    for partition in partitions {
+                        row.add(step, *by, (*topic, name), &Part::Partition(*partition))?;
+                    }
+                }
+                Ok(())
             }),
             Op::AddGroup(by, group) => {
                 self.add(ctx, connection, id, |row, step| row.add_group(step, *by, group))
@@ -313,7 +319,7 @@ impl Transactions {
         if let Some(Overdue { number, spans_loss }) = *overdue {
             let own = TopicName::transactions(*producer);
             let stored = self.topics[&own].rows(&ctx.meta, &own);
-            if stored.is_some_and(|it| it.has_recovered_commit(*producer, number))
+            if stored.is_some_and(|rows| rows.has_recovered_commit(*producer, number))
                 || spans_loss && id.is_some_and(|id| self.ids[id].row.has_committed(*producer, number))
             {
                 return Ok(Answer::Committed);
@@ -392,8 +398,9 @@ fn describe(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> Resu
         return Err(Error::Denied);
     }
     let topics = row.topics.values().filter_map(|(name, parts)| {
-        let numbers =
-            parts.iter().filter_map(|part| if let Part::Partition(it) = part { Some(*it) } else { None });
+        let numbers = parts
+            .iter()
+            .filter_map(|part| if let Part::Partition(number) = part { Some(*number) } else { None });
         let numbers = SortedSet::from_iter(numbers);
         (!numbers.is_empty() && auth::can_access_topic(ctx, session, name.as_str().as_bytes()))
             .then(|| (name.clone(), numbers))

@@ -33,14 +33,18 @@ pub struct Removed {
 
 impl Removed {
     pub fn of(batch: &Batch) -> Option<Self> {
-        batch.header.flags.has(Flags::CONTROL).then(|| Self::from_bytes(batch.payload.clone()).ok())?
+        if !batch.header.flags.has(Flags::CONTROL) {
+            return None;
+        }
+        Self::from_bytes(batch.payload.clone()).ok()
     }
 }
 
 /// Whether the frame has no record for an application.
 pub(crate) fn is_empty(Batch { header, payload }: &Batch) -> bool {
     header.flags.has(Flags::CONTROL)
-        || (header.flags.has(Flags::KAFKA) && kafka::batch::Header::of(payload).is_ok_and(|it| it.control))
+        || (header.flags.has(Flags::KAFKA)
+            && kafka::batch::Header::of(payload).is_ok_and(|kafka| kafka.control))
 }
 
 /// Whether the frame has a record at each of its offsets.
@@ -58,24 +62,36 @@ pub fn needs_decoding(batch @ Batch { header, .. }: &Batch) -> bool {
 pub(super) fn records_end(Batch { header, payload }: &Batch) -> Offset {
     let span = match header.flags.encoding() {
         _ if !header.flags.has(Flags::SPARSE) => None,
-        Encoding::Kafka => kafka::batch::Header::of(payload)
-            .ok()
-            .map(|it| u64::from(it.last_offset_delta.cast_unsigned()) + 1),
-        Encoding::Native(_) => split(payload).ok().map(|(mut index, _)| {
-            std::iter::from_fn(|| index.varint().ok())
-                .map(|it| it.saturating_add(1))
-                .fold(0, u64::saturating_add)
-        }),
+        Encoding::Kafka => kafka_span(payload),
+        Encoding::Native(_) => native_span(payload),
     };
     header.base_offset.plus(span.unwrap_or(u64::MAX).min(header.record_count.into()))
 }
 
+/// The number of offsets that the payload's own header claims. `None` if it is malformed.
+fn kafka_span(payload: &Bytes) -> Option<u64> {
+    let header = kafka::batch::Header::of(payload).ok()?;
+    Some(u64::from(header.last_offset_delta.cast_unsigned()) + 1)
+}
+
+/// The number of offsets up to and including the last record. `None` if the payload is malformed.
+fn native_span(payload: &Bytes) -> Option<u64> {
+    let (mut index, _) = split(payload).ok()?;
+    let mut span = 0_u64;
+    while let Ok(skipped) = index.varint() {
+        span = span.saturating_add(skipped).saturating_add(1);
+    }
+    Some(span)
+}
+
 /// The offset of the frame's first record at or after `from`. A malformed frame is taken to be dense.
 pub fn first_record(batch: &Batch, from: Offset) -> Option<Offset> {
-    match (!is_dense(batch)).then(|| decode(batch)) {
-        Some(Ok(decoded)) => (0..decoded.count).map(|index| decoded.offset(index)).find(|at| *at >= from),
-        _ => Some(from.max(batch.header.base_offset)),
+    if !is_dense(batch)
+        && let Ok(decoded) = decode(batch)
+    {
+        return (0..decoded.count).map(|index| decoded.offset(index)).find(|offset| *offset >= from);
     }
+    Some(from.max(batch.header.base_offset))
 }
 
 /// The offsets of records, as 8 bytes each, so that slices share them. Empty for consecutive records.
@@ -112,17 +128,23 @@ pub(super) fn decode(batch: &Batch) -> Result<Decoded, MalformedBatch> {
             let (mut index, records) = split(&batch.payload)?;
             let bytes = Decoded::new(encoding, &records, first, 0)?.bytes;
             while index.remaining() > 0 && deltas.len() <= bytes.len() / types::limits::RECORD_BYTES_MIN {
-                let skipped = index.varint().ok().filter(|it| *it < span).ok_or(MalformedBatch)?;
+                let skipped = index.varint().ok().filter(|skipped| *skipped < span).ok_or(MalformedBatch)?;
                 deltas.push(deltas.last().map_or(0, |last| last + 1) + skipped);
             }
             bytes
         }
     };
-    if !deltas.is_sorted_by(|a, b| a < b) || deltas.last().map_or(!is_empty(batch), |last| *last >= span) {
+    let fits_frame = match deltas.last() {
+        Some(last) => *last < span,
+        None => is_empty(batch),
+    };
+    if !fits_frame || !deltas.is_sorted_by(|a, b| a < b) {
         return Err(MalformedBatch);
     }
     let mut offsets = Vec::<u8>::with_capacity(deltas.len() * Offsets::BYTES);
-    deltas.iter().for_each(|delta| BufMut::put_u64(&mut offsets, first.0 + delta));
+    for delta in &deltas {
+        BufMut::put_u64(&mut offsets, first.0 + delta);
+    }
     Ok(Decoded { bytes, first, count: deltas.len() as u32, offsets: Offsets(offsets.into()) })
 }
 
@@ -140,7 +162,9 @@ pub(super) fn encode(deltas: &[u32], records: &[u8]) -> Bytes {
     let mut index = BytesMut::new();
     let mut next = 0;
     for delta in deltas {
-        index.put_varint((delta - std::mem::replace(&mut next, delta + 1)).into());
+        let skipped = delta - next;
+        index.put_varint(skipped.into());
+        next = delta + 1;
     }
     [&(index.len() as u32).to_be_bytes()[..], &index[..], records].concat().into()
 }

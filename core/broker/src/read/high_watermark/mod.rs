@@ -49,13 +49,46 @@ pub(crate) struct Watermarks {
 #[derive(Debug)]
 struct RangeWatermark {
     segment: SegmentId,
-    /// The exclusive watermark, and the last ticket issued before it was requested.
-    end: Option<(Offset, u64)>,
+    cached: Option<Cached>,
     reported: Option<Box<stable::Reported>>,
     query: Option<RpcId>,
     poll: Option<RpcId>,
     retry_after: Duration,
     waiters: Vec<WatermarkWaiter>,
+}
+
+/// What the primary's replies have shown so far.
+#[derive(Clone, Copy, Debug)]
+struct Cached {
+    /// Exclusive.
+    end: Offset,
+    /// The last ticket that was issued before an answered query was sent.
+    fresh_for: u64,
+}
+
+impl RangeWatermark {
+    fn end(&self) -> Option<Offset> {
+        self.cached.map(|cached| cached.end)
+    }
+
+    /// Returns the watermark that a reply carries, and keeps what it says about transactions.
+    fn take_in(&mut self, reply: Option<&Message>) -> Option<Offset> {
+        match reply? {
+            Message::WatermarkReply(WatermarkReply::Committed { end }) => Some(*end),
+            Message::WatermarkReply(WatermarkReply::Transactional { end, oldest, aborted }) => {
+                // A query and a poll can overtake each other.
+                if self.end().is_none_or(|known| known <= *end) {
+                    let reported = self.reported.get_or_insert_default();
+                    reported.oldest = *oldest;
+                    for abort in aborted {
+                        reported.aborts.insert(*abort);
+                    }
+                }
+                Some(*end)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Something that waits for a query.
@@ -85,13 +118,13 @@ impl Watermarks {
     /// The cached high watermark of a remote segment, exclusive.
     pub(crate) fn end_of(&self, segment: SegmentId) -> Option<Offset> {
         let watermark = self.ranges.get(&segment.range).filter(|watermark| watermark.segment == segment)?;
-        watermark.end.map(|(end, _)| end)
+        watermark.end()
     }
 
     /// Whether the cached watermark was requested after `ticket` was issued.
     pub(crate) fn is_fresh_for(&self, segment: SegmentId, ticket: u64) -> bool {
         let watermark = self.ranges.get(&segment.range).filter(|watermark| watermark.segment == segment);
-        watermark.and_then(|watermark| watermark.end).is_some_and(|(_, fetched_at)| fetched_at >= ticket)
+        watermark.and_then(|watermark| watermark.cached).is_some_and(|cached| cached.fresh_for >= ticket)
     }
 
     /// The topic's ranges that were unavailable on the last attempt.
@@ -126,7 +159,7 @@ impl Watermarks {
         let tag = ReadRpc { segment, ticket: self.ticket };
         let watermark = self.entry_mut(segment);
         if watermark.query.is_none() {
-            let known_end = watermark.end.map_or(Offset::ZERO, |(end, _)| end);
+            let known_end = watermark.end().unwrap_or(Offset::ZERO);
             let message = Message::Watermark(WatermarkRequest { segment, known_end, wait_ms: 0 });
             watermark.query = Some(ctx.rt.call(primary, tag, message, QUERY_TIMEOUT));
         }
@@ -138,7 +171,10 @@ impl Watermarks {
         let Some((segment, primary)) = remote_active_segment(ctx, range) else { return };
         let tag = ReadRpc { segment, ticket: self.ticket };
         let watermark = self.entry_mut(segment);
-        let Some((known_end, _)) = watermark.end.filter(|_| watermark.poll.is_none()) else { return };
+        if watermark.poll.is_some() {
+            return;
+        }
+        let Some(known_end) = watermark.end() else { return };
         if !ctx.rt.liveness.is_up(primary) {
             return self.mark_range_unavailable(ctx, range);
         }
@@ -167,27 +203,17 @@ impl Watermarks {
             probe!("read: a watermark reply is for a replaced segment");
             return None;
         }
-        let end = match reply {
-            Some(Message::WatermarkReply(WatermarkReply::Committed { end })) => Some(*end),
-            Some(Message::WatermarkReply(WatermarkReply::Transactional { end, oldest, aborted })) => {
-                if watermark.end.is_none_or(|(known, _)| known <= *end) {
-                    let reported = watermark.reported.get_or_insert_default();
-                    reported.oldest = *oldest;
-                    aborted.iter().for_each(|aborted| reported.aborts.insert(*aborted));
-                }
-                Some(*end)
-            }
-            _ => None,
-        };
-        let before = watermark.end;
+        let end = watermark.take_in(reply);
+        let before = watermark.cached;
         if let Some(end) = end {
             probe!("read: a watermark reply predates a waiting reader", is_query && ticket < self.ticket);
             // Only the reply to a query is sure to cover every acknowledged record.
-            let ticket = if is_query { ticket } else { 0 };
-            let (highest, fetched_at) = before.unwrap_or((end, ticket));
-            watermark.end = Some((highest.max(end), fetched_at.max(ticket)));
+            let fresh_for = if is_query { ticket } else { 0 };
+            let known = before.unwrap_or(Cached { end, fresh_for });
+            let cached = Cached { end: known.end.max(end), fresh_for: known.fresh_for.max(fresh_for) };
+            watermark.cached = Some(cached);
         }
-        let advanced = watermark.end.map(|(end, _)| end) != before.map(|(end, _)| end);
+        let advanced = watermark.end() != before.map(|cached| cached.end);
         let waiters = if is_query {
             watermark.query = None;
             std::mem::take(&mut watermark.waiters)
@@ -246,7 +272,9 @@ impl Watermarks {
 
     /// Cancels the backoffs after an event that may make ranges readable again.
     pub(super) fn retry_soon(&mut self, ctx: &mut Context) {
-        self.unavailable.values_mut().for_each(|at| *at = ctx.rt.now);
+        for at in self.unavailable.values_mut() {
+            *at = ctx.rt.now;
+        }
         ctx.rt.timers.set_earliest(ReadTimer::RetryRanges, ctx.rt.now);
     }
 
@@ -264,7 +292,7 @@ impl Watermarks {
     fn entry_mut(&mut self, segment: SegmentId) -> &mut RangeWatermark {
         let new = |waiters| RangeWatermark {
             segment,
-            end: None,
+            cached: None,
             reported: None,
             query: None,
             poll: None,

@@ -140,7 +140,8 @@ fn watermark_reply(ctx: &Context, writer: &Writer, segment: SegmentId) -> Waterm
     if hint != Some(ctx.rt.config.node) {
         return WatermarkReply::NotPrimary { hint };
     }
-    let is_tracked = || writer.range(segment.range).is_some_and(|it| it.transactions.covers(segment));
+    let is_tracked =
+        || writer.range(segment.range).is_some_and(|primary| primary.transactions.covers(segment));
     match writer.committed_end(segment.range) {
         Some(end) if end > entry.start && vnode.ledger(segment.range).is_some() && !is_tracked() => {
             WatermarkReply::Sealed
@@ -158,14 +159,14 @@ fn with_transactions(
     mut reply: WatermarkReply,
 ) -> Message {
     if let WatermarkReply::Committed { end } = reply
-        && let Some(local) =
-            writer.range(segment.range).map(|it| &it.transactions).filter(|it| it.covers(segment))
+        && let Some(local) = writer.range(segment.range).map(|primary| &primary.transactions)
+        && local.covers(segment)
         && let Some(aborts) = local.aborts()
     {
-        let aborted = aborts.iter().filter(|it| (known_end..end).contains(&it.marker)).collect();
+        let aborted = aborts.iter().filter(|abort| (known_end..end).contains(&abort.marker)).collect();
         reply = WatermarkReply::Transactional {
             end,
-            oldest: local.open_at(end).min_by_key(|it| it.first),
+            oldest: local.open_at(end).min_by_key(|open| open.first),
             aborted,
         };
     }

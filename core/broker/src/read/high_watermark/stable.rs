@@ -3,10 +3,10 @@
 //! The range's ledger covers its sealed segments, and the primary its active one. While either is missing,
 //! only a lower bound is known, and a reader that reaches it must not be notified that it is at the end.
 
-use metadata::vnode::Aborts;
+use metadata::vnode::{Aborts, Ledger};
 use storage::format::batch::Batch;
 use types::transaction::OpenTransaction;
-use types::{Offset, RangeId};
+use types::{Offset, RangeId, SegmentId};
 
 use super::Watermarks;
 use crate::context::Context;
@@ -30,19 +30,34 @@ pub(crate) struct Stable {
     pub(crate) is_current: bool,
     /// The transaction that starts at `end`.
     pub(crate) oldest: Option<OpenTransaction>,
-    aborts: [Option<Aborts>; 2],
+    /// From the ledger.
+    sealed_aborts: Option<Aborts>,
+    /// From the primary of the active segment.
+    active_aborts: Option<Aborts>,
 }
 
 impl Stable {
-    /// Whether a batch below `end` holds aborted records.
-    pub(crate) fn is_aborted(&self, batch: &Batch) -> bool {
-        payload::transaction_of(batch).is_some_and(|(it, _)| {
-            self.aborts.iter().flatten().any(|aborts| aborts.covers(it.producer, it.first))
-        })
+    /// What is known without the active segment. `end` has yet to be lowered to the oldest open transaction.
+    fn of_sealed_segments(ledger: Option<&Ledger>, sealed_end: Offset) -> Self {
+        Self {
+            end: ledger.map_or(sealed_end, |ledger| ledger.through),
+            is_current: ledger.is_none_or(|ledger| ledger.through == sealed_end),
+            oldest: ledger.and_then(|ledger| ledger.open.first().copied()),
+            sealed_aborts: ledger.map(|ledger| ledger.aborts.clone()),
+            active_aborts: None,
+        }
     }
 
+    /// Whether a batch below `end` holds aborted records.
+    pub(crate) fn is_aborted(&self, batch: &Batch) -> bool {
+        let Some((transaction, _)) = payload::transaction_of(batch) else { return false };
+        let mut known = self.sealed_aborts.iter().chain(&self.active_aborts);
+        known.any(|aborts| aborts.covers(transaction.producer, transaction.first))
+    }
+
+    /// Whether the batch is transactional, and was lost when the ledger scanned its segment.
     pub(crate) fn has_unknown_outcome(&self, batch: &Batch) -> bool {
-        self.aborts[0].as_ref().is_some_and(|aborts| payload::has_unknown_outcome(batch, aborts))
+        self.sealed_aborts.as_ref().is_some_and(|aborts| payload::has_unknown_outcome(batch, aborts))
     }
 }
 
@@ -50,35 +65,62 @@ impl Watermarks {
     /// `None` if no transaction has a record below the high watermark.
     pub(crate) fn stable(&self, ctx: &Context, writer: &Writer, range: RangeId) -> Option<Stable> {
         let vnode = ctx.meta.state_for(range.topic);
-        // A primary can report transactions before this node has applied the opening of their ledger.
-        let reported = self.ranges.get(&range).and_then(|it| Some((it.segment, it.reported.as_deref()?)));
         let ledger = vnode.ledger(range);
-        if ledger.is_none() && reported.is_none() {
+        // A primary can report transactions before this node has applied the opening of their ledger.
+        let has_report = self.ranges.get(&range).is_some_and(|watermark| watermark.reported.is_some());
+        if ledger.is_none() && !has_report {
             return None;
         }
         let sealed_end = vnode.range(range)?.sealed_end;
-        let mut stable = Stable {
-            end: ledger.map_or(sealed_end, |it| it.through),
-            is_current: ledger.is_none_or(|it| it.through == sealed_end),
-            oldest: ledger.and_then(|it| it.open.first().copied()),
-            aborts: [ledger.map(|it| it.aborts.clone()), None],
-        };
-        if let Some((segment, _)) = vnode.active_segment(range).filter(|_| stable.is_current) {
-            let local = writer.range(range).map(|it| &it.transactions).filter(|it| it.covers(segment));
-            // Only a scan shows the transactions in a segment that a previous process wrote.
-            let is_known =
-                |end: &Offset| local.is_some() || *end == sealed_end || ctx.meta.has_remote_primary(range);
-            let end = self.high_watermark(ctx, writer, range).filter(is_known);
-            (stable.end, stable.is_current) = (end.unwrap_or(sealed_end), end.is_some());
-            if let Some(local) = local.filter(|it| stable.is_current && it.aborts().is_some()) {
-                stable.oldest = local.open_at(stable.end).min_by_key(|it| it.first);
-                stable.aborts[1] = local.aborts().cloned();
-            } else if let Some((_, reported)) = reported.filter(|(of, _)| *of == segment) {
-                (stable.oldest, stable.aborts[1]) = (reported.oldest, Some(reported.aborts.clone()));
+        let mut stable = Stable::of_sealed_segments(ledger, sealed_end);
+        if stable.is_current
+            && let Some((segment, _)) = vnode.active_segment(range)
+        {
+            self.add_active_segment(ctx, writer, segment, sealed_end, &mut stable);
+        }
+        if let Some(oldest) = stable.oldest {
+            stable.end = oldest.first;
+        }
+        Some(stable)
+    }
+
+    /// Extends `stable` to the high watermark, with the transactions that the segment's primary knows.
+    fn add_active_segment(
+        &self,
+        ctx: &Context,
+        writer: &Writer,
+        segment: SegmentId,
+        sealed_end: Offset,
+        stable: &mut Stable,
+    ) {
+        let range = segment.range;
+        let local = writer.range(range).map(|primary| &primary.transactions);
+        let local = local.filter(|transactions| transactions.covers(segment));
+        match self.high_watermark(ctx, writer, range) {
+            Some(end) if local.is_some() || end == sealed_end || ctx.meta.has_remote_primary(range) => {
+                stable.end = end;
+            }
+            // The watermark is unknown, or a previous process wrote the segment. Only a scan shows its transactions.
+            _ => {
+                stable.end = sealed_end;
+                stable.is_current = false;
             }
         }
-        stable.end = stable.oldest.map_or(stable.end, |oldest| oldest.first);
-        Some(stable)
+        if stable.is_current
+            && let Some(local) = local
+            && let Some(aborts) = local.aborts()
+        {
+            stable.oldest = local.open_at(stable.end).min_by_key(|open| open.first);
+            stable.active_aborts = Some(aborts.clone());
+        } else if let Some(reported) = self.reported_of(segment) {
+            stable.oldest = reported.oldest;
+            stable.active_aborts = Some(reported.aborts.clone());
+        }
+    }
+
+    fn reported_of(&self, segment: SegmentId) -> Option<&Reported> {
+        let watermark = self.ranges.get(&segment.range).filter(|watermark| watermark.segment == segment)?;
+        watermark.reported.as_deref()
     }
 }
 

@@ -70,6 +70,21 @@ impl Iterator for Batches {
 }
 
 impl Batches {
+    fn new(segment: SegmentId, offsets: Range<Offset>, stored: Arc<Vec<Batch>>, buffer_bytes: usize) -> Self {
+        Self {
+            offsets,
+            buffer_bytes,
+            segment,
+            remainder: None,
+            stored,
+            decoded: VecDeque::new(),
+            is_indexed: false,
+            yielded: 0,
+            is_sealed: false,
+            stable: None,
+        }
+    }
+
     /// Whether nothing can be yielded before [`decode_ahead`](Self::decode_ahead).
     pub(super) fn needs_decoding(&self) -> bool {
         self.decoded.is_empty() && self.stored.first().is_some_and(payload::needs_decoding)
@@ -176,8 +191,8 @@ impl Batches {
     }
 
     fn enter(&mut self, remainder: Remainder) -> BatchSlice {
-        let first;
-        (first, self.remainder) = remainder.split_first();
+        let (first, rest) = remainder.split_first();
+        self.remainder = rest;
         first
     }
 
@@ -239,23 +254,14 @@ impl RangeReader {
             return self.committed_batches(ctx, writer, key, stored.into(), buffer_bytes);
         };
         let offsets = slice.span();
-        (offsets.end <= self.readable_until(ctx, writer, key)?).then(|| {
-            let remainder = Some(slice);
-            let stored = Arc::default();
-            let batches = Batches {
-                offsets,
-                buffer_bytes,
-                segment,
-                remainder,
-                stored,
-                decoded: VecDeque::new(),
-                is_indexed: false,
-                yielded: 0,
-                is_sealed: false,
-                stable: None,
-            };
-            Ok(Found::Batches(batches))
-        })
+        if offsets.end > self.readable_until(ctx, writer, key)? {
+            return None;
+        }
+        let batches = Batches {
+            remainder: Some(slice),
+            ..Batches::new(segment, offsets, Arc::default(), buffer_bytes)
+        };
+        Some(Ok(Found::Batches(batches)))
     }
 
     /// Checks what a replica has returned. Returns `None` if the offset is no longer readable in that segment.
@@ -284,20 +290,8 @@ impl RangeReader {
         if next == from {
             return Some(Err(read_failed(ctx, key, "the replica did not return the batch at this offset")));
         }
-        let offsets = from..next;
         let is_sealed = self.prefetch_sequential(ctx, segment, &stored);
-        let batches = Batches {
-            offsets,
-            buffer_bytes,
-            segment,
-            remainder: None,
-            stored,
-            decoded: VecDeque::new(),
-            is_indexed: false,
-            yielded: 0,
-            is_sealed,
-            stable: None,
-        };
+        let batches = Batches { is_sealed, ..Batches::new(segment, from..next, stored, buffer_bytes) };
         Some(Ok(Found::Batches(batches)))
     }
 

@@ -84,14 +84,13 @@ pub(crate) struct Allowance {
 
 impl Allowance {
     pub(crate) fn new(client: Client, bytes_max: usize) -> Self {
-        let (memory, reserved) = Default::default();
         Self {
             client,
             bytes: 0,
             bytes_max,
-            memory,
+            memory: Charge::default(),
             sibling_bytes: 0,
-            reserved,
+            reserved: Charge::default(),
             limit: None,
             metered_bytes: 0,
             was_queued: false,

@@ -83,7 +83,11 @@ impl RangeReader {
         };
         let missing = &mut self.missing_replicas;
         let failed = missing.confirming.as_ref().map(|(segment, _)| *segment).filter(|_| !confirmed);
-        missing.confirmed.extend(missing.confirming.take().filter(is_unchanged));
+        if let Some(set) = missing.confirming.take()
+            && is_unchanged(&set)
+        {
+            missing.confirmed.push_back(set);
+        }
         if missing.confirmed.len() > CONFIRMED_MISSING_MAX {
             missing.confirmed.pop_front();
         }
@@ -177,8 +181,8 @@ impl RangeReader {
     /// Whether the segment is evicted, or each of its replicas has answered that it cannot serve the read.
     pub(super) fn is_last_copy(&self, meta: &Catalog, key @ (segment, from): Key) -> bool {
         let Some(row) = meta.segment(segment).filter(|row| !row.is_evicted()) else { return true };
-        let earlier = self.fallbacks.get(&segment).filter(|(_, at, _)| *at == from);
-        let tried = self.attempts.get(&key).or(earlier.map(|(.., tried)| tried));
+        let earlier = self.fallbacks.get(&segment).filter(|fallback| fallback.from == from);
+        let tried = self.attempts.get(&key).or(earlier.map(|fallback| &fallback.tried));
         tried.is_some_and(|tried| tried.have_answered(&row.replicas))
     }
 

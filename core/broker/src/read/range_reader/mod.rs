@@ -20,7 +20,7 @@ use metadata::vnode::Segment;
 use storage::format::batch::Batch;
 use storage::store;
 use types::collections::SortedMap;
-use types::{Instant, Offset, RangeId, SegmentId, TopicId};
+use types::{Offset, RangeId, SegmentId, TopicId};
 
 use self::batches::{Batches, stored_bytes};
 use self::budget::ReadBudget;
@@ -81,17 +81,9 @@ impl Reader {
         if let Poll::Ready(found) = result {
             result = decode::decode(ctx, caller, found);
         }
-        if let Poll::Ready(Ok(Found::Batches(batches))) = &mut result
-            && let Some(stable) = self.ranges.stable_for(ctx, writer, caller, range)
-            && !batches.limit_to(stable)
-        {
-            // The segment was sealed during the read, and the ledger has yet to follow.
-            result = Poll::Ready(Err(ReadError::Unavailable));
-        }
-        if let Poll::Ready(Ok(Found::Batches(batches))) = &mut result
-            && let Some(end) = batches.stop_at_unknown_outcome()
-        {
-            result = Poll::Ready(Ok(Found::Gap(Gap::lost(at.from..end.min(at.until)))));
+        if let Poll::Ready(Ok(Found::Batches(batches))) = result {
+            let stable = self.ranges.stable_for(ctx, writer, caller, range);
+            result = Poll::Ready(visible_part(batches, stable, at));
         }
         match &result {
             Poll::Pending => _ = self.ranges.suspended.insert(caller.tag, (at, None)),
@@ -140,9 +132,7 @@ pub(super) struct RangeReader {
     /// The failures so far of each in-flight store read.
     attempts: SortedMap<Key, Attempts>,
     missing_replicas: MissingReplicas,
-    /// Until when each of these segments is read from the location although it has replicas, and where and how
-    /// those failed.
-    fallbacks: SortedMap<SegmentId, (Instant, Offset, Attempts)>,
+    fallbacks: SortedMap<SegmentId, remote::Fallback>,
     readahead: Readahead,
     shared_reads: SharedReads,
     partial_batches: PartialBatchCache,
@@ -261,7 +251,9 @@ impl RangeReader {
         at: Target,
     ) -> Poll<ReadResult> {
         let Target { range, from, until } = at;
-        if caller.final_deadline.is_some() && writer.unpublished(range).is_some_and(|it| it.contains(&from)) {
+        if caller.final_deadline.is_some()
+            && writer.unpublished(range).is_some_and(|offsets| offsets.contains(&from))
+        {
             probe!("read: a fetch waits for the local primary's fsync");
             return Poll::Ready(Err(ReadError::Unavailable));
         }
@@ -430,7 +422,9 @@ impl RangeReader {
             // Nobody learns of a failed prefetch. A caller that needs the data repeats it and sees the error.
             result => {
                 let shared = result.map(Arc::from);
-                tags.into_iter().for_each(|tag| self.answer(ctx, tag, Answer::Stored(key.0, shared.clone())));
+                for tag in tags {
+                    self.answer(ctx, tag, Answer::Stored(key.0, shared.clone()));
+                }
             }
         }
     }
@@ -481,6 +475,20 @@ impl RangeReader {
             }
             StoreFailure::Store(error) => Err(read_failed(ctx, (segment, from), &error.to_string())),
         })
+    }
+}
+
+/// What a caller may see of committed batches. With `stable`, that is only those of finished transactions.
+fn visible_part(mut batches: Batches, stable: Option<Stable>, at: Target) -> ReadResult {
+    if let Some(stable) = stable
+        && !batches.limit_to(stable)
+    {
+        // The segment was sealed during the read, and the ledger has yet to follow.
+        return Err(ReadError::Unavailable);
+    }
+    match batches.stop_at_unknown_outcome() {
+        Some(end) => Ok(Found::Gap(Gap::lost(at.from..end.min(at.until)))),
+        None => Ok(Found::Batches(batches)),
     }
 }
 

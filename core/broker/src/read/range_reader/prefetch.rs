@@ -29,8 +29,14 @@ pub(crate) struct Lookahead {
     taken_bytes_max: usize,
     /// Watermarks queried concurrently. Grows with each query that was not sent ahead.
     query_window: usize,
-    /// The store reads and the queries that the next `prefetch` may start.
-    due: (usize, usize),
+    due: Due,
+}
+
+/// What the next `prefetch` may start.
+#[derive(Debug, Default)]
+struct Due {
+    reads: usize,
+    queries: usize,
 }
 
 impl Lookahead {
@@ -39,7 +45,7 @@ impl Lookahead {
             self.read_window = (self.read_window * 2).clamp(1, limits::READS_AHEAD_PER_READER_MAX);
         }
         if !is_likely_end(ctx, segment, from) {
-            self.due = (self.read_window - 1, 0);
+            self.due = Due { reads: self.read_window - 1, queries: 0 };
         }
     }
 
@@ -55,7 +61,7 @@ impl Lookahead {
 
     pub(super) fn on_query(&mut self) {
         self.query_window = (self.query_window * QUERY_WINDOW_GROWTH).clamp(1, QUERY_WINDOW_MAX);
-        self.due = (0, self.query_window - 1);
+        self.due = Due { reads: 0, queries: self.query_window - 1 };
     }
 }
 
@@ -84,7 +90,7 @@ impl Reader {
         caller: &mut Caller,
         mut upcoming: impl Iterator<Item = (RangeId, Offset, KeySpan)>,
     ) {
-        let (reads, queries) = std::mem::take(&mut caller.lookahead.due);
+        let Due { reads, queries } = std::mem::take(&mut caller.lookahead.due);
         let ranges = &mut self.ranges;
         let mut remaining = reads + queries;
         let mut children = Vec::new();
@@ -207,5 +213,5 @@ impl RangeReader {
 /// Whether a read at `from` will probably confirm the end of the local replica, without disk I/O. This is
 /// only a hint: until a replica has been recovered, its status shows the last checkpoint.
 fn is_likely_end(ctx: &Context, segment: SegmentId, from: Offset) -> bool {
-    matches!(ctx.replicas.local(segment), Some(Status::Present(it)) if it.end == from && from > it.base)
+    matches!(ctx.replicas.local(segment), Some(Status::Present(extent)) if extent.end == from && from > extent.base)
 }

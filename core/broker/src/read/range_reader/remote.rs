@@ -4,7 +4,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use storage::store::{Error, Reply, Request};
-use types::SegmentId;
+use types::{Instant, Offset, SegmentId};
 
 use super::fallback::StoreFailure;
 use super::{Found, RangeReader, ReadResult, stored_bytes};
@@ -19,17 +19,26 @@ use crate::write::Writer;
 /// How long reads go straight to the location after all of a segment's replicas have failed one.
 const FALLBACK_PERIOD: Duration = Duration::from_secs(2);
 
+/// A period in which a segment is read from the location although it has replicas.
+#[derive(Debug)]
+pub(super) struct Fallback {
+    until: Instant,
+    /// The offset at which the replicas failed.
+    pub(super) from: Offset,
+    pub(super) tried: Attempts,
+}
+
 impl RangeReader {
     pub(super) fn reads_location(&self, ctx: &Context, segment: SegmentId) -> bool {
         let row = ctx.meta.segment(segment).filter(|row| row.remote.is_some());
-        let falls_back = || self.fallbacks.get(&segment).is_some_and(|(until, ..)| *until > ctx.rt.now);
+        let falls_back = || self.fallbacks.get(&segment).is_some_and(|fallback| fallback.until > ctx.rt.now);
         row.is_some_and(|row| row.is_evicted() || falls_back())
     }
 
     /// Has the waiting reads start again, at the location.
     pub(super) fn fall_back(&mut self, ctx: &Context, (segment, from): Key, tried: Attempts) -> StoreFailure {
-        self.fallbacks.retain(|_, (until, ..)| *until > ctx.rt.now);
-        self.fallbacks.insert(segment, (ctx.rt.now.plus(FALLBACK_PERIOD), from, tried));
+        self.fallbacks.retain(|_, fallback| fallback.until > ctx.rt.now);
+        self.fallbacks.insert(segment, Fallback { until: ctx.rt.now.plus(FALLBACK_PERIOD), from, tried });
         StoreFailure::Moved
     }
 

@@ -24,19 +24,26 @@ pub(super) enum Item {
 impl Item {
     fn is_pinned(&self) -> bool {
         match self {
-            Self::List(it) => Arc::strong_count(it) > 1,
-            Self::Index(it) => Arc::strong_count(it) > 1,
-            Self::Block(it) => Arc::strong_count(it) > 1,
+            Self::List(rows) => Arc::strong_count(rows) > 1,
+            Self::Index(index) => Arc::strong_count(index) > 1,
+            Self::Block(batches) => Arc::strong_count(batches) > 1,
         }
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Cache {
-    /// Each item with its key in `order`, and its size.
-    entries: SortedMap<Key, (Item, u64, usize)>,
+    entries: SortedMap<Key, Entry>,
     order: SortedMap<u64, Key>,
     uses: u64,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    item: Item,
+    /// Its key in `order`.
+    last_use: u64,
     bytes: usize,
 }
 
@@ -62,7 +69,7 @@ impl Skip {
     }
 
     fn covers_row(self, row: &Segment) -> bool {
-        self.covers(row.sealed_at(), row.summary().map(|it| it.timestamp_max))
+        self.covers(row.sealed_at(), row.summary().map(|summary| summary.timestamp_max))
     }
 }
 
@@ -94,11 +101,12 @@ impl Cache {
     }
 
     pub(super) fn get(&mut self, key: Key) -> Option<Item> {
-        let (item, used, _) = self.entries.get_mut(&key)?;
+        let entry = self.entries.get_mut(&key)?;
         self.uses += 1;
-        self.order.remove(&std::mem::replace(used, self.uses));
+        self.order.remove(&entry.last_use);
+        entry.last_use = self.uses;
         self.order.insert(self.uses, key);
-        Some(item.clone())
+        Some(entry.item.clone())
     }
 
     pub(super) fn insert(&mut self, key: Key, item: Item, bytes: usize) {
@@ -106,7 +114,7 @@ impl Cache {
             self.uses += 1;
             self.bytes += bytes;
             self.order.insert(self.uses, key);
-            self.entries.insert(key, (item, self.uses, bytes));
+            self.entries.insert(key, Entry { item, last_use: self.uses, bytes });
         }
     }
 
@@ -117,9 +125,11 @@ impl Cache {
             && let Some((&used, &key)) = self.order.range(next..).next()
         {
             next = used + 1;
-            if !self.entries[&key].0.is_pinned() {
+            let entry = &self.entries[&key];
+            if !entry.item.is_pinned() {
+                self.bytes -= entry.bytes;
                 self.order.remove(&used);
-                self.bytes -= self.entries.remove(&key).map_or(0, |(.., bytes)| bytes);
+                self.entries.remove(&key);
             }
         }
     }

@@ -59,7 +59,8 @@ impl Target {
     /// The cache entries that it makes, with their estimated sizes.
     fn entries(&self) -> impl Iterator<Item = (Key, usize)> {
         let Remote { upload, index, .. } = self.remote;
-        let blocks = self.blocks.iter().map(|it| (it.span, it.batches as usize * size_of::<Batch>()));
+        let blocks =
+            self.blocks.iter().map(|block| (block.span, block.batches as usize * size_of::<Batch>()));
         let all = blocks.chain(self.blocks.is_empty().then_some((index, index.len as usize)));
         all.map(move |(span, decoded)| ((upload, span), span.len as usize + decoded + ENTRY_OVERHEAD_BYTES))
     }
@@ -128,8 +129,10 @@ pub(super) struct Downloads {
 
 impl Downloads {
     fn of(&self, key: Key) -> impl Iterator<Item = &State> {
-        let covers = move |it: &Target| it.remote.upload == key.0 && it.entries().any(|(own, _)| own == key);
-        self.all.values().filter(move |it| covers(&it.target)).map(|it| &it.state)
+        let covers = move |target: &Target| {
+            target.remote.upload == key.0 && target.entries().any(|(own, _)| own == key)
+        };
+        self.all.values().filter(move |download| covers(&download.target)).map(|download| &download.state)
     }
 
     /// Why the bytes at `key` cannot be read, if their object is missing or corrupt.
@@ -146,8 +149,8 @@ impl Downloads {
     pub(super) fn running_bytes(&self) -> usize {
         self.all
             .values()
-            .filter(|it| matches!(it.state, State::Running { .. }))
-            .map(|it| it.target.bytes())
+            .filter(|download| matches!(download.state, State::Running { .. }))
+            .map(|download| download.target.bytes())
             .sum()
     }
 
@@ -158,7 +161,9 @@ impl Downloads {
             [State::Running { since }] => rt.now.since(*since) >= HEDGE_AFTER,
             _ => false,
         };
-        self.is_congested |= is_needed && !self.start(rt, meta, target, false);
+        if is_needed && !self.start(rt, meta, target, false) {
+            self.is_congested = true;
+        }
     }
 
     pub(super) fn start(
@@ -243,14 +248,16 @@ impl Downloads {
 
     /// The damage may have happened in transit, so it takes a second response to fail a reader.
     fn on_corrupt(&mut self, rt: &mut Runtime, number: u64, error: String) {
-        let Some(download) = self.all.get_mut(&number).filter(|it| it.target.blocks.len() <= 1) else {
+        let Some(download) = self.all.get_mut(&number).filter(|download| download.target.blocks.len() <= 1)
+        else {
             // A reader downloads the bad block alone when it gets there.
             self.all.remove(&number);
             return;
         };
-        if std::mem::replace(&mut download.is_repeated, true) {
+        if download.is_repeated {
             download.state = State::Damaged { until: rt.now.plus(FAILURE_TTL), error };
         } else {
+            download.is_repeated = true;
             rt.object(Object::Read(number), download.location.clone(), download.target.request());
         }
     }
@@ -258,11 +265,13 @@ impl Downloads {
     fn back_off(&mut self, rt: &mut Runtime, number: u64) {
         let delay = BACKOFF.jittered(self.failures, &mut Rng::new(rt.random() as u64));
         self.failures = self.failures.saturating_add(1);
-        self.all.entry(number).and_modify(|it| it.state = State::BackingOff { until: rt.now.plus(delay) });
+        if let Some(download) = self.all.get_mut(&number) {
+            download.state = State::BackingOff { until: rt.now.plus(delay) };
+        }
     }
 
     pub(super) fn expire_failures(&mut self, now: Instant) {
-        self.all.retain(|_, it| match it.state {
+        self.all.retain(|_, download| match download.state {
             State::BackingOff { until } | State::Damaged { until, .. } => now < until,
             State::Running { .. } | State::Confirming => true,
         });

@@ -22,7 +22,7 @@ use archive::StoreError;
 use archive::upload::Block;
 use bytes::BytesMut;
 use metadata::vnode::Remote;
-use storage::format::batch::{Batch, HEADER_BYTES, SHARED_BYTES, Seed};
+use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use storage::store::{Damage, DamageClass, Error, Reply, Request};
 use types::collections::SortedMap;
@@ -57,9 +57,18 @@ pub(crate) struct RemoteReader {
     waiters: Vec<Waiter>,
     /// By the offset that was polled.
     claims: SortedMap<(RangeId, Offset), Claim>,
-    /// The flag marks those that no reader has taken yet.
-    failures: SortedMap<RangeId, (Instant, Offset, String, bool)>,
+    failures: SortedMap<RangeId, Failure>,
     next_log: Instant,
+}
+
+/// The last failed read of a range.
+#[derive(Debug)]
+struct Failure {
+    at: Instant,
+    offset: Offset,
+    error: String,
+    /// Whether a reader has learned of it.
+    is_taken: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -134,7 +143,7 @@ impl RemoteReader {
                 let key = (segment.range, from);
                 // A loaded claim misses if its row has been folded or uploaded again.
                 if let Some(claim) =
-                    self.claims.get(&key).filter(|it| it.expires.is_none() || it.failure.is_some())
+                    self.claims.get(&key).filter(|claim| claim.expires.is_none() || claim.failure.is_some())
                 {
                     return claim.failure.clone();
                 }
@@ -157,7 +166,8 @@ impl RemoteReader {
         let mut count = 0;
         for ((range, _), claim) in &self.claims {
             let weight = 1 + usize::from(range.topic == topic);
-            (count, bytes) = (count + weight, bytes + weight * claim.bytes);
+            count += weight;
+            bytes += weight * claim.bytes;
         }
         self.claims.len() < CLAIMS_MIN
             || count < CLAIMS_MAX && bytes <= rt.config.budget.remote_cache_bytes / 3 * 2
@@ -186,14 +196,17 @@ impl RemoteReader {
 
     /// Where and why a recent read of the range failed.
     pub(crate) fn last_failure(&self, range: RangeId) -> Option<(Offset, &str)> {
-        self.failures.get(&range).map(|(_, offset, error, _)| (*offset, error.as_str()))
+        self.failures.get(&range).map(|failure| (failure.offset, failure.error.as_str()))
     }
 
     /// True once for each recent failure at `from`. A slow reader polls only after the failed claim has expired.
     pub(crate) fn take_failure(&mut self, range: RangeId, from: Offset) -> bool {
-        self.failures
-            .get_mut(&range)
-            .is_some_and(|(_, offset, _, is_new)| *offset == from && std::mem::take(is_new))
+        let Some(failure) = self.failures.get_mut(&range) else { return false };
+        if failure.offset != from || failure.is_taken {
+            return false;
+        }
+        failure.is_taken = true;
+        true
     }
 
     pub(crate) fn on_object(
@@ -225,7 +238,7 @@ impl RemoteReader {
 
     pub(super) fn tick(&mut self, rt: &mut Runtime, meta: &Catalog) {
         self.claims.retain(|_, claim| claim.expires.is_none_or(|at| rt.now < at));
-        self.failures.retain(|_, (at, ..)| rt.now.since(*at) < EXPLAINED_FOR);
+        self.failures.retain(|_, failure| rt.now.since(failure.at) < EXPLAINED_FOR);
         self.readahead.forget_idle(rt.now);
         self.downloads.expire_failures(rt.now);
         self.advance(rt, meta, 0);
@@ -245,11 +258,16 @@ impl RemoteReader {
     /// Answers the waiters from index `first` on, or starts their downloads, oldest first.
     fn advance(&mut self, rt: &mut Runtime, meta: &Catalog, first: usize) {
         // A download evicts, so all waiters first pin what they need.
-        let attempts = Vec::from_iter(self.waiters.split_off(first).into_iter().map(|mut waiter| {
+        let mut attempts = Vec::new();
+        for mut waiter in self.waiters.split_off(first) {
             waiter.pins.clear();
-            (self.attempt(rt, meta, waiter.segment, waiter.query, &mut waiter.pins), waiter)
-        }));
-        self.downloads.is_congested &= first > 0;
+            let attempt = self.attempt(rt, meta, waiter.segment, waiter.query, &mut waiter.pins);
+            attempts.push((attempt, waiter));
+        }
+        // Every waiter is about to ask for room again.
+        if first == 0 {
+            self.downloads.is_congested = false;
+        }
         for (attempt, waiter) in attempts {
             match (attempt, waiter.query) {
                 (Attempt::Needs(target, _), _) if rt.now < waiter.deadline => {
@@ -388,7 +406,7 @@ impl RemoteReader {
             rt.log(LogEvent::Tier(event(error.clone())));
         }
         if self.failures.len() < EXPLAINED_MAX {
-            self.failures.insert(segment.range, (rt.now, offset, error, true));
+            self.failures.insert(segment.range, Failure { at: rt.now, offset, error, is_taken: false });
         }
     }
 
@@ -418,12 +436,10 @@ impl RemoteReader {
 
 /// What is lost with the block, index or list at `place`. A recall needs a block's position in a replica.
 fn loss_at(place: &Place, offset: Offset) -> Option<Damage> {
-    let stored =
-        |it: &Block| u64::from(it.span.len) + u64::from(it.batches) * (HEADER_BYTES - SHARED_BYTES) as u64;
     let (position, offset, end) = match *place {
         Place::Block(_, ref index, number) => {
             let Block { start, end, .. } = index.blocks[number];
-            (index.blocks[..number].iter().map(stored).sum(), start, end)
+            (index.blocks[..number].iter().map(Block::byte_size).sum(), start, end)
         }
         Place::Unknown { end, .. } => (0, offset, end),
         _ => return None,
@@ -439,13 +455,16 @@ fn select(
     seed: SegmentId,
     segment: SegmentId,
 ) -> Vec<Batch> {
-    let rest = &block[block.partition_point(|it| it.header.end_offset() <= from)..];
+    let rest = &block[block.partition_point(|batch| batch.header.end_offset() <= from)..];
     let mut bytes = 0;
-    let fits = |(index, batch): &(usize, &Batch)| {
+    let mut batches = Vec::new();
+    for batch in rest {
         bytes += batch.header.frame_len();
-        *index == 0 || bytes <= bytes_max as u64
-    };
-    let mut batches = rest[..rest.iter().enumerate().take_while(fits).count()].to_vec();
+        if !batches.is_empty() && bytes > bytes_max as u64 {
+            break;
+        }
+        batches.push(batch.clone());
+    }
     // A reader pays only for what it gets, so that must not keep the whole block alive.
     if batches.len() < block.len() {
         let mut buffer = BytesMut::with_capacity(batches.iter().map(|batch| batch.payload.len()).sum());

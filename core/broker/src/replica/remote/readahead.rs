@@ -64,14 +64,16 @@ impl Readahead {
             next = next.max(row.0.start);
             let target = match downloads.cache.search(row, &mut next, Skip::Nothing, &mut Vec::new()) {
                 Place::Unknown { remote, end, bytes } => {
-                    (next, ahead) = (end, ahead.saturating_add(bytes));
+                    next = end;
+                    ahead = ahead.saturating_add(bytes);
                     Target { topic, remote, blocks: Vec::new() }
                 }
                 Place::Block(remote, index, number) => {
                     let is_absent = |block: &Block| downloads.is_absent((remote.upload, block.span));
                     let blocks = adjacent(&index.blocks[number..], window / REQUESTS_PER_WINDOW, is_absent);
                     for block in &blocks {
-                        (next, ahead) = (block.end, ahead + u64::from(block.span.len));
+                        next = block.end;
+                        ahead += u64::from(block.span.len);
                     }
                     if ahead > window {
                         return;
