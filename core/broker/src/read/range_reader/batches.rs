@@ -274,14 +274,12 @@ impl RangeReader {
         buffer_bytes: usize,
     ) -> Option<ReadResult> {
         let end = self.readable_until(ctx, writer, key)?;
+        let stored = consecutive(stored, from);
         let mut next = from;
         for Batch { header, .. } in stored.iter() {
             // Stop at the sealed end or the high watermark, even if the replica holds more.
             if header.end_offset() > end {
                 probe!("read: a replica returns records beyond the readable end");
-                break;
-            }
-            if !(header.base_offset..header.end_offset()).contains(&next) {
                 break;
             }
             next = header.end_offset();
@@ -310,7 +308,51 @@ impl RangeReader {
     }
 }
 
+/// Keeps the batch that contains `from`, and those that follow it without a hole or an overlap.
+///
+/// Checksums vouch for each batch of a peer's reply, but not for their order, on which [`Batches`] relies.
+fn consecutive(stored: Arc<Vec<Batch>>, from: Offset) -> Arc<Vec<Batch>> {
+    let contains_from =
+        |Batch { header, .. }: &Batch| (header.base_offset..header.end_offset()).contains(&from);
+    if !stored.first().is_some_and(contains_from) {
+        return Arc::default();
+    }
+    match stored.windows(2).position(|pair| pair[0].header.end_offset() != pair[1].header.base_offset) {
+        Some(last) => Arc::new(stored[..=last].to_vec()),
+        None => stored,
+    }
+}
+
 /// The memory that the result of a store read occupies.
 pub(super) fn stored_bytes(batches: &[Batch]) -> usize {
     batches.iter().map(|batch| HEADER_BYTES + batch.payload.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::format::batch::Seed;
+    use types::{RangeId, RangeSeq, SegmentSeq, TopicId};
+
+    use super::*;
+
+    const SEGMENT: SegmentId =
+        SegmentId { range: RangeId { topic: TopicId(7), seq: RangeSeq(0) }, seq: SegmentSeq(0) };
+
+    /// A reply with batches of ten records at these offsets.
+    fn reply(bases: &[u64]) -> Arc<Vec<Batch>> {
+        Arc::new(bases.iter().map(|base| Batch::gap(Seed::of(SEGMENT), Offset(*base), 10, 0)).collect())
+    }
+
+    #[test]
+    fn reply_is_cut_at_its_first_batch_out_of_order() {
+        let kept = |bases: &[u64]| consecutive(reply(bases), Offset(15));
+        assert_eq!(kept(&[10, 20, 30]), reply(&[10, 20, 30]));
+        assert_eq!(kept(&[10, 20, 0, 30]), reply(&[10, 20]), "an earlier batch");
+        assert_eq!(kept(&[10, 10, 20]), reply(&[10]), "a repeated batch");
+        assert_eq!(kept(&[10, 15, 25]), reply(&[10]), "an overlap");
+        assert_eq!(kept(&[10, 30]), reply(&[10]), "a hole");
+        for without_start in [&[][..], &[0, 10], &[20]] {
+            assert!(kept(without_start).is_empty());
+        }
+    }
 }
