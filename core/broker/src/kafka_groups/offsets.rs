@@ -128,6 +128,12 @@ struct CommitBody {
 
 impl InFlight {
     fn message(&self) -> Message {
+        assert!(!self.is_stored, "a stored change is not sent again");
+        assert_eq!(
+            self.body.changes.transaction.is_some(),
+            self.call.question.is_some(),
+            "a transaction's offsets are only held, and only after its coordinator has confirmed it"
+        );
         Message::OffsetCommit(Box::new(OffsetCommit {
             key: GroupKey { topic: self.call.topic, group: self.group.clone() },
             user: self.user.clone(),
@@ -434,6 +440,7 @@ impl KafkaGroups {
             }
             CommitReply::NativeOffsets(mut native) if change.may_repeat => {
                 native.retain(|partition, _| change.body.changes.offsets.contains_key(partition));
+                assert!(change.body.changes.replaces.is_none(), "a change is repeated at most once");
                 change.body.changes.replaces = Some(native);
                 change.may_repeat = false;
                 return self.confirm_leadership(ctx, sequence);
@@ -450,8 +457,9 @@ impl KafkaGroups {
     }
 
     fn finish_change(&mut self, ctx: &mut Context, sequence: u64, error: Option<GroupError>) {
-        let Accepted { id, partitions, ticket, .. } =
-            self.commits.in_flight.remove(&sequence).expect("a change ends once").call;
+        let change = self.commits.in_flight.remove(&sequence).expect("a change ends once");
+        assert!(change.is_stored || error.is_some(), "only a stored change is acknowledged");
+        let Accepted { id, partitions, ticket, .. } = change.call;
         ctx.reply(id, error.map_or(GroupReply::OffsetsChanged { partitions }, GroupReply::Failed));
         self.end_commit(ctx, &ticket);
     }

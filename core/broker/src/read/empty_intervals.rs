@@ -82,6 +82,20 @@ impl EmptyIntervals {
             let median = *uses.select_nth_unstable(INTERVALS_MAX / 2).1;
             self.by_end.retain(|_, (_, used)| *used > median);
         }
+        assert!(self.by_end.len() <= INTERVALS_MAX, "the number of intervals is bounded");
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let mut previous: Option<&EmptyInterval> = None;
+        for (key, (interval, _)) in &self.by_end {
+            assert_eq!(*key, (interval.source, interval.offsets.end), "an interval is filed under its end");
+            if let Some(previous) = previous
+                && previous.source == interval.source
+            {
+                assert!(previous.offsets.end < interval.offsets.start, "intervals neither overlap nor touch");
+            }
+            previous = Some(interval);
+        }
     }
 }
 

@@ -39,6 +39,8 @@ pub(crate) struct EndChecks {
 #[derive(Debug, Default)]
 struct Round {
     waiting: Vec<EndWaiter>,
+    /// How many requests had arrived when the barrier started. It proves nothing to a later one.
+    started_with: usize,
     /// Arrived after the barrier started, and need the next one.
     queued: Vec<EndWaiter>,
     /// Topics whose waiting polls and streams fail with the barrier.
@@ -52,6 +54,15 @@ pub(super) struct EndWaiter {
     /// Whether this is a suspended read, whose offset seems to be beyond the end.
     is_read: bool,
     attempts: u8,
+}
+
+impl Round {
+    /// Assigns the requests to a barrier that has just started.
+    fn cover(&mut self, waiting: Vec<EndWaiter>) {
+        assert!(self.waiting.is_empty(), "a barrier gets its requests once");
+        self.started_with = waiting.len();
+        self.waiting = waiting;
+    }
 }
 
 impl EndWaiter {
@@ -77,7 +88,7 @@ impl EndChecks {
         probe!("read: a request waits for the next end barrier", self.rounds.contains_key(&vnode));
         match self.rounds.get_mut(&vnode) {
             Some(round) => round.queued.push(waiter),
-            None => self.round(ctx, vnode).waiting.push(waiter),
+            None => self.round(ctx, vnode).cover(vec![waiter]),
         }
         Ok(())
     }
@@ -88,6 +99,11 @@ impl EndChecks {
             ctx.barriers.start(&mut ctx.rt, Barrier::TopicEnd(vnode), [vnode]);
             Round::default()
         })
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let waiters = self.rounds.values().map(|round| round.waiting.len() + round.queued.len());
+        assert_eq!(self.waiter_count, waiters.sum::<usize>(), "every waiting request is counted once");
     }
 
     pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
@@ -126,9 +142,10 @@ impl Reader {
     pub(super) fn on_end_barrier(&mut self, ctx: &mut Context, vnode: VnodeId, confirmed: bool) {
         let checks = &mut self.ranges.end_checks;
         let round = checks.rounds.remove(&vnode).expect("a barrier has a round");
+        assert_eq!(round.waiting.len(), round.started_with, "no request joins a barrier in progress");
         checks.waiter_count -= round.waiting.len();
         if !round.queued.is_empty() {
-            checks.round(ctx, vnode).waiting = round.queued;
+            checks.round(ctx, vnode).cover(round.queued);
         }
         for waiter in round.waiting {
             let has_moved = ctx.meta.owner_of(waiter.topic) != Some(vnode);

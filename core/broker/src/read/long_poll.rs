@@ -93,6 +93,19 @@ impl<T: Copy + Ord> LongPolls<T> {
         self.by_topic.keys().cloned().collect()
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert!(self.entries.len() <= self.max, "the table never exceeds its limit");
+        for (tag, (topic, keys)) in &self.entries {
+            for span in index_keys(keys.as_deref()) {
+                let tags = self.by_topic.get(topic).and_then(|by_span| by_span.get(&span));
+                assert!(tags.is_some_and(|tags| tags.contains(tag)), "every poll is in the index");
+            }
+        }
+        for tag in self.by_topic.values().flat_map(SortedMap::values).flatten() {
+            assert!(self.entries.contains_key(tag), "the index has only pending polls");
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }

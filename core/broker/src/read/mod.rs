@@ -181,6 +181,9 @@ impl Reader {
         match timer {
             ReadTimer::Caches => {
                 ctx.rt.after(CACHE_TICK, timer);
+                if cfg!(any(test, feature = "test-hooks")) {
+                    self.check_invariants();
+                }
                 self.ranges.tick();
             }
             ReadTimer::LongPoll(tag) => self.end_waits(ctx, vec![tag], ReadOutcome::TimedOut),
@@ -276,6 +279,15 @@ impl Reader {
 
     pub(crate) fn unreadable(&self, topic: TopicId) -> impl Iterator<Item = RangeId> {
         self.ranges.watermarks.unreadable(topic)
+    }
+
+    /// Visits every table, which only tests can afford.
+    fn check_invariants(&self) {
+        self.ranges.check_invariants();
+        self.empty_intervals.check_invariants();
+        self.publisher.check_invariants();
+        self.searches.check_invariants();
+        self.long_polls.check_invariants();
     }
 
     pub(crate) fn pending_fetches(&self) -> usize {

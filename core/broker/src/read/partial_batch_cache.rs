@@ -65,8 +65,20 @@ impl PartialBatchCache {
         self.slices.insert(key, entry);
         self.next += 1;
         while self.slices.len() > ENTRIES_MAX || (self.bytes > self.bytes_max && self.slices.len() > 1) {
-            let Some((_, (segment, first))) = self.order.pop_first() else { return };
+            let (_, (segment, first)) = self.order.pop_first().expect("every slice is in the order");
             drop(self.take(segment, first));
         }
+        assert_eq!(self.order.len(), self.slices.len(), "every slice is in the order once");
+    }
+
+    pub(super) fn check_invariants(&self) {
+        for (key, entry) in &self.slices {
+            assert_eq!(self.order.get(&entry.number), Some(key), "every slice can be evicted");
+        }
+        assert_eq!(
+            self.bytes,
+            self.slices.values().map(Entry::bytes).sum::<usize>(),
+            "every slice is counted once"
+        );
     }
 }

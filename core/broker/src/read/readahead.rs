@@ -25,7 +25,7 @@ pub(crate) struct Readahead {
     in_flight: SortedMap<Key, usize>,
     completed: SortedMap<Key, Entry>,
     ticks: u64,
-    /// Keys of `completed`, oldest first. May include keys that have since been taken.
+    /// Keys of `completed`, oldest first.
     order: VecDeque<Key>,
     bytes_max: usize,
 }
@@ -75,8 +75,13 @@ impl Readahead {
         self.in_flight.contains_key(&key) || self.completed.contains_key(&key)
     }
 
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Key> {
+        self.in_flight.keys()
+    }
+
     pub(crate) fn on_started(&mut self, key: Key, bytes: usize) {
-        self.in_flight.insert(key, bytes);
+        let earlier = self.in_flight.insert(key, bytes);
+        assert!(earlier.is_none(), "{key:?} is prefetched once at a time");
     }
 
     /// Marks a read as finished and returns whether it was a prefetch.
@@ -89,6 +94,7 @@ impl Readahead {
         if self.completed.insert(key, Entry { completed_at: self.ticks, batches, buffer_bytes }).is_none() {
             self.order.push_back(key);
         }
+        assert_eq!(self.order.len(), self.completed.len(), "every cached read is in the order once");
         while self.order.len() > limits::READS_AHEAD_MAX || !self.has_room_for(0) {
             let Some(oldest) = self.order.pop_front() else { return };
             self.completed.remove(&oldest);
@@ -99,9 +105,8 @@ impl Readahead {
     pub(crate) fn take(&mut self, key: Key) -> Option<(Vec<Batch>, usize)> {
         let Entry { batches, buffer_bytes, .. } = self.completed.remove(&key)?;
         // Readers consume entries in request order, so the key is usually near the front.
-        if let Some(index) = self.order.iter().position(|entry| *entry == key) {
-            self.order.remove(index);
-        }
+        let index = self.order.iter().position(|entry| *entry == key);
+        self.order.remove(index.expect("every cached read is in the order"));
         Some((batches, buffer_bytes))
     }
 }

@@ -92,6 +92,12 @@ impl Searches {
         self.waiting.values().map(|search| search.range.topic)
     }
 
+    pub(super) fn check_invariants(&self) {
+        for tag in self.awaiting_fsync.keys() {
+            assert!(self.waiting.contains_key(tag), "only a waiting search awaits an fsync");
+        }
+    }
+
     /// `None` if the barrier was not for a search. A changed row means that the records were evicted or moved.
     pub(super) fn on_barrier(
         &mut self,
@@ -135,12 +141,19 @@ impl Reader {
                 let active = ctx.meta.segment(segment).filter(|entry| entry.is_active());
                 let primary = active.and_then(|entry| entry.replicas.first().copied());
                 let source = primary.map_or_else(|| ctx.first_source(segment, from), Source::Node);
+                if let Some(row) = ctx.meta.segment(segment)
+                    && row.is_active()
+                    && let Some(first) = row.replicas.first()
+                {
+                    assert_eq!(source, Source::Node(*first), "only its primary searches an active segment");
+                }
                 search.next = from;
                 search.attempts = primary.is_none().then(|| Attempts::new(segment, from));
                 query_replica(ctx, tag, source, segment, &search);
             }
             Step::AwaitFsync(end) => {
                 probe!("read: a seek waits for the local primary's fsync");
+                assert!(!search.has_awaited_fsync, "later appends do not delay a search again");
                 search.has_awaited_fsync = true;
                 self.searches.awaiting_fsync.insert(tag, (search.range, end));
                 ctx.rt.after(WATERMARK_WAIT, ReadTimer::Search(tag));

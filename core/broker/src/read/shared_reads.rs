@@ -115,7 +115,14 @@ impl SharedReads {
         self.evict();
     }
 
+    pub(super) fn check_invariants(&self) {
+        let sizes = self.entries.values().map(|entry| entry.buffer_bytes);
+        assert_eq!(self.bytes, sizes.sum::<usize>(), "every kept read is counted once");
+        assert!(self.bytes <= self.bytes_max, "the cache is bounded");
+    }
+
     fn evict(&mut self) {
+        assert_eq!(self.order.len(), self.entries.len(), "every kept read is in the order once");
         while let Some(&key) = self.order.front() {
             let oldest = &self.entries[&key];
             if self.bytes <= self.bytes_max && oldest.expires_at > self.ticks {

@@ -70,6 +70,7 @@ impl Replicas {
 
     pub(super) fn take_appends(&mut self, node: NodeId, segment: SegmentId) -> Option<(Io, Request)> {
         let AppendGroup { step, batches, .. } = self.appends.remove(&(node, segment))?;
+        assert!(!batches.is_empty(), "a group begins with its first batch");
         Some((WriteIo(segment, step).into(), Request::Append { segment, epoch: EPOCH_FIRST, batches }))
     }
 
@@ -94,5 +95,6 @@ impl Replicas {
         for (node, segment) in replicas {
             self.flush_appends_to(rt, meta, node, segment);
         }
+        assert!(self.appends.is_empty(), "no append waits beyond its batch of events");
     }
 }

@@ -143,6 +143,10 @@ impl Attempts {
                 Finding::Corrupt { resumes: None, .. } | Finding::Short => {}
             }
         }
+        assert!(
+            self.from < until && until <= end,
+            "a loss starts at the offset that was read, and ends in its segment"
+        );
         if any_resumes && !any_missing { Verdict::Lost { until } } else { Verdict::Confirm { until } }
     }
 

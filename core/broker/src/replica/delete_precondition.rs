@@ -35,6 +35,10 @@ impl DeletePrecondition {
                 }
                 self.previous.remove(segment);
                 self.recent.insert(*segment, node);
+                assert!(
+                    self.recent.len() + self.previous.len() <= limits::DELETE_PRECONDITIONS_MAX,
+                    "the claims are bounded"
+                );
             }
             Request::Verify { segment } => {
                 if self.claimant(*segment) != Some(node) {

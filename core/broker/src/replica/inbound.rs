@@ -76,9 +76,11 @@ impl Replicas {
     pub(crate) fn finish_peer_request(&mut self, rt: &mut Runtime, tag: ReplicaIo, reply: store::Reply) {
         let ReplicaIo { node, call, segment, bulk, bytes } = tag;
         let load = self.inbound.get_mut(&node).expect("the request was admitted");
+        assert!(load.calls > 0 && load.bytes >= bytes, "a request releases only what it was charged");
         load.calls -= 1;
         load.bytes -= bytes;
         if load.calls == 0 {
+            assert_eq!(load.bytes, 0, "a peer without requests is charged nothing");
             self.inbound.remove(&node);
         }
         match reply {

@@ -197,6 +197,7 @@ impl Replicas {
             let records = extent.end.since(end);
             rt.log(LogEvent::Repair(RepairLogEvent::Truncating { segment, end, records }));
         }
+        assert!(self.store_actions.is_empty(), "the store's actions are drained after every call");
         let id = store::RequestId(self.next_request);
         self.next_request += 1;
         self.waiters.insert(id, (tag, request.segment()));

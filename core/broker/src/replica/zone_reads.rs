@@ -156,6 +156,7 @@ impl Replicas {
             };
             self.request(rt, meta, source, tag, read.request());
         }
+        assert!(self.zone.held.len() <= HELD_MAX, "the number of held reads is bounded");
         if let Some(oldest) = self.zone.held.first() {
             rt.timers.set(ReplicaTimer::HeldReads, oldest.until);
         }

@@ -11,7 +11,7 @@ use types::collections::SortedMap;
 use types::{Codec, GroupName, Instant, RangeId, RangeSeq, ResetEpoch, TopicId, TopicName};
 
 use super::{AfterBarrier, COMPLETION_DELAY, NO_REQUEST, Transactions, wake};
-use crate::api::kafka::transactions::{Change, coordinator_topic};
+use crate::api::kafka::transactions::Change;
 use crate::api::trace::Requester;
 use crate::context::Context;
 use crate::deferred::Freshness;
@@ -41,7 +41,8 @@ pub(super) struct Deliveries {
 #[derive(Clone, Debug)]
 struct Delivery {
     id: GroupName,
-    coordinator_epoch: u64,
+    /// Which loading of the id has sent it.
+    load: u64,
     topic: TopicId,
     name: TopicName,
     part: Part,
@@ -60,11 +61,11 @@ pub(super) struct Ending {
 
 impl Ending {
     /// With one marker due for each part of the transaction.
-    fn new(id: &GroupName, row: &Row, coordinator_epoch: u64, now: Instant) -> Self {
+    fn new(id: &GroupName, row: &Row, load: u64, now: Instant) -> Self {
         let mut due = Vec::new();
         for (&topic, (name, parts)) in &row.topics {
             for part in parts.iter().cloned() {
-                due.push(Delivery { id: id.clone(), coordinator_epoch, topic, name: name.clone(), part });
+                due.push(Delivery { id: id.clone(), load, topic, name: name.clone(), part });
             }
         }
         Self { due, in_flight: 0, failed: Vec::new(), retry_at: now, since: now, is_logged: false }
@@ -82,8 +83,9 @@ impl Transactions {
     ) {
         let now = ctx.rt.now;
         let entry = self.ids.get_mut(id).expect("it is ending");
-        let coordinator_epoch = self.topics[&entry.topic].epoch.expect("only an open topic has ids");
-        let ending = entry.ending.get_or_insert_with(|| Ending::new(id, &entry.row, coordinator_epoch, now));
+        assert_eq!(entry.row.marker(), Some(marker), "a marker carries the decision of its row");
+        assert_eq!(entry.stored, entry.changed, "no marker leaves before its decision is stored");
+        let ending = entry.ending.get_or_insert_with(|| Ending::new(id, &entry.row, entry.load, now));
         if ending.retry_at <= now {
             ending.due.append(&mut ending.failed);
         } else {
@@ -92,6 +94,7 @@ impl Transactions {
         let count = ending.due.len().min(IN_FLIGHT_MAX - ending.in_flight);
         ending.in_flight += count;
         if ending.in_flight == 0 && ending.failed.is_empty() {
+            assert!(ending.due.is_empty(), "a transaction ends only when all its markers are durable");
             return self.finish(ctx, id, marker);
         }
         for delivery in Vec::from_iter(ending.due.drain(..count)) {
@@ -164,11 +167,9 @@ impl Transactions {
         let now = ctx.rt.now;
         let id = delivery.id.clone();
         let topic = delivery.name.clone();
-        if !self.has_epoch(&coordinator_topic(&id), delivery.coordinator_epoch) {
-            return;
-        }
-        let ending =
-            self.ids.get_mut(&id).and_then(|entry| entry.ending.as_mut()).expect("it waits for its markers");
+        let Some(entry) = self.ids.get_mut(&id).filter(|entry| entry.load == delivery.load) else { return };
+        let ending = entry.ending.as_mut().expect("it waits for its markers");
+        assert!(ending.in_flight > 0, "every marker in flight is counted");
         ending.in_flight -= 1;
         wake(ctx, &id, now);
         if is_done {

@@ -11,6 +11,7 @@
 //! - Every transaction ends without its producer: an open one times out, and markers are retried for as long as
 //!   their topic exists.
 
+mod invariants;
 mod late_ends;
 mod markers;
 mod orphans;
@@ -58,6 +59,8 @@ pub(crate) struct Transactions {
     /// The ids of the open ones.
     ids: SortedMap<GroupName, Entry>,
     by_producer: SortedMap<ProducerId, GroupName>,
+    /// How often this process has loaded an id.
+    loads: u64,
     barriers: Deferred<AfterBarrier>,
     deliveries: markers::Deliveries,
     orphans: orphans::Orphans,
@@ -71,6 +74,9 @@ struct Entry {
     row: Row,
     /// Its coordinator topic.
     topic: TopicName,
+    /// Unique in this process, so that a late result for an earlier entry of the id is ignored. The topic's epoch would
+    /// not do: a forced recovery can set it back.
+    load: u64,
     /// The row is being deleted.
     has_expired: bool,
     /// The number of changes that were made, proposed and stored.
@@ -106,6 +112,7 @@ impl Default for Transactions {
             topics: SortedMap::new(),
             ids: SortedMap::new(),
             by_producer: SortedMap::new(),
+            loads: 0,
             barriers: Deferred::new(Barrier::Transactions),
             deliveries: markers::Deliveries::default(),
             orphans: orphans::Orphans::default(),
@@ -135,7 +142,12 @@ impl Transactions {
         match timer {
             TransactionsTimer::Id(id) => self.advance(ctx, writer, &id),
             TransactionsTimer::Reopen => self.follow_leadership(ctx),
-            TransactionsTimer::Orphans => self.orphans.check(ctx),
+            TransactionsTimer::Orphans => {
+                if cfg!(any(test, feature = "test-hooks")) {
+                    self.check_invariants();
+                }
+                self.orphans.check(ctx);
+            }
         }
     }
 
@@ -145,7 +157,7 @@ impl Transactions {
                 self.on_opened(ctx, &topic, leadership, result)
             }
             TransactionsProposal::Marker(number) => self.on_marker(ctx, number, result.is_ok()),
-            TransactionsProposal::Store { id, epoch } => self.on_stored(ctx, &id, epoch, result.is_ok()),
+            TransactionsProposal::Store { id, load } => self.on_stored(ctx, &id, load, result.is_ok()),
         }
     }
 
@@ -193,11 +205,13 @@ impl Transactions {
     fn load(&mut self, ctx: &mut Context, id: &GroupName, row: Row, is_new: bool) {
         let topic = coordinator_topic(id);
         self.by_producer.extend(row.producer_ids().map(|producer| (producer, id.clone())));
+        self.loads += 1;
         let entry = Entry {
             deadline: deadline(&ctx.rt, &row),
             deciders: Deciders::new(ctx.rt.now),
             row,
             topic,
+            load: self.loads,
             has_expired: false,
             changed: is_new.into(),
             proposed: 0,
@@ -209,7 +223,8 @@ impl Transactions {
         };
         let bytes = entry.row.bytes() + id.excess_bytes();
         self.pauses.commits += u64::from(entry.is_committing());
-        self.ids.insert(id.clone(), entry);
+        let earlier = self.ids.insert(id.clone(), entry);
+        assert!(earlier.is_none(), "an id is loaded once");
         self.charge(id, 0, bytes);
         wake(ctx, id, ctx.rt.now);
     }
@@ -249,7 +264,9 @@ impl Transactions {
         let number = entry.row.number;
         let producers = entry.row.producer_ids();
         let was_committing = entry.is_committing();
+        let state = entry.row.state;
         let result = work(&mut entry.row, &mut step);
+        invariants::assert_transition(state, number, &entry.row, &step);
         self.pauses.commits += u64::from(entry.is_committing() && !was_committing);
         if step.has_changed {
             entry.row.used_at = step.now;
@@ -303,12 +320,15 @@ impl Transactions {
                 entry.changed += 1;
             }
         }
+        let entry = &self.ids[id];
+        assert!(entry.row.state != State::Open || now < entry.deadline, "an open transaction times out");
         self.resume_parked(ctx, id);
         self.store(ctx, id);
     }
 
     fn store(&mut self, ctx: &mut Context, id: &GroupName) {
         let entry = self.ids.get_mut(id).expect("only a proposal's result removes it");
+        entry.assert_consistent();
         if entry.proposed > entry.stored || entry.proposed == entry.changed {
             return;
         } else if entry.held.is_empty() && ctx.rt.now < entry.store_at {
@@ -321,19 +341,16 @@ impl Transactions {
         let store = StoreGroup { topic: topic.id, epoch, group: id.clone(), header, members: Vec::new() };
         ctx.propose_as_leader(
             &Command::StoreGroup(store),
-            TransactionsProposal::Store { id: id.clone(), epoch },
+            TransactionsProposal::Store { id: id.clone(), load: entry.load },
         );
     }
 
-    fn on_stored(&mut self, ctx: &mut Context, id: &GroupName, epoch: u64, is_stored: bool) {
-        let topic = coordinator_topic(id);
-        if !self.has_epoch(&topic, epoch) {
-            return;
-        } else if !is_stored {
+    fn on_stored(&mut self, ctx: &mut Context, id: &GroupName, load: u64, is_stored: bool) {
+        let Some(entry) = self.ids.get_mut(id).filter(|entry| entry.load == load) else { return };
+        if !is_stored {
             // The row may differ from the memory now. A new epoch starts from whatever it holds.
-            return self.close_and_retry(ctx, &topic);
+            return self.close_and_retry(ctx, &coordinator_topic(id));
         }
-        let entry = self.ids.get_mut(id).expect("an id stays while it is being stored");
         entry.stored = entry.proposed;
         let due = entry.held.extract_if(.., |(change, _)| *change <= entry.stored);
         for (_, response) in due {

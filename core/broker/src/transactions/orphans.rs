@@ -78,6 +78,7 @@ impl Orphans {
         suspect: (GroupKey, TransactionKey),
         result: CallResult,
     ) {
+        assert!(self.in_flight > 0, "a question is answered once");
         self.in_flight -= 1;
         self.ask(ctx);
         let Ok((_, Message::TransactionReply(answer))) = result else { return };

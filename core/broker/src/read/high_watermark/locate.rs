@@ -75,6 +75,10 @@ impl Watermarks {
                 end => (end, end.is_some()),
             },
         };
+        assert!(
+            end.is_some() || is_local,
+            "only a primary reads {segment:?} without knowing its committed end"
+        );
         if end.is_some_and(|end| from >= end) {
             Location::End
         } else {

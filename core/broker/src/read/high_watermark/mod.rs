@@ -203,6 +203,7 @@ impl Watermarks {
             probe!("read: a watermark reply is for a replaced segment");
             return None;
         }
+        assert_eq!(watermark.segment, segment, "a new segment forgets the requests for the last one");
         let end = watermark.take_in(reply);
         let before = watermark.cached;
         if let Some(end) = end {
@@ -211,6 +212,11 @@ impl Watermarks {
             let fresh_for = if is_query { ticket } else { 0 };
             let known = before.unwrap_or(Cached { end, fresh_for });
             let cached = Cached { end: known.end.max(end), fresh_for: known.fresh_for.max(fresh_for) };
+            assert!(cached.end >= known.end, "a segment's cached watermark never decreases");
+            if cached.fresh_for > before.map_or(0, |before| before.fresh_for) {
+                assert!(is_query, "only a query makes a watermark fresh");
+                assert_eq!(cached.fresh_for, ticket, "a reply is as fresh as its request");
+            }
             watermark.cached = Some(cached);
         }
         let advanced = watermark.end() != before.map(|cached| cached.end);

@@ -58,6 +58,20 @@ impl Publisher {
         taken
     }
 
+    pub(crate) fn check_invariants(&self) {
+        let mut count = 0;
+        for (range, subscribers) in &self.by_range {
+            assert!(!subscribers.is_empty(), "a range without polls has no entry");
+            assert!(
+                subscribers.iter().all(|poll| poll.segment.range == *range),
+                "a poll is filed under its range"
+            );
+            count += subscribers.len();
+        }
+        assert_eq!(self.count, count, "every pending poll is counted once");
+        assert!(count <= limits::WATERMARK_SUBSCRIBERS_MAX, "the number of pending polls is bounded");
+    }
+
     /// Drops the polls of a disconnected peer.
     pub(crate) fn remove_node(&mut self, node: NodeId) {
         self.take(None, |subscriber| subscriber.node == node);

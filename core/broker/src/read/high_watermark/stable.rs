@@ -78,6 +78,11 @@ impl Watermarks {
         {
             self.add_active_segment(ctx, writer, segment, sealed_end, &mut stable);
         }
+        if let Some(ledger) = ledger
+            && stable.is_current
+        {
+            assert_eq!(ledger.through, sealed_end, "no reader passes sealed records that the ledger lacks");
+        }
         if let Some(oldest) = stable.oldest {
             stable.end = oldest.first;
         }

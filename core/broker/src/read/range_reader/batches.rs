@@ -61,7 +61,7 @@ impl Iterator for Batches {
             false => Remainder::of(self.segment, batch, self.offsets.start),
         };
         self.yielded += 1;
-        self.offsets.start = batch.header.end_offset();
+        self.offsets.start = offset_after(batch, self.offsets.start);
         if self.is_aborted(batch) {
             return Some(all.map(Remainder::emptied));
         }
@@ -175,6 +175,11 @@ impl Batches {
         Some(end.min(last.header.end_offset()))
     }
 
+    /// `None` if the caller reads uncommitted records, or the range has no transactions.
+    pub(super) fn stable_end(&self) -> Option<Offset> {
+        self.stable.as_ref().map(|stable| stable.end)
+    }
+
     /// Whether the caller must drop a batch that it has taken whole. As a slice, that would have no records.
     pub(crate) fn is_aborted(&self, batch: &Batch) -> bool {
         self.stable.as_ref().is_some_and(|stable| stable.is_aborted(batch))
@@ -186,7 +191,7 @@ impl Batches {
         let batch =
             self.stored.get(self.yielded).filter(|batch| !self.offsets.is_empty() && accepts(batch))?;
         self.yielded += 1;
-        self.offsets.start = batch.header.end_offset();
+        self.offsets.start = offset_after(batch, self.offsets.start);
         Some(batch)
     }
 
@@ -288,6 +293,7 @@ impl RangeReader {
         if next == from {
             return Some(Err(read_failed(ctx, key, "the replica did not return the batch at this offset")));
         }
+        assert!(from < next && next <= end, "a read advances, and stops at the committed end");
         let is_sealed = self.prefetch_sequential(ctx, segment, &stored);
         let batches = Batches { is_sealed, ..Batches::new(segment, from..next, stored, buffer_bytes) };
         Some(Ok(Found::Batches(batches)))
@@ -306,6 +312,13 @@ impl RangeReader {
             _ => None,
         }
     }
+}
+
+/// Where a reader continues who takes `batch` at the offset `next`.
+fn offset_after(Batch { header, .. }: &Batch, next: Offset) -> Offset {
+    let offsets = header.base_offset..header.end_offset();
+    assert!(offsets.contains(&next), "batches are consecutive, but {offsets:?} lack {next:?}");
+    offsets.end
 }
 
 /// Keeps the batch that contains `from`, and those that follow it without a hole or an overlap.

@@ -234,11 +234,16 @@ impl ReadBudget {
         if (is_free || allowance.was_queued) && account.can_take(bytes) {
             return true;
         }
+        assert_eq!(allowance.memory.amount(), 0, "a waiting reader holds no memory");
         self.throttled += u64::from(is_throttled);
         allowance.was_queued = true;
         let reader = QueuedReader { tag, client_id: allowance.client.id.clone() };
         self.queues.entry(allowance.queue()).or_default().readers.push_back(reader);
         false
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(self.queues.values().all(|queue| !queue.readers.is_empty()), "no queue is empty");
     }
 
     /// When the queues must be checked next.

@@ -93,7 +93,7 @@ impl Reader {
         }
         let until = filter.until.unwrap_or(Offset(u64::MAX));
         let at = Target { range: batches.segment.range, from: batches.offsets.start, until };
-        self.ranges.suspended.insert(caller.tag, (at, None));
+        self.ranges.suspend(caller.tag, at);
         let (batch_count, decoded_bytes) = batches.indexable();
         let bytes = batches.shared_bytes() + decoded_bytes;
         let mut batches = Box::new(batches.clone());

@@ -86,7 +86,7 @@ impl Reader {
             result = Poll::Ready(visible_part(batches, stable, at));
         }
         match &result {
-            Poll::Pending => _ = self.ranges.suspended.insert(caller.tag, (at, None)),
+            Poll::Pending => self.ranges.suspend(caller.tag, at),
             Poll::Ready(Err(ReadError::Unavailable)) => self.retry_later(ctx, range),
             // No download starts while the cache is taken, so none may be there to wake the caller.
             Poll::Ready(Err(ReadError::Downloading | ReadError::ObjectStoreUnavailable)) => {
@@ -100,6 +100,10 @@ impl Reader {
             Poll::Ready(Ok(Found::Batches(batches))) => {
                 let offsets = &batches.offsets;
                 assert!(offsets.start == at.from && !offsets.is_empty(), "{offsets:?} do not start {at:?}");
+                assert!(
+                    batches.stable_end().is_none_or(|end| offsets.end <= end),
+                    "{offsets:?} of {range:?} pass the last stable offset"
+                );
                 let last = self.locate(ctx, writer, range, Offset(offsets.end.0 - 1));
                 assert!(
                     matches!(last, Location::Segment { .. }),
@@ -182,6 +186,21 @@ impl RangeReader {
 
     pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
         self.suspended.values().map(|(at, _)| at.range.topic).chain(self.end_checks.topics())
+    }
+
+    pub(super) fn check_invariants(&self) {
+        for key in self.readahead.in_flight() {
+            assert!(self.waiters.contains_key(key), "a caller can join every prefetch");
+        }
+        self.shared_reads.check_invariants();
+        self.partial_batches.check_invariants();
+        self.budget.check_invariants();
+        self.end_checks.check_invariants();
+    }
+
+    fn suspend(&mut self, tag: ReadTag, at: Target) {
+        let earlier = self.suspended.insert(tag, (at, None));
+        assert!(earlier.is_none(), "{tag:?} has one read at a time");
     }
 
     pub(super) fn cancel(&mut self, tag: ReadTag) {
@@ -318,6 +337,7 @@ impl RangeReader {
         if let Some(end) = end_of_expired(vnode, range, from) {
             Found::Gap(Gap::absent(vnode, range, from..end.min(until)))
         } else if self.watermarks.is_range_consumed(ctx, writer, range, from) {
+            assert!(vnode.active_segment(range).is_none(), "no reader leaves {range:?} while it can grow");
             Found::Replaced
         } else {
             probe!("read: a reader stays in an unsealed parent", !vnode.children_of(range).is_empty());
@@ -439,7 +459,9 @@ impl RangeReader {
         failure: StoreFailure,
     ) -> Option<ReadResult> {
         use store::Error as E;
-        Some(match failure {
+        let is_end_of_replica = matches!(failure, StoreFailure::Store(E::EndOfData { .. }));
+        let is_loss = matches!(failure, StoreFailure::Unrecoverable { .. });
+        let result = match failure {
             StoreFailure::Store(E::EndOfData { .. }) => {
                 match self.watermarks.locate(ctx, writer, range, from) {
                     // The segment was sealed in the meantime. The read continues in the next one.
@@ -474,7 +496,13 @@ impl RangeReader {
                 Ok(Found::Gap(Gap::lost(from..to.min(until))))
             }
             StoreFailure::Store(error) => Err(read_failed(ctx, (segment, from), &error.to_string())),
-        })
+        };
+        assert!(
+            is_end_of_replica || !matches!(result, Ok(Found::End)),
+            "a failed read never looks like the end"
+        );
+        assert!(is_loss || !matches!(result, Ok(Found::Gap(_))), "a failed read never looks like a gap");
+        Some(result)
     }
 }
 

@@ -120,6 +120,7 @@ impl Cache {
 
     /// Evicts down to `bytes_max`, or until all entries are pinned.
     pub(super) fn shrink(&mut self, bytes_max: usize) {
+        assert_eq!(self.order.len(), self.entries.len(), "every entry is in the order once");
         let mut next = 0;
         while self.bytes > bytes_max
             && let Some((&used, &key)) = self.order.range(next..).next()
@@ -132,6 +133,14 @@ impl Cache {
                 self.entries.remove(&key);
             }
         }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        for (key, entry) in &self.entries {
+            assert_eq!(self.order.get(&entry.last_use), Some(key), "every entry can be evicted");
+        }
+        let sizes = self.entries.values().map(|entry| entry.bytes);
+        assert_eq!(self.bytes, sizes.sum::<usize>(), "every entry is counted once");
     }
 
     /// Moves `from` past what `skip` covers, as far as the cache can tell. Adds the items that it passes to `pins`.

@@ -100,6 +100,14 @@ struct Download {
     state: State,
 }
 
+/// ```text
+/// Running ──▶ cached
+///    ├──▶ Confirming ──▶ Damaged (missing), or BackingOff if the barrier fails
+///    ├──▶ Damaged (corrupt twice)
+///    └──▶ BackingOff
+/// ```
+///
+/// `Damaged` and `BackingOff` expire, and a waiter then starts a new download.
 #[derive(Debug)]
 enum State {
     Running {
@@ -193,6 +201,7 @@ impl Downloads {
         let state = State::Running { since: rt.now };
         rt.object(Object::Read(self.last), location.clone(), target.request());
         self.all.insert(self.last, Download { target, location, is_repeated: false, state });
+        assert!(self.all.len() <= DOWNLOADS_MAX, "the number of downloads is bounded");
         true
     }
 
@@ -205,6 +214,7 @@ impl Downloads {
         result: Result<Reply, StoreError>,
     ) {
         let download = self.all.get_mut(&number).expect("a download waits for its response");
+        assert!(matches!(download.state, State::Running { .. }), "only a running download has a request");
         match result {
             Ok(Reply::Data(data)) => {
                 let target = download.target.clone();
@@ -226,12 +236,17 @@ impl Downloads {
         let Some(download) = self.all.get_mut(&number).filter(|_| confirmed) else {
             return self.back_off(rt, number);
         };
+        assert!(matches!(download.state, State::Confirming), "only an object that was not found is missing");
         let error = format!("{} is missing", download.target.path());
         download.state = State::Damaged { until: rt.now.plus(FAILURE_TTL), error };
     }
 
     pub(super) fn on_decoded(&mut self, rt: &mut Runtime, number: u64, output: Arc<dyn Any + Send + Sync>) {
         let decoded: Decoded = Arc::unwrap_or_clone(output.downcast().expect("the task returns its items"));
+        assert!(
+            matches!(self.all[&number].state, State::Running { .. }),
+            "a download runs until it is decoded"
+        );
         let mut failure = None;
         for ((key, bytes), item) in self.all[&number].target.entries().zip(decoded) {
             match item {

@@ -237,6 +237,9 @@ impl RemoteReader {
     }
 
     pub(super) fn tick(&mut self, rt: &mut Runtime, meta: &Catalog) {
+        if cfg!(any(test, feature = "test-hooks")) {
+            self.downloads.cache.check_invariants();
+        }
         self.claims.retain(|_, claim| claim.expires.is_none_or(|at| rt.now < at));
         self.failures.retain(|_, failure| rt.now.since(failure.at) < EXPLAINED_FOR);
         self.readahead.forget_idle(rt.now);

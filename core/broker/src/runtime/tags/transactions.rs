@@ -22,7 +22,8 @@ pub(crate) enum TransactionsProposal {
     },
     Store {
         id: GroupName,
-        epoch: u64,
+        /// Which loading of the id has proposed it.
+        load: u64,
     },
     /// The delivery with this number, to a deleted topic.
     Marker(u64),
