@@ -216,8 +216,6 @@ impl Reader {
         if !ctx.meta.contains_segment(segment) {
             return self.continue_search(ctx, writer, search, tag);
         }
-        let row = ctx.meta.state_for(segment.range.topic).range(segment.range);
-        let is_swapping = row.is_some_and(|row| row.compaction().staged.is_some());
         let mut is_lost = false;
         if let Some(attempts) = &mut search.attempts
             && !matches!(response, ReplicaResponse::Store(store::Reply::OffsetForTime(_)))
@@ -240,44 +238,76 @@ impl Reader {
                 return complete(ctx, tag, ReadOutcome::Searched(Err(error)));
             }
         }
-        let result = match response.into_store_reply() {
-            store::Reply::OffsetForTime(offset) => Ok(offset),
-            store::Reply::Failed(error) => Err(error),
-            reply => Err(storage_error(format!("unexpected reply to a seek: {reply:?}"))),
+        let error = match response.into_store_reply() {
+            store::Reply::OffsetForTime(offset) => {
+                return self.on_offset_found(ctx, writer, tag, search, segment, offset);
+            }
+            store::Reply::Failed(error) => error,
+            reply => storage_error(format!("unexpected reply to a seek: {reply:?}")),
         };
-        let result = match result {
-            Ok(offset) => match ctx.meta.segment(segment).and_then(Segment::end) {
-                Some(end) if offset >= end => {
-                    return self.continue_search(ctx, writer, Search { next: end, ..search }, tag);
-                }
-                Some(_) => Ok(offset),
-                // The end of the active segment is a valid result, because future appends will be later. Records
-                // beyond the high watermark may never commit.
-                None => {
-                    let end = self.high_watermark(ctx, writer, search.range);
-                    Ok(end.map_or(offset, |end| offset.min(end)).max(search.next))
-                }
-            },
-            // This node may not have seen the swap yet.
-            Err(_) if is_lost && is_swapping => Err(ReadError::Unavailable),
-            // Stop before the lost segment, so that the reader learns of it.
-            Err(_) if is_lost => {
-                let row = ctx.meta.segment(segment).cloned();
-                self.searches.confirming.insert(tag, SuspectedLoss { segment, row, next: search.next });
-                return self.await_end_barrier(ctx, EndWaiter::new(tag, segment.range.topic));
-            }
-            // This is backpressure, not a storage failure.
-            Err(store::Error::Overloaded) => Err(ReadError::Overloaded),
-            Err(_) if search.attempts.is_none() && source != Source::Node(ctx.rt.config.node) => {
-                Err(ReadError::Unavailable)
-            }
-            Err(error) => {
-                ctx.log(LogEvent::ReadFailed { segment, offset: search.next, detail: error.to_string() });
-                Err(ReadError::Storage)
-            }
-        };
-        complete(ctx, tag, ReadOutcome::Searched(result.map(TimeOffset::At)));
+        if is_lost {
+            return self.confirm_loss(ctx, tag, segment, search.next);
+        }
+        let error = search_error(ctx, &search, source, segment, &error);
+        complete(ctx, tag, ReadOutcome::Searched(Err(error)));
     }
+
+    /// Ends the search at `offset`, or continues it after the segment.
+    fn on_offset_found(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        tag: ReadTag,
+        search: Search,
+        segment: SegmentId,
+        offset: Offset,
+    ) {
+        let found = match ctx.meta.segment(segment).and_then(Segment::end) {
+            Some(end) if offset >= end => {
+                return self.continue_search(ctx, writer, Search { next: end, ..search }, tag);
+            }
+            Some(_) => offset,
+            // The end of the active segment is a valid result, because future appends will be later. Records
+            // beyond the high watermark may never commit.
+            None => {
+                let end = self.high_watermark(ctx, writer, search.range);
+                end.map_or(offset, |end| offset.min(end)).max(search.next)
+            }
+        };
+        complete(ctx, tag, ReadOutcome::Searched(Ok(TimeOffset::At(found))));
+    }
+
+    /// Ends the search at `next` once a barrier has confirmed the loss, so that the reader learns of it.
+    fn confirm_loss(&mut self, ctx: &mut Context, tag: ReadTag, segment: SegmentId, next: Offset) {
+        let range = ctx.meta.state_for(segment.range.topic).range(segment.range);
+        // Compaction may have replaced the segment in a swap that this node has not seen yet.
+        if range.is_some_and(|range| range.compaction().staged.is_some()) {
+            return complete(ctx, tag, ReadOutcome::Searched(Err(ReadError::Unavailable)));
+        }
+        let row = ctx.meta.segment(segment).cloned();
+        self.searches.confirming.insert(tag, SuspectedLoss { segment, row, next });
+        self.await_end_barrier(ctx, EndWaiter::new(tag, segment.range.topic));
+    }
+}
+
+/// What the caller learns when the last source has failed. Logs a storage failure.
+fn search_error(
+    ctx: &mut Context,
+    search: &Search,
+    source: Source,
+    segment: SegmentId,
+    error: &store::Error,
+) -> ReadError {
+    // This is backpressure, not a storage failure.
+    if matches!(error, store::Error::Overloaded) {
+        return ReadError::Overloaded;
+    }
+    let asked_remote_primary = search.attempts.is_none() && source != Source::Node(ctx.rt.config.node);
+    if asked_remote_primary {
+        return ReadError::Unavailable;
+    }
+    ctx.log(LogEvent::ReadFailed { segment, offset: search.next, detail: error.to_string() });
+    ReadError::Storage
 }
 
 fn query_replica(ctx: &mut Context, tag: ReadTag, source: Source, segment: SegmentId, search: &Search) {
@@ -327,30 +357,7 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
         }
         return Step::Done(TimeOffset::At(watermarks.readable_end(ctx, writer, range)));
     }
-    // Skip empty segments, whose replicas may never have been created.
-    let has_records = |segment: &Segment| {
-        let from = next.max(segment.start);
-        segment
-            .end()
-            .map_or_else(|| watermarks.locate(ctx, writer, range, from) != Location::End, |end| end > from)
-    };
-    // A segment that was sealed before a slow period, but at a later date than any in it, separates that period
-    // from older segments with the same dates.
-    let older = slow_dates(ctx, search).and_then(|dates| {
-        let is_older = |sealed| *dates.end() < sealed && sealed < at;
-        Some(vnode.segments_of(range).rev().find(|(_, row)| row.sealed_at().is_some_and(is_older))?.0)
-    });
-    // A slow clock may have dated the opening of a successor too.
-    let earliest = slow_dates(ctx, search).map_or(at, |dates| *dates.start());
-    // A segment's seal time is at least its last append time.
-    let candidate = vnode.segments_of(range).find(|(id, segment)| {
-        has_records(segment)
-            && segment.sealed_at().is_none_or(|sealed| {
-                sealed >= if Some(*id) > older { sought_in(ctx, segment, search) } else { at }
-            })
-            && !ended_before(ctx, *id, segment, earliest)
-    });
-    if let Some((segment, entry)) = candidate {
+    if let Some((segment, entry)) = first_candidate(ctx, writer, watermarks, search) {
         if !entry.is_active() && ctx.are_replicas_removed(entry) {
             // Stop before the lost segment, so that the reader learns of it.
             return Step::Done(TimeOffset::At(next.max(entry.start)));
@@ -361,4 +368,45 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
     // Even a split or merged range may get records until its segment is sealed.
     let can_grow = active.is_some() || vnode.children_of(range).is_empty();
     Step::Done(if can_grow { TimeOffset::At(end) } else { TimeOffset::After(end) })
+}
+
+/// The first segment that may have a record from `search.next` on, at or after the sought time.
+fn first_candidate<'a>(
+    ctx: &'a Context,
+    writer: &Writer,
+    watermarks: &Watermarks,
+    search: &Search,
+) -> Option<(SegmentId, &'a Segment)> {
+    let &Search { range, at, next, .. } = search;
+    // Skip empty segments, whose replicas may never have been created.
+    let has_records = |segment: &Segment| {
+        let from = next.max(segment.start);
+        match segment.end() {
+            Some(end) => end > from,
+            None => watermarks.locate(ctx, writer, range, from) != Location::End,
+        }
+    };
+    let older = last_before_slow_period(ctx, search);
+    // A slow clock may have dated the opening of a successor too.
+    let earliest = slow_dates(ctx, search).map_or(at, |dates| *dates.start());
+    ctx.meta.state_for(range.topic).segments_of(range).find(|(id, segment)| {
+        // A segment's seal time is at least its last append time.
+        let is_late_enough = |sealed| {
+            let sought = if Some(*id) > older { sought_in(ctx, segment, search) } else { at };
+            sealed >= sought
+        };
+        has_records(segment)
+            && segment.sealed_at().is_none_or(is_late_enough)
+            && !ended_before(ctx, *id, segment, earliest)
+    })
+}
+
+/// The last segment that was sealed before a slow period, but at a later date than any in it. It separates that period
+/// from older segments with the same dates.
+fn last_before_slow_period(ctx: &Context, search: &Search) -> Option<SegmentId> {
+    let dates = slow_dates(ctx, search)?;
+    let is_older = |sealed| *dates.end() < sealed && sealed < search.at;
+    let segments = ctx.meta.state_for(search.range.topic).segments_of(search.range);
+    let (id, _) = segments.rev().find(|(_, row)| row.sealed_at().is_some_and(is_older))?;
+    Some(id)
 }

@@ -164,17 +164,7 @@ impl Transactions {
             return requester.fail(ctx, Error::Unavailable);
         }
         let Some(epoch) = coordinated.epoch else { return coordinated.waiting.push(job) };
-        let result = match &job.work {
-            Work::Client(to, session, id, op) => {
-                self.execute(ctx, to.connection, session, id, op).map(|reply| Response::Client(*to, reply))
-            }
-            Work::Abort(tag, session, id, number) => {
-                self.abort(ctx, session, id, *number).map(|()| Response::Job(*tag, Ok(())))
-            }
-            Work::Peer(node, call, question) => {
-                self.answer(ctx, id.as_ref(), question).map(|answer| Response::Peer(*node, *call, answer))
-            }
-        };
+        let result = self.perform(ctx, &job.work, id.as_ref());
         match (&result, &id) {
             (Err(Error::Concurrent), Some(id)) if ctx.rt.now < job.deadline => {
                 probe!("transactions: a request waits for the previous markers");
@@ -195,6 +185,35 @@ impl Transactions {
             _ => {}
         }
         let response = result.unwrap_or_else(|error| requester.refusal(error));
+        self.respond(ctx, response, id, topic, epoch);
+    }
+
+    /// `id` is the transactional id that the work concerns, if there is one.
+    fn perform(&mut self, ctx: &mut Context, work: &Work, id: Option<&GroupName>) -> Result<Response, Error> {
+        match work {
+            Work::Client(to, session, id, op) => {
+                self.execute(ctx, to.connection, session, id, op).map(|reply| Response::Client(*to, reply))
+            }
+            Work::Abort(tag, session, id, number) => {
+                self.abort(ctx, session, id, *number).map(|()| Response::Job(*tag, Ok(())))
+            }
+            Work::Peer(node, call, question) => {
+                self.answer(ctx, id, question).map(|answer| Response::Peer(*node, *call, answer))
+            }
+        }
+    }
+
+    /// Sends the response after a proposal or a barrier that begins later than now, so that a deposed coordinator
+    /// sends none.
+    fn respond(
+        &mut self,
+        ctx: &mut Context,
+        response: Response,
+        id: Option<GroupName>,
+        topic: TopicName,
+        epoch: u64,
+    ) {
+        let requester = response.requester();
         let entry = id.as_ref().and_then(|id| self.ids.get(id));
         let after = id.zip(entry.map(|entry| entry.changed));
         if entry.is_some_and(|entry| entry.changed > entry.proposed) {

@@ -115,12 +115,12 @@ impl RangeReader {
         response: ReplicaResponse,
     ) -> Option<Result<Vec<Batch>, StoreFailure>> {
         let key = (segment, from);
-        let remote = ctx.meta.segment(segment).and_then(|row| row.remote.as_deref().copied());
+        let is_uploaded = ctx.meta.segment(segment).is_some_and(|row| row.remote.is_some());
         if source == Source::Location
             && let Some(error) = location_error(&response, self.is_last_copy(&ctx.meta, key))
         {
             self.attempts.remove(&key);
-            return Some(Err(remote.map_or(StoreFailure::Moved, |_| StoreFailure::Location(error))));
+            return Some(Err(if is_uploaded { StoreFailure::Location(error) } else { StoreFailure::Moved }));
         }
         let failure = match response {
             ReplicaResponse::Store(store::Reply::Read(batches)) => {
@@ -137,23 +137,35 @@ impl RangeReader {
         };
         let mut tried = self.attempts.remove(&key).unwrap_or(Attempts::new(segment, from));
         tried.record(&ctx.rt, &ctx.meta, source, &response);
+        self.try_next_source(ctx, key, source, failure, tried).map(Err)
+    }
+
+    /// Acts on the verdict after `source` has failed. Returns why the read has failed, unless it goes on.
+    fn try_next_source(
+        &mut self,
+        ctx: &mut Context,
+        key @ (segment, from): Key,
+        source: Source,
+        failure: StoreFailure,
+        tried: Attempts,
+    ) -> Option<StoreFailure> {
         // A lagging replica is not an error as long as another replica may have the records.
         let is_lagging = matches!(failure, StoreFailure::Store(store::Error::EndOfData { .. }));
         let verdict = ctx.verdict(&tried);
         let is_confirmed = matches!(verdict, Verdict::Confirm { .. }) && self.confirm_replica_set(ctx, key);
         let next = match verdict {
             Verdict::Try(next) if self.has_waiters(key) => next,
-            Verdict::Lost { until } => return Some(Err(StoreFailure::Unrecoverable { resumes: until })),
+            Verdict::Lost { until } => return Some(StoreFailure::Unrecoverable { resumes: until }),
             Verdict::Confirm { until } if is_confirmed => {
-                return Some(Err(StoreFailure::Unrecoverable { resumes: until }));
+                return Some(StoreFailure::Unrecoverable { resumes: until });
             }
             _ if self.missing_replicas.deferred.contains(&key) => return None,
             _ if (is_lagging || tried.any_corrupt())
                 && (tried.any_unanswered() || has_unreachable_replica(ctx, segment)) =>
             {
-                return Some(Err(StoreFailure::Unavailable));
+                return Some(StoreFailure::Unavailable);
             }
-            _ => return Some(Err(failure)),
+            _ => return Some(failure),
         };
         if let StoreFailure::Store(error) = &failure
             && source == Source::Node(ctx.rt.config.node)
@@ -164,9 +176,10 @@ impl RangeReader {
             ctx.log(LogEvent::ReadFailed { segment, offset: from, detail: error.to_string() });
             ctx.emit(InternalEvent::ReadFailed(segment));
         }
+        let remote = ctx.meta.segment(segment).and_then(|row| row.remote.as_deref());
         // A gap in the upload is a loss only together with the failures of the replicas.
         if next == Source::Location && remote.is_some_and(|remote| !remote.has_gaps) {
-            return Some(Err(self.fall_back(ctx, key, tried)));
+            return Some(self.fall_back(ctx, key, tried));
         }
         self.attempts.insert(key, tried);
         let bytes_max = limits::READ_WINDOW_BYTES;

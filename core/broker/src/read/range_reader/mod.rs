@@ -305,19 +305,33 @@ impl RangeReader {
                 Found::Gap(Gap::absent(vnode, range, from..first.min(until)))
             }
             Location::Segment { segment, .. } => {
-                match self.stable_for(ctx, writer, caller, range).filter(|stable| from >= stable.end) {
-                    None => return self.read_segment(ctx, writer, caller, (segment, from)),
-                    Some(_)
-                        if self.watermarks.is_watermark_stale(ctx, range, 0)
-                            || self.needs_fresh_end(ctx, caller, range) =>
-                    {
-                        return self.await_watermark(ctx, caller, range);
+                return match self.stable_for(ctx, writer, caller, range) {
+                    Some(stable) if from >= stable.end => {
+                        self.at_stable_end(ctx, writer, caller, at, &stable)
                     }
-                    Some(stable) if stable.is_current => self.at_end(ctx, writer, caller, at),
-                    Some(_) => return Poll::Ready(Err(ReadError::Unavailable)),
-                }
+                    _ => self.read_segment(ctx, writer, caller, (segment, from)),
+                };
             }
         }))
+    }
+
+    /// For a reader of committed records who has reached the last stable offset that this node knows.
+    fn at_stable_end(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        caller: &mut Caller,
+        at: Target,
+        stable: &Stable,
+    ) -> Poll<ReadResult> {
+        let lacks_watermark = self.watermarks.is_watermark_stale(ctx, at.range, 0);
+        if lacks_watermark || self.needs_fresh_end(ctx, caller, at.range) {
+            return self.await_watermark(ctx, caller, at.range);
+        }
+        if !stable.is_current {
+            return Poll::Ready(Err(ReadError::Unavailable));
+        }
+        Poll::Ready(Ok(self.at_end(ctx, writer, caller, at)))
     }
 
     fn stable_for(&self, ctx: &Context, writer: &Writer, caller: &Caller, range: RangeId) -> Option<Stable> {

@@ -21,7 +21,7 @@ use std::time::Duration;
 use archive::StoreError;
 use archive::upload::Block;
 use bytes::BytesMut;
-use metadata::vnode::Remote;
+use metadata::vnode::{Remote, Segment};
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use storage::store::{Damage, DamageClass, Error, Reply, Request};
@@ -102,6 +102,17 @@ enum Attempt {
     Cached(Remote, Block, Arc<[Batch]>),
     Needs(Target, Offset),
     Answered(ReplicaResponse),
+}
+
+impl Attempt {
+    fn failed(error: Error) -> Self {
+        Self::Answered(failed(error))
+    }
+
+    /// The result of a seek.
+    fn found(offset: Offset) -> Self {
+        Self::Answered(ReplicaResponse::Store(Reply::OffsetForTime(offset)))
+    }
 }
 
 fn failed(error: Error) -> ReplicaResponse {
@@ -272,55 +283,73 @@ impl RemoteReader {
             self.downloads.is_congested = false;
         }
         for (attempt, waiter) in attempts {
-            match (attempt, waiter.query) {
-                (Attempt::Needs(target, _), _) if rt.now < waiter.deadline => {
+            match attempt {
+                Attempt::Needs(target, _) if rt.now < waiter.deadline => {
                     self.downloads.demand(rt, meta, target);
                     self.waiters.push(waiter);
                 }
-                (Attempt::Needs(target, offset), _) => {
-                    let cause = rt.tier_stats.error(rt.now, &rt.config.tier).unwrap_or("timed out");
-                    let error = format!("cannot read {}: {cause}", target.path());
-                    self.report(rt, waiter.segment, offset, error, |error| TierLog::StoreFailing { error });
-                    self.answer(rt, &waiter, ReplicaResponse::Unreachable);
+                Attempt::Needs(target, offset) => self.time_out(rt, &waiter, &target, offset),
+                Attempt::Cached(remote, block, batches) => {
+                    self.serve(rt, meta, waiter, &remote, &block, &batches);
                 }
-                (Attempt::Cached(remote, block, batches), Query::Read(from, bytes_max)) => {
-                    let batches = select(&batches, from, bytes_max, remote.seed, waiter.segment);
-                    // Lag measurements do not read on.
-                    if !matches!(waiter.tag, Io::Groups(_)) {
-                        self.on_read(rt, meta, waiter.segment, &block, &batches);
+                Attempt::Answered(response) => {
+                    // The next poll finds the same answer, or another row.
+                    if let Query::Claim(from) = waiter.query {
+                        self.claims.remove(&(waiter.segment.range, from));
                     }
-                    self.answer(rt, &waiter, ReplicaResponse::Store(Reply::Read(batches)));
-                }
-                (Attempt::Cached(_, block, batches), Query::SeekTime(at)) => {
-                    let found = batches.iter().find(|batch| batch.header.append_time >= at);
-                    let offset = found.map_or(block.end, |batch| batch.header.base_offset);
-                    self.answer(rt, &waiter, ReplicaResponse::Store(Reply::OffsetForTime(offset)));
-                }
-                (Attempt::Cached(_, block, _), Query::Claim(from)) => {
-                    let expires = Some(rt.now.plus(CLAIM_TTL));
-                    let bytes = block.span.len as usize;
-                    let claim = Claim { expires, bytes, _pins: waiter.pins, failure: None };
-                    self.claims.insert((waiter.segment.range, from), claim);
-                    respond(rt, Source::Location, waiter.tag, ReplicaResponse::NoReply);
-                }
-                // The next poll finds the same answer, or another row.
-                (Attempt::Answered(response), Query::Claim(from)) => {
-                    self.claims.remove(&(waiter.segment.range, from));
                     respond(rt, Source::Location, waiter.tag, response);
                 }
-                (Attempt::Answered(response), _) => self.answer(rt, &waiter, response),
             }
         }
         rt.tier_stats.cache_bytes = (self.downloads.cache.bytes() + self.downloads.running_bytes()) as u64;
     }
 
-    fn answer(&mut self, rt: &mut Runtime, waiter: &Waiter, response: ReplicaResponse) {
+    /// Answers a waiter whose block is cached.
+    fn serve(
+        &mut self,
+        rt: &mut Runtime,
+        meta: &Catalog,
+        waiter: Waiter,
+        remote: &Remote,
+        block: &Block,
+        batches: &[Batch],
+    ) {
+        let response = match waiter.query {
+            Query::Read(from, bytes_max) => {
+                let batches = select(batches, from, bytes_max, remote.seed, waiter.segment);
+                // Lag measurements do not read on.
+                if !matches!(waiter.tag, Io::Groups(_)) {
+                    self.on_read(rt, meta, waiter.segment, block, &batches);
+                }
+                ReplicaResponse::Store(Reply::Read(batches))
+            }
+            Query::SeekTime(at) => {
+                let found = batches.iter().find(|batch| batch.header.append_time >= at);
+                let offset = found.map_or(block.end, |batch| batch.header.base_offset);
+                ReplicaResponse::Store(Reply::OffsetForTime(offset))
+            }
+            Query::Claim(from) => {
+                let expires = Some(rt.now.plus(CLAIM_TTL));
+                let bytes = block.span.len as usize;
+                let claim = Claim { expires, bytes, _pins: waiter.pins, failure: None };
+                self.claims.insert((waiter.segment.range, from), claim);
+                ReplicaResponse::NoReply
+            }
+        };
+        respond(rt, Source::Location, waiter.tag, response);
+    }
+
+    /// Fails a waiter that still lacks `target` at its deadline. A claim keeps the failure for the next poll.
+    fn time_out(&mut self, rt: &mut Runtime, waiter: &Waiter, target: &Target, offset: Offset) {
+        let cause = rt.tier_stats.error(rt.now, &rt.config.tier).unwrap_or("timed out");
+        let error = format!("cannot read {}: {cause}", target.path());
+        self.report(rt, waiter.segment, offset, error, |error| TierLog::StoreFailing { error });
         if let Query::Claim(from) = waiter.query {
             let expires = Some(rt.now.plus(FAILURE_TTL));
-            let failure = Some(response.clone());
+            let failure = Some(ReplicaResponse::Unreachable);
             self.claims.insert((waiter.segment.range, from), Claim { expires, failure, ..Claim::default() });
         }
-        respond(rt, Source::Location, waiter.tag, response);
+        respond(rt, Source::Location, waiter.tag, ReplicaResponse::Unreachable);
     }
 
     fn attempt(
@@ -336,31 +365,28 @@ impl RemoteReader {
             return Attempt::Answered(ReplicaResponse::Unreachable);
         };
         let topic = segment.range.topic;
-        let fail = |error| Attempt::Answered(failed(error));
-        let found = |offset| Attempt::Answered(ReplicaResponse::Store(Reply::OffsetForTime(offset)));
         let (mut offset, skip) = match query {
-            Query::Read(from, _) if from < row.start => return fail(Error::OutOfRange { base: row.start }),
+            Query::Read(from, _) if from < row.start => {
+                return Attempt::failed(Error::OutOfRange { base: row.start });
+            }
             Query::Read(from, _) | Query::Claim(from) => (from, Skip::Nothing),
-            Query::SeekTime(WallTime(0)) => return found(row.start),
+            Query::SeekTime(WallTime(0)) => return Attempt::found(row.start),
             Query::SeekTime(at) => (row.start, Skip::AppendedBefore(at)),
         };
         let place = self.downloads.cache.search((row, remote), &mut offset, skip, pins);
-        let is_invalid = matches!(place, Place::Invalid(_));
-        let target = match (place.clone(), query) {
-            (Place::Block(_, index, number), Query::SeekTime(at))
-                if index.blocks[number].first_append >= at =>
-            {
-                return found(offset);
+        if let Query::SeekTime(at) = query
+            && ends_seek(&place, at)
+        {
+            return Attempt::found(offset);
+        }
+        let target = match place {
+            Place::Gap(end) => {
+                let damage =
+                    Damage { position: 0, offset, class: DamageClass::Payload, resume_at: Some(end) };
+                return Attempt::failed(Error::Damaged(damage));
             }
-            // A seek stops before a gap, so that the reader learns of it.
-            (Place::Gap(_) | Place::End, Query::SeekTime(_)) => return found(offset),
-            (Place::Gap(end), _) => {
-                let class = DamageClass::Payload;
-                let resume_at = Some(end);
-                return fail(Error::Damaged(Damage { position: 0, offset, class, resume_at }));
-            }
-            (Place::End, _) => return fail(Error::EndOfData { end: row.end().unwrap_or(offset) }),
-            (Place::Block(remote, index, number), _) => {
+            Place::End => return Attempt::failed(Error::EndOfData { end: row.end().unwrap_or(offset) }),
+            Place::Block(remote, ref index, number) => {
                 let block = index.blocks[number];
                 if let Some(Item::Block(batches)) = self.downloads.cache.get((remote.upload, block.span)) {
                     pins.push(Item::Block(batches.clone()));
@@ -368,32 +394,41 @@ impl RemoteReader {
                 }
                 Target { topic, remote, blocks: vec![block] }
             }
-            (Place::Unknown { remote, .. } | Place::Invalid(remote), _) => {
+            Place::Unknown { remote, .. } | Place::Invalid(remote) => {
                 Target { topic, remote, blocks: Vec::new() }
             }
         };
-        let invalid = is_invalid.then(|| format!("{} does not cover offset {offset}", target.path()));
-        let Some(error) = invalid.or_else(|| self.downloads.damage(target.key())) else {
-            return Attempt::Needs(target, offset);
+        let damage = match place {
+            Place::Invalid(_) => Some(format!("{} does not cover offset {offset}", target.path())),
+            _ => self.downloads.damage(target.key()),
         };
+        let Some(error) = damage else { return Attempt::Needs(target, offset) };
         if meta.accepts_loss_in(topic, &target.remote)
             && let Some(loss) = loss_at(&place, offset)
         {
             self.failures.remove(&segment.range);
-            return if matches!(query, Query::SeekTime(_)) {
-                found(offset)
-            } else {
-                fail(Error::Damaged(loss))
+            return match query {
+                Query::SeekTime(_) => Attempt::found(offset),
+                Query::Read(..) | Query::Claim(_) => Attempt::failed(Error::Damaged(loss)),
             };
         }
+        self.report_damage(rt, segment, row, offset, error)
+    }
+
+    /// Fails an attempt that needs a missing or corrupt object.
+    fn report_damage(
+        &mut self,
+        rt: &mut Runtime,
+        segment: SegmentId,
+        row: &Segment,
+        offset: Offset,
+        error: String,
+    ) -> Attempt {
         rt.tier_stats.damaged += 1;
         let has_replicas = !row.is_evicted();
-        self.report(rt, segment, offset, error.clone(), |error| TierLog::Damaged {
-            segment,
-            error,
-            has_replicas,
-        });
-        fail(storage_error(error))
+        let event = |error| TierLog::Damaged { segment, error, has_replicas };
+        self.report(rt, segment, offset, error.clone(), event);
+        Attempt::failed(storage_error(error))
     }
 
     fn report(
@@ -434,6 +469,16 @@ impl RemoteReader {
         for (_, claim) in self.claims.range_mut((range, block.start)..(range, block.end)) {
             claim.expires = Some(rt.now.plus(CLAIM_TTL));
         }
+    }
+}
+
+/// Whether a seek for the time `at` ends at the start of `place`, so that it needs no block.
+fn ends_seek(place: &Place, at: WallTime) -> bool {
+    match place {
+        Place::Block(_, index, number) => index.blocks[*number].first_append >= at,
+        // A seek stops before a gap, so that the reader learns of it.
+        Place::Gap(_) | Place::End => true,
+        Place::Unknown { .. } | Place::Invalid(_) => false,
     }
 }
 
