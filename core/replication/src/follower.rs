@@ -171,7 +171,9 @@ impl Follower {
         self.round = self.round.wrapping_add(1);
         self.in_flight.clear();
         self.in_flight_bytes = 0;
-        (self.reading, self.marking_rebuilt, self.probing) = (false, false, false);
+        self.reading = false;
+        self.marking_rebuilt = false;
+        self.probing = false;
         self.next = next;
     }
 

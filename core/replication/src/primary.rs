@@ -489,7 +489,8 @@ impl<B: Clone> Primary<B> {
             return;
         }
         follower.created = true;
-        (follower.next, follower.durable_end) = (self.base, self.base);
+        follower.next = self.base;
+        follower.durable_end = self.base;
         follower.set_state(FollowerState::Replicating, now);
         if !follower.rebuilding {
             self.quorum.report(index + 1, self.base);
@@ -551,7 +552,8 @@ impl<B: Clone> Primary<B> {
         if rebuilding {
             self.quorum.forget(index + 1);
         }
-        (follower.created, follower.rebuilding) = (true, rebuilding);
+        follower.created = true;
+        follower.rebuilding = rebuilding;
         if !probed {
             follower.durable_end = end;
             follower.next = end;
@@ -562,7 +564,8 @@ impl<B: Clone> Primary<B> {
 
     fn on_rebuilt(&mut self, now: Instant, index: usize) {
         let follower = &mut self.followers[index];
-        (follower.rebuilding, follower.marking_rebuilt) = (false, false);
+        follower.rebuilding = false;
+        follower.marking_rebuilt = false;
         let durable_end = follower.durable_end;
         self.on_acked(now, index, durable_end);
     }
@@ -622,8 +625,11 @@ impl<B: Clone> Primary<B> {
     /// Drops buffered batches that are no longer needed and updates the lag checkpoints.
     fn update_progress(&mut self, now: Instant) {
         let end = self.readable_end();
-        while self.buffer.front().is_some_and(|entry| entry.span.end <= end) {
-            self.buffered_bytes -= self.buffer.pop_front().map_or(0, |entry| entry.span.bytes);
+        while let Some(oldest) = self.buffer.front()
+            && oldest.span.end <= end
+        {
+            self.buffered_bytes -= oldest.span.bytes;
+            self.buffer.pop_front();
         }
         let committed = self.committed().unwrap_or(self.base);
         if self.synced_end.unwrap_or(self.base) >= self.local_lag_checkpoint.0 {

@@ -272,7 +272,9 @@ impl QuorumSealer {
         self.round += 1;
         self.stage = Stage::Fencing;
         self.torn.clear();
-        self.states.values_mut().for_each(|state| *state = ReplicaState::Pending);
+        for state in self.states.values_mut() {
+            *state = ReplicaState::Pending;
+        }
         let epoch = self.epoch;
         self.replicas.iter().map(|node| SealAction::Fence { node: *node, epoch }).collect()
     }
@@ -386,15 +388,17 @@ impl QuorumSealer {
         }
         let missing = self.missing_evidence(source.end);
         let is_lossy = missing.confirmations > 0 && missing.unknown_ends > 0;
-        let may_regain_tail =
-            |it: &Candidate| self.torn.contains(&it.node) && it.end < source.end && it.writable;
+        let may_regain_tail = |replica: &Candidate| {
+            self.torn.contains(&replica.node) && replica.end < source.end && replica.writable
+        };
         let is_recheck = is_lossy && !self.has_rechecked && candidates.iter().any(may_regain_tail);
         self.passed_over.clear();
         if is_lossy && !is_recheck {
             let replied = self.candidates(|_| true);
             self.passed_over.clone_from(&self.replicas);
-            self.passed_over
-                .retain(|node| !replied.iter().any(|it| it.node == *node && it.end <= source.end));
+            self.passed_over.retain(|node| {
+                !replied.iter().any(|replica| replica.node == *node && replica.end <= source.end)
+            });
             if self.has_pending_replies() {
                 return Vec::new();
             }
@@ -503,7 +507,9 @@ impl QuorumSealer {
                 return self.commit_if_replicated();
             }
             // Decide again without the source. Records that only it held were never acknowledged.
-            BackfillResult::SourceFailed => drop(self.states.insert(*source, ReplicaState::Unavailable)),
+            BackfillResult::SourceFailed => {
+                self.states.insert(*source, ReplicaState::Unavailable);
+            }
             // A different byte size at the same end offset is corruption that checksums cannot detect.
             BackfillResult::Complete(_) | BackfillResult::TargetFailed => {
                 self.states.insert(to, ReplicaState::Unavailable);

@@ -84,8 +84,9 @@ impl Writer {
                 return ctx.rt.complete(Completion::Append(tag, Err(Error::Unavailable.into())));
             }
         }
-        let count = sub_batches.iter().map(|it| it.records.count).sum();
-        if self.admit(ctx, tag, count, sub_batches.iter().map(|it| it.records.uncompressed_len()).sum()) {
+        let count = sub_batches.iter().map(|sub_batch| sub_batch.records.count).sum();
+        let bytes = sub_batches.iter().map(|sub_batch| sub_batch.records.uncompressed_len()).sum();
+        if self.admit(ctx, tag, count, bytes) {
             self.admission.split(tag, sub_batches.len());
             for SubBatch { range, records, .. } in sub_batches {
                 self.route_sub_batch(ctx, range, origin.with(records));
@@ -137,10 +138,14 @@ impl Writer {
     pub(super) fn drive_forwarder(&mut self, ctx: &mut Context, id: RangeId) {
         match self.forwarders.drive(ctx, &self.ranges, &mut self.admission, id) {
             Some(Released::Local(queue)) => {
-                queue.into_iter().for_each(|queued| self.ranges.append(ctx, id, queued.request));
+                for queued in queue {
+                    self.ranges.append(ctx, id, queued.request);
+                }
             }
             Some(Released::Retired(queue)) => {
-                queue.into_iter().for_each(|queued| self.repartition(ctx, id, queued));
+                for queued in queue {
+                    self.repartition(ctx, id, queued);
+                }
                 // This also unblocks the later sub-batches queued for the topic's other ranges.
                 self.drive_topic(ctx, id.topic);
             }

@@ -39,9 +39,10 @@ impl Writer {
                 refused == Some(Refusal::Overloaded)
             );
             // After one refusal, refuse the rest too, so that the sender can retry them in order.
-            let accepted = refused
-                .map_or(Ok(()), Err)
-                .and_then(|()| self.accept_forwarded_sub_batch(ctx, origin, range, sub_batch));
+            let accepted = match refused {
+                Some(refusal) => Err(refusal),
+                None => self.accept_forwarded_sub_batch(ctx, origin, range, sub_batch),
+            };
             if let Err(refusal) = accepted {
                 refused = Some(refusal);
                 self.record_outcome(ctx, (node, call), index, Outcome::NotStored(refusal));
@@ -80,7 +81,7 @@ impl Writer {
         if primary.is_none() && placement::declines_primary(ctx, range) {
             return Err(Refusal::NotPrimary { hint: Some(placement::preferred_primary(ctx, range)) });
         }
-        if primary.is_none() && self.ranges.get(range).is_some_and(|it| it.is_yielding(ctx)) {
+        if primary.is_none() && self.ranges.get(range).is_some_and(|writer| writer.is_yielding(ctx)) {
             // After `NotPrimary`, the sender would avoid this node for all its ranges.
             return Err(Refusal::Unavailable);
         }

@@ -257,8 +257,8 @@ impl Writer {
     pub(crate) fn is_recovering(&self, segment: SegmentId) -> bool {
         self.range(segment.range).is_some_and(|range| match &range.state {
             WriterState::Stale { segment: stale, .. } => *stale == segment,
-            WriterState::Sealing(it) => {
-                it.segment == segment && it.cause == SealCause::Restart && !it.is_stuck()
+            WriterState::Sealing(sealer) => {
+                sealer.segment == segment && sealer.cause == SealCause::Restart && !sealer.is_stuck()
             }
             _ => false,
         })

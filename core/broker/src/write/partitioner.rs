@@ -32,7 +32,9 @@ impl Partitioner {
     }
 
     fn withdraw(&mut self, topic: TopicId) {
-        self.table_bytes -= self.tables.remove(&topic).map_or(0, |table| table.memory_bytes());
+        if let Some(table) = self.tables.remove(&topic) {
+            self.table_bytes -= table.memory_bytes();
+        }
     }
 
     /// Withdraws the topic's table if its codec or level has changed, which no request would show.

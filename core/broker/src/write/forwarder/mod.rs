@@ -131,6 +131,20 @@ pub(super) enum Released {
     Retired(VecDeque<Queued>),
 }
 
+/// What happens next to a range's queue.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    /// It is empty, or waits for a backoff, for responses or for room in the window.
+    Wait,
+    /// No primary can take it now. What is in it will be carried to a new one.
+    AwaitPrimary,
+    Retire,
+    AppendLocally,
+    SendFirst {
+        to: NodeId,
+    },
+}
+
 impl Queued {
     pub(super) fn new(now: Instant, order: u64, request: PendingAppend) -> Self {
         Self { order, deadline: now.plus(QUEUE_TIMEOUT), request }
@@ -162,7 +176,7 @@ impl Forwarders {
     pub(super) fn has_records_of(&self, topic: types::TopicId) -> bool {
         self.ranges
             .range(super::topic_ranges(topic))
-            .any(|(_, it)| !it.queue.is_empty() || !it.sent.is_empty())
+            .any(|(_, forwarder)| !forwarder.queue.is_empty() || !forwarder.sent.is_empty())
     }
 
     /// Milliseconds by which this node's clock was recently found to be ahead of a primary's.
@@ -365,7 +379,8 @@ impl Forwarder {
                 | Refusal::NoSuchTopic
                 | Refusal::Unroutable
                 | Refusal::Unavailable => {
-                    (sent.refused, self.refused) = (true, true);
+                    sent.refused = true;
+                    self.refused = true;
                     self.unrouted_at = Some(ctx.rt.now);
                     return;
                 }
@@ -454,7 +469,7 @@ impl Forwarders {
         // Only active ranges get a forwarder. While a topic has any, only a split or merge retires one, and
         // both take a range number. An undelete voids what was found while the topic was closed.
         let row = meta.stored(topic);
-        let next_seq = row.filter(|it| it.life.accepts_appends()).map(|it| it.next_range_seq);
+        let next_seq = row.filter(|row| row.life.accepts_appends()).map(|row| row.next_range_seq);
         if self.retired.get(&topic).is_none_or(|(scanned_at, _)| *scanned_at != next_seq) {
             let retired = self.ranges_of(topic).filter(|id| !meta.is_range_active(*id)).collect();
             self.retired.insert(topic, (next_seq, retired));
@@ -471,66 +486,84 @@ impl Forwarders {
         id: RangeId,
     ) -> Option<Released> {
         loop {
-            let forwarder = self.ranges.get(&id)?;
-            let first = forwarder.queue.front()?;
-            let is_idle = forwarder.sent.is_empty();
-            probe!("write: a refusal stops the pipeline", forwarder.refused && !is_idle);
-            if forwarder.resume_at > ctx.rt.now || (forwarder.refused && !is_idle) {
-                return None;
-            }
-            if !ctx.meta.is_range_active(id) {
-                // Requests in the local range are older, so they must reach its children first.
-                let is_handed_back = ranges.get(id).is_none_or(|range| range.waiting.is_empty());
-                probe!("write: a retired range's queue waits for its forwarded sub-batches", !is_idle);
-                return (is_idle && is_handed_back)
-                    .then(|| Released::Retired(self.release(ctx, admission, id)));
-            }
-            let bytes = first.bytes();
-            let requester = first.request.requester;
-            let target = forwarder.target;
-            let to = match ranges.primary_of(ctx, id) {
-                _ if self.has_retired(&ctx.meta, id.topic) => {
-                    probe!("write: a child's queue waits for a parent's sub-batches");
+            match self.next_step(ctx, ranges, id) {
+                Step::Wait => return None,
+                Step::AwaitPrimary => {
+                    self.range_mut(id).unrouted_at = Some(ctx.rt.now);
                     return None;
                 }
-                PrimaryLocation::Local if is_idle => {
-                    return Some(Released::Local(self.release(ctx, admission, id)));
-                }
-                PrimaryLocation::Remote(node) if is_idle || target == Some(node) => node,
-                PrimaryLocation::Local | PrimaryLocation::Remote(_) => {
-                    probe!("write: a queue waits for the previous primary's responses");
-                    return self.await_primary(ctx.rt.now, id);
-                }
-                PrimaryLocation::Unavailable => return self.await_primary(ctx.rt.now, id),
-            };
-            if !ctx.rt.liveness.is_up(to) {
-                return self.await_primary(ctx.rt.now, id);
+                Step::Retire => return Some(Released::Retired(self.release(ctx, admission, id))),
+                Step::AppendLocally => return Some(Released::Local(self.release(ctx, admission, id))),
+                Step::SendFirst { to } => self.send_first(ctx, admission, id, to),
             }
-            if !self.can_send(id, to, bytes) {
-                return None;
-            }
-            if self.range_mut(id).fail_first_if_abandoned(ctx, admission, id) {
-                self.prune(id);
-                continue;
-            }
-            if bytes > limits::REPLICA_FRAME_BYTES_MAX {
-                self.range_mut(id).queue.pop_front()?.complete(ctx, admission, Err(Error::TooLarge));
-                self.prune(id);
-                continue;
-            }
-            let rpc = self.joinable_rpc(id, to, bytes).unwrap_or_else(|| {
-                ctx.rt.out.extend(self.outgoing.remove_entry(&id).map(send_request));
-                ctx.rt.rpcs.register(to, WriteRpc(id).into())
-            });
-            self.stage(ctx.rt.now, id, to, rpc);
-            ctx.rt.trace(|| TraceEvent::Forwarded { requester, rpc });
         }
     }
 
-    /// Leaves the queue where it is. What is in it now will be carried to a new primary.
-    fn await_primary(&mut self, now: Instant, id: RangeId) -> Option<Released> {
-        self.range_mut(id).unrouted_at = Some(now);
-        None
+    fn next_step(&mut self, ctx: &Context, ranges: &Ranges, id: RangeId) -> Step {
+        let Some(forwarder) = self.ranges.get(&id) else { return Step::Wait };
+        let Some(first) = forwarder.queue.front() else { return Step::Wait };
+        let is_idle = forwarder.sent.is_empty();
+        probe!("write: a refusal stops the pipeline", forwarder.refused && !is_idle);
+        if forwarder.resume_at > ctx.rt.now || (forwarder.refused && !is_idle) {
+            return Step::Wait;
+        }
+        if !ctx.meta.is_range_active(id) {
+            // Requests in the local range are older, so they must reach its children first.
+            let is_handed_back = ranges.get(id).is_none_or(|range| range.waiting.is_empty());
+            probe!("write: a retired range's queue waits for its forwarded sub-batches", !is_idle);
+            return if is_idle && is_handed_back { Step::Retire } else { Step::Wait };
+        }
+        let bytes = first.bytes();
+        let target = forwarder.target;
+        let to = match ranges.primary_of(ctx, id) {
+            _ if self.has_retired(&ctx.meta, id.topic) => {
+                probe!("write: a child's queue waits for a parent's sub-batches");
+                return Step::Wait;
+            }
+            PrimaryLocation::Local if is_idle => return Step::AppendLocally,
+            PrimaryLocation::Remote(node) if is_idle || target == Some(node) => node,
+            PrimaryLocation::Local | PrimaryLocation::Remote(_) => {
+                probe!("write: a queue waits for the previous primary's responses");
+                return Step::AwaitPrimary;
+            }
+            PrimaryLocation::Unavailable => return Step::AwaitPrimary,
+        };
+        if !ctx.rt.liveness.is_up(to) {
+            return Step::AwaitPrimary;
+        }
+        if self.can_send(id, to, bytes) { Step::SendFirst { to } } else { Step::Wait }
+    }
+
+    /// Stages the first queued sub-batch for `to`, or fails it if it is abandoned or too large.
+    fn send_first(&mut self, ctx: &mut Context, admission: &mut Admission, id: RangeId, to: NodeId) {
+        let forwarder = self.range_mut(id);
+        if forwarder.fail_first_if_abandoned(ctx, admission, id) {
+            self.prune(id);
+            return;
+        }
+        let first = forwarder.queue.front().expect("a sub-batch is queued");
+        let bytes = first.bytes();
+        let requester = first.request.requester;
+        if bytes > limits::REPLICA_FRAME_BYTES_MAX {
+            let too_large = forwarder.queue.pop_front().expect("a sub-batch is queued");
+            too_large.complete(ctx, admission, Err(Error::TooLarge));
+            self.prune(id);
+            return;
+        }
+        let rpc = match self.joinable_rpc(id, to, bytes) {
+            Some(rpc) => rpc,
+            None => self.start_rpc(&mut ctx.rt, id, to),
+        };
+        self.stage(ctx.rt.now, id, to, rpc);
+        ctx.rt.trace(|| TraceEvent::Forwarded { requester, rpc });
+    }
+
+    /// Sends the range's staged RPC, if it has one, and registers the next.
+    fn start_rpc(&mut self, rt: &mut Runtime, id: RangeId, to: NodeId) -> RpcId {
+        if let Some(staged) = self.outgoing.remove_entry(&id) {
+            rt.out.push(send_request(staged));
+        }
+        rt.rpcs.register(to, WriteRpc(id).into())
     }
 
     /// Fails the queue of a stuck range, after [`drive`](Self::drive) has sent none of it.
@@ -624,7 +657,11 @@ impl Forwarders {
             return false;
         }
         self.waiting.remove(&id);
-        forwarder.sent.is_empty() && self.ranges.remove(&id).is_some()
+        let is_empty = forwarder.sent.is_empty();
+        if is_empty {
+            self.ranges.remove(&id);
+        }
+        is_empty
     }
 
     /// Fails the sub-batches that have been queued for too long, and returns the ranges that still have some.

@@ -29,6 +29,17 @@ use crate::write::stuck;
 /// A segment is compared with its topic's size budget each time it has grown by this much.
 const BUDGET_CHECK_BYTES: u64 = 4096;
 
+/// What a seal says about the appends that were in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SealOutcome {
+    /// Exclusive. The appends beyond it are not stored.
+    pub(super) end: Offset,
+    /// Whether a quorum is known to store the appends below `end`. If not, their outcome is unknown.
+    pub(super) is_on_quorum: bool,
+    /// The number of replicas that the seal guarantees.
+    pub(super) replicas: usize,
+}
+
 impl RangeWriter {
     pub(super) fn append(&mut self, env: &mut Env<'_>, request: PendingAppend) {
         let requester = request.requester;
@@ -103,7 +114,9 @@ impl RangeWriter {
     }
 
     pub(super) fn fail_waiting(&mut self, env: &mut Env<'_>, error: Error) {
-        std::mem::take(&mut self.waiting).iter().for_each(|request| env.complete(request, Err(error)));
+        for request in std::mem::take(&mut self.waiting) {
+            env.complete(&request, Err(error));
+        }
     }
 
     /// Fails the queued requests that their senders may have given up.
@@ -127,48 +140,42 @@ impl RangeWriter {
         }
     }
 
-    /// Assigns offsets and sends the batch to all replicas. If `rest` is set, only those records are written,
-    /// because an ancestor has the others.
-    pub(super) fn append_batch(&mut self, env: &mut Env<'_>, request: PendingAppend, rest: Option<Records>) {
-        let bytes = request.bytes();
-        let set = self.replica_set.as_mut().expect("an open segment has a replica set");
-        if let Some(error) = set.append_refusal(bytes) {
-            return env.complete(&request, Err(error));
+    /// Why the open segment cannot take a request that needs `replicas_min` replicas, if it cannot.
+    fn refusal_of(&self, ctx: &Context, request: &PendingAppend, replicas_min: usize) -> Option<Error> {
+        let set = self.replica_set.as_ref().expect("an open segment has a replica set");
+        if let Some(error) = set.append_refusal(request.bytes()) {
+            return Some(error);
         }
-        let replicas_min = in_sync::replicas_min(&env.ctx.meta, self.id, &request.records);
-        if set.lacks_replicas(env.ctx.rt.now, replicas_min) {
-            return env.complete(&request, Err(Error::NotEnoughReplicas));
+        if set.lacks_replicas(ctx.rt.now, replicas_min) {
+            return Some(Error::NotEnoughReplicas);
         }
-        // The importer then asks for the topic's state, and learns of the finish.
-        if request.records.import.is_some()
-            && !env.ctx.meta.stored(self.id.topic).is_some_and(|topic| topic.is_importing())
-        {
-            return env.complete(&request, Err(Error::OutOfOrder));
+        let import = request.records.import.as_ref()?;
+        // The import has finished. After this error the importer asks for the topic's state, and learns that.
+        if !ctx.meta.stored(self.id.topic).is_some_and(|topic| topic.is_importing()) {
+            return Some(Error::OutOfOrder);
         }
-        // This alone makes an importer's retries, and a second importer, harmless.
-        if request.records.import.as_ref().is_some_and(|it| it.base != self.state.expect_open().appended_end)
-        {
-            return env.complete(&request, Err(Error::OutOfOrder));
+        // An imported batch fits only at its own offset, so a retry or a second importer cannot store it twice.
+        let open = self.open().expect("only an open segment takes appends");
+        if import.base != open.appended_end {
+            return Some(Error::OutOfOrder);
         }
-        let ctx = &mut *env.ctx;
-        let open = self.state.expect_open();
-        let PendingAppend { requester, records, receipt } = request;
-        let count = records.count;
-        let sequence = records.native_sequence().or(records.sequence);
-        let segment = open.segment;
-        let at = ctx.rt.now;
-        ctx.rt.trace(|| TraceEvent::Appended { requester, range: self.id, records: count, bytes });
-        let first_sent_at = sequence.map(|sequence| sequence.first_sent_at).unwrap_or_default();
-        self.appended_at = self.appended_at.max(ctx.rt.wall).max(first_sent_at);
-        let parts = if rest.is_some() { self.producers.batches_of(&records, None) } else { Vec::new() };
-        let written = rest.unwrap_or_else(|| records.clone());
+        None
+    }
+
+    /// Counts records towards the range's load, and samples a key if one is due.
+    fn record_load(&mut self, ctx: &Context, written: &Records) {
+        self.meter.record_append(ctx.rt.now, written.count, written.records.len());
+        if let Some(index) = self.meter.next_sample_index(ctx.rt.now, written.count) {
+            self.meter.record_sample(key_position(&ctx.meta, self.id.topic, written, index));
+        }
+    }
+
+    /// The header of the frame that stores `written` at the end of the open segment.
+    fn next_header(&self, meta: &Catalog, written: &Records, sequence: Option<ProducerSequence>) -> Header {
+        let open = self.open().expect("only an open segment takes appends");
         let len = written.records.len();
-        self.meter.record_append(at, written.count, len);
-        if let Some(index) = self.meter.next_sample_index(at, written.count) {
-            self.meter.record_sample(key_position(&ctx.meta, self.id.topic, &written, index));
-        }
         let header = Header {
-            flags: batch_flags(&ctx.meta, self.id, written.encoding),
+            flags: batch_flags(meta, self.id, written.encoding),
             payload_len: u32::try_from(len)
                 .expect("a request's records fit in a frame, which is below 2 GiB"),
             record_count: written.count,
@@ -177,11 +184,38 @@ impl RangeWriter {
             epoch: EPOCH_FIRST,
             producer: match &written.transaction {
                 Some(step) => self.transactions.fields(step),
-                None => sequence.map(|sequence| header_producer(sequence, &written)).unwrap_or_default(),
+                None => sequence.map(|sequence| header_producer(sequence, written)).unwrap_or_default(),
             },
             payload_crc: open.seed.combine(written.crc, len as u64),
         };
-        let header = written.import.as_deref().map_or(header, |frame| imported_header(header, *frame));
+        match written.import.as_deref() {
+            Some(frame) => imported_header(header, *frame),
+            None => header,
+        }
+    }
+
+    /// Assigns offsets and sends the batch to all replicas. If `rest` is set, only those records are written,
+    /// because an ancestor has the others.
+    pub(super) fn append_batch(&mut self, env: &mut Env<'_>, request: PendingAppend, rest: Option<Records>) {
+        let replicas_min = in_sync::replicas_min(&env.ctx.meta, self.id, &request.records);
+        if let Some(error) = self.refusal_of(env.ctx, &request, replicas_min) {
+            return env.complete(&request, Err(error));
+        }
+        let bytes = request.bytes();
+        let ctx = &mut *env.ctx;
+        let PendingAppend { requester, records, receipt } = request;
+        let count = records.count;
+        let sequence = records.native_sequence().or(records.sequence);
+        let at = ctx.rt.now;
+        ctx.rt.trace(|| TraceEvent::Appended { requester, range: self.id, records: count, bytes });
+        let first_sent_at = sequence.map(|sequence| sequence.first_sent_at).unwrap_or_default();
+        self.appended_at = self.appended_at.max(ctx.rt.wall).max(first_sent_at);
+        let parts = if rest.is_some() { self.producers.batches_of(&records, None) } else { Vec::new() };
+        let written = rest.unwrap_or_else(|| records.clone());
+        self.record_load(ctx, &written);
+        let header = self.next_header(&ctx.meta, &written, sequence);
+        let open = self.state.expect_open();
+        let segment = open.segment;
         let from = open.appended_end;
         let end = header.end_offset();
         assert!(open.committed_end <= from, "a committed offset is never assigned again");
@@ -208,7 +242,7 @@ impl RangeWriter {
         };
         open.in_flight.push_back(append);
         if let Some(sequence) = &sequence {
-            self.producers.on_append((sequence, &written, requester), open, batch);
+            self.producers.on_append(sequence, &written, requester, open, batch);
         }
         let batch = Batch { header, payload: written.records };
         if written.encoding == types::Encoding::Kafka || header.flags.has(Flags::APPEND_TIME) {
@@ -218,6 +252,7 @@ impl RangeWriter {
             self.transactions.on_append(step, &batch, open.committed_end);
         }
         // Send to the followers first, so that the network round trip overlaps with the local write.
+        let set = self.replica_set.as_mut().expect("an open segment has a replica set");
         set.replicate(ctx, &batch);
         let local = ctx.rt.config.node;
         let tag = WriteIo(segment, WriteStep::Append { from, end });
@@ -308,9 +343,11 @@ impl RangeWriter {
         if !self.has_followers()
             && let Some((in_flight, _)) = self.state.progress_mut()
         {
-            let [first, last] =
-                [offsets.start, offsets.end].map(|at| in_flight.partition_point(|it| it.batch.base < at));
-            in_flight.drain(first..last).for_each(|append| env.complete_append(self.id, &append, Err(cause)));
+            let first = in_flight.partition_point(|append| append.batch.base < offsets.start);
+            let last = in_flight.partition_point(|append| append.batch.base < offsets.end);
+            for append in in_flight.drain(first..last) {
+                env.complete_append(self.id, &append, Err(cause));
+            }
         }
         self.abandon_segment(env);
     }
@@ -320,31 +357,27 @@ impl RangeWriter {
         if let Some((in_flight, _)) = self.state.progress_mut() {
             let first = in_flight.partition_point(|append| append.batch.base < end);
             let refused = in_flight.split_off(first);
-            self.resolve_in_flight(env, refused, Ok(end), 1);
+            self.resolve_in_flight(env, refused, SealOutcome { end, is_on_quorum: true, replicas: 1 });
         }
         self.abandon_segment(env);
     }
 
     /// Resolves in-flight appends after a seal. Those below the sealed end complete, and the rest are
     /// requeued first for the next segment.
-    ///
-    /// If `stored` is `Err`, the appends below the end may not be on a quorum, so their outcome is unknown.
-    /// The seal guarantees only `sealed_on` replicas.
     pub(super) fn resolve_in_flight(
         &mut self,
         env: &mut Env<'_>,
         in_flight: VecDeque<InFlightAppend>,
-        stored: Result<Offset, Offset>,
-        sealed_on: usize,
+        seal: SealOutcome,
     ) {
-        let (Ok(end) | Err(end)) = stored;
+        let end = seal.end;
         let mut retries = VecDeque::new();
         for append in in_flight {
             probe!("write: a seal decides that an append is stored", append.batch.end() <= end);
-            let result = if append.batch.end() <= end && sealed_on < append.replicas_min {
+            let result = if append.batch.end() <= end && seal.replicas < append.replicas_min {
                 Err(Error::NotEnoughReplicasAfterAppend)
             } else if append.batch.end() <= end {
-                stored.map(drop).map_err(|_| Error::NoQuorum)
+                if seal.is_on_quorum { Ok(()) } else { Err(Error::NoQuorum) }
             } else if env.ctx.meta.is_range_active(self.id) {
                 let InFlightAppend { requester, records, receipt, .. } = append;
                 retries.push_back(PendingAppend { requester, records, receipt });

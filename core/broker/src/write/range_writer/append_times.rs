@@ -52,7 +52,9 @@ impl Ranges {
                     time = time.max(self.append_time_floor(ctx, parent));
                     let has_records =
                         vnode.segments_of(parent).any(|(_, segment)| segment.end() > Some(segment.start));
-                    next.extend((!has_records).then_some(*seq));
+                    if !has_records {
+                        next.push(*seq);
+                    }
                 }
             }
         }
@@ -71,7 +73,7 @@ impl Ranges {
 pub(super) fn recorded_floor(ctx: &Context, id: RangeId) -> WallTime {
     let vnode = ctx.meta.state_for(id.topic);
     // Check two segments, because an empty last one may have been opened after the clock went backwards.
-    let last = vnode.segments_of(id).rev().take(2).map(|(_, it)| it.sealed_at().unwrap_or(it.opened_at));
+    let last = vnode.segments_of(id).rev().take(2).map(|(_, row)| row.sealed_at().unwrap_or(row.opened_at));
     let removed = vnode.range(id).map(|entry| entry.removed_until);
     last.chain(removed).filter(|at| !ctx.rt.is_future(*at)).max().unwrap_or_default()
 }

@@ -49,13 +49,15 @@ impl Balance {
 
     /// Notes the preferred node, and returns whether it has been that for long enough.
     fn is_due(&mut self, now: Instant, delay: Duration, node: Option<NodeId>) -> bool {
-        self.preferred = node.map(|node| self.preferred.filter(|it| it.0 == node).unwrap_or((node, now)));
+        self.preferred =
+            node.map(|node| self.preferred.filter(|(known, _)| *known == node).unwrap_or((node, now)));
         self.preferred.is_some_and(|(_, since)| now.since(since) >= delay * self.backoff(now, delay))
     }
 
     fn on_move(&mut self, now: Instant, delay: Duration) {
         self.last_move = Some((now, BACKOFF_MAX.min(2 * self.backoff(now, delay))));
-        (self.preferred, self.is_sealing) = (None, true);
+        self.preferred = None;
+        self.is_sealing = true;
     }
 }
 

@@ -42,7 +42,8 @@ impl RangeWriter {
 
     /// Seals the segment with a gap, or stops the range until an operator intervenes.
     pub(super) fn on_loss_verified(&mut self, env: &mut Env<'_>, segment: SegmentId, reply: Reply) {
-        if !self.sealer().is_some_and(|it| it.segment == segment && matches!(it.step, SealStep::Verifying)) {
+        let Some(sealer) = self.sealer() else { return };
+        if sealer.segment != segment || !matches!(sealer.step, SealStep::Verifying) {
             return;
         }
         let detail = match reply {

@@ -102,7 +102,8 @@ impl Meter {
             u64::try_from(rate).unwrap_or(u64::MAX)
         };
         self.rate = Rate { records: per_second(self.records), bytes: per_second(self.bytes) };
-        (self.records, self.bytes) = (0, 0);
+        self.records = 0;
+        self.bytes = 0;
         self.rate
     }
 

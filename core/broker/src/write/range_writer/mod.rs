@@ -104,7 +104,7 @@ struct Shared {
     quorum_checks: idempotence::QuorumChecks,
     kafka_limit: idempotence::KafkaLimit,
     newcomers: idempotence::Newcomers,
-    /// That of the latest request to confirm a transactional batch, or to read Kafka producer state.
+    /// Numbers the requests to confirm a transactional batch or to read Kafka producer state, to tell late replies.
     last_ticket: u64,
     dedup: DedupStats,
     quorums: QuorumStats,
@@ -156,7 +156,9 @@ impl Env<'_> {
             append.bytes,
             result.map(|()| Appended { count, batches: batches() }),
         ));
-        append.duplicates.iter().for_each(|duplicate| self.complete(duplicate, result.map(|()| batches())));
+        for duplicate in &append.duplicates {
+            self.complete(duplicate, result.map(|()| batches()));
+        }
     }
 
     fn follow_up(&mut self, id: RangeId, follow_up: FollowUp) {
@@ -191,13 +193,18 @@ impl Ranges {
                 ctx.rt.timers.set(WriteTimer::SealIfQuarantined(segment.range), ctx.rt.now)
             }
             E::RangesReplaced(ref ids) => {
-                ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::retire))
+                for id in ids {
+                    self.update(ctx, *id, RangeWriter::retire);
+                }
             }
             E::TopicSealed(topic) | E::TopicTrashed(topic, _) => {
-                self.ids_of(topic).into_iter().for_each(|id| self.update(ctx, id, RangeWriter::retire));
+                for id in self.ids_of(topic) {
+                    self.update(ctx, id, RangeWriter::retire);
+                }
             }
             E::TopicDeleted { topic, .. } => {
-                for range in self.ids_of(topic).iter().filter_map(|id| self.writers.remove(id)) {
+                for id in self.ids_of(topic) {
+                    let range = self.writers.remove(&id).expect("the range was just listed");
                     range.close(&mut Env { ctx, shared: &mut self.shared });
                 }
             }
@@ -205,7 +212,9 @@ impl Ranges {
             E::SegmentSealed(segment) => self.on_segment_sealed(ctx, segment),
             E::TopicLoaded(topic) if ctx.serves_topic(topic) => {
                 let ids: Vec<_> = ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).collect();
-                ids.into_iter().for_each(|id| self.recover_stale_segment(ctx, id));
+                for id in ids {
+                    self.recover_stale_segment(ctx, id);
+                }
             }
             // A restored topic can start with a long tail.
             E::TopicCreated(ref name) => {
@@ -236,13 +245,17 @@ impl Ranges {
                 let interval = Duration::from_millis(ctx.rt.config.kafka.producer_retention_ms / 10);
                 let interval = interval.clamp(AGE_CHECK_INTERVAL / 10, AGE_CHECK_INTERVAL);
                 let (ids, is_last) = self.step_pass(ctx, timer, interval);
-                ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::roll_if_aged));
+                for id in &ids {
+                    self.update(ctx, *id, RangeWriter::roll_if_aged);
+                }
                 self.expire_native_producers(ctx, &ids, is_last);
                 if is_last {
                     self.check_kafka_producers(ctx);
                 }
                 self.run_follow_ups(ctx);
-                ids.into_iter().for_each(|id| self.forget_if_removed(&ctx.meta, id));
+                for id in ids {
+                    self.forget_if_removed(&ctx.meta, id);
+                }
             }
             WriteTimer::CheckKafkaProducers => self.check_kafka_producers(ctx),
             WriteTimer::ScanProducers => self.start_snapshot_scans(ctx),
@@ -310,7 +323,9 @@ impl Ranges {
     }
 
     pub(super) fn seal_quarantined(&mut self, ctx: &mut Context, ids: &[RangeId]) {
-        ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::seal_if_quarantined));
+        for id in ids {
+            self.update(ctx, *id, RangeWriter::seal_if_quarantined);
+        }
         self.run_follow_ups(ctx);
     }
 
@@ -358,16 +373,12 @@ impl Ranges {
             match self.shared.follow_ups.pop_front() {
                 Some((id, FollowUp::OpenNext)) => self.open_next_segment(ctx, id),
                 Some((id, FollowUp::Sealed)) => {
-                    self.blocked_in(id.topic)
-                        .into_iter()
-                        .for_each(|child| self.open_next_segment(ctx, child));
+                    for child in self.blocked_in(id.topic) {
+                        self.open_next_segment(ctx, child);
+                    }
                     // Readers at the end of a split or merged range can move on to its children.
-                    if ctx
-                        .meta
-                        .state_for(id.topic)
-                        .range(id)
-                        .is_some_and(|it| it.state == RangeState::Replaced)
-                    {
+                    let row = ctx.meta.state_for(id.topic).range(id);
+                    if row.is_some_and(|row| row.state == RangeState::Replaced) {
                         ctx.emit(InternalEvent::RangeAdvanced(id));
                     }
                 }
@@ -417,12 +428,12 @@ impl Ranges {
             let floor = self.time_floor(ctx, id);
             return self.update(ctx, id, |range, env| range.register_segment(env, floor));
         } else {
-            ancestors.iter().for_each(|ancestor| self.update(ctx, *ancestor, RangeWriter::seal_if_retired));
+            for ancestor in &ancestors {
+                self.update(ctx, *ancestor, RangeWriter::seal_if_retired);
+            }
             let is_remote = |ancestor: &RangeId| ctx.meta.has_remote_primary(*ancestor);
-            if ancestors
-                .iter()
-                .any(|it| !is_remote(it) && self.get(*it).is_none_or(RangeWriter::is_seal_stuck))
-            {
+            let is_stuck = |ancestor: &RangeId| self.get(*ancestor).is_none_or(RangeWriter::is_seal_stuck);
+            if ancestors.iter().any(|ancestor| !is_remote(ancestor) && is_stuck(ancestor)) {
                 Error::Storage
             } else if ancestors.iter().any(is_remote) {
                 // Another node must seal the ancestor. Do not hold requests here while it does.
@@ -441,7 +452,11 @@ impl Ranges {
         self.shared.newcomers.note_tail(&ctx.meta, id);
         let env = &mut Env { ctx, shared: &mut self.shared };
         let own = self.writers.get_mut(&id).filter(|range| range.segment() == Some(segment));
-        if !own.is_some_and(|range| range.finish_if_sealed(env)) {
+        let is_finished = match own {
+            Some(range) => range.finish_if_sealed(env),
+            None => false,
+        };
+        if !is_finished {
             env.follow_up(id, FollowUp::Sealed);
             prepared_segment::discard_prepared_replica(ctx, segment);
         }
@@ -579,7 +594,8 @@ impl Ranges {
         };
         for range in self.writers.values() {
             let (producers, requests) = range.producers.len();
-            gauges.producers = (gauges.producers.0 + producers, gauges.producers.1 + requests);
+            gauges.producers.0 += producers;
+            gauges.producers.1 += requests;
             match &range.state {
                 WriterState::Open(_) => gauges.open_segments += 1,
                 WriterState::Stopped => gauges.stopped_ranges += 1,

@@ -32,7 +32,8 @@ impl RangeWriter {
     /// Gives up on opening a segment.
     pub(super) fn fail_blocked(&mut self, env: &mut Env<'_>, error: Error) {
         env.shared.blocked.remove(&self.id);
-        (self.state, self.paused_at) = (WriterState::Idle, None);
+        self.state = WriterState::Idle;
+        self.paused_at = None;
         self.fail_waiting(env, error);
     }
 
@@ -42,7 +43,8 @@ impl RangeWriter {
         // Another node may have had a segment since these requests were queued.
         self.fail_abandoned(env, Stage::Routing);
         if env.ctx.rt.is_future(self.latest_time()) {
-            (self.appended_at, self.producers) = (env.ctx.rt.wall, Box::default());
+            self.appended_at = env.ctx.rt.wall;
+            *self.producers = Default::default();
         }
         self.appended_at = self.appended_at.max(time_floor);
         self.state = WriterState::Registering;
@@ -69,7 +71,8 @@ impl RangeWriter {
 
     /// Creates the replicas as soon as the pacer has a slot for them.
     pub(super) fn create_segment(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
-        (self.state, self.replica_set) = (WriterState::Creating { segment, base }, None);
+        self.state = WriterState::Creating { segment, base };
+        self.replica_set = None;
         env.shared.pacer.enqueue(self.id);
     }
 
@@ -88,7 +91,8 @@ impl RangeWriter {
 
     pub(super) fn on_replica_created(&mut self, env: &mut Env<'_>, created: SegmentId, reply: store::Reply) {
         if let Some(next) = self.prepared_mut().filter(|next| next.segment == created) {
-            return next.create_reply = Some(reply);
+            next.create_reply = Some(reply);
+            return;
         }
         let (segment, base) = match self.state {
             // Nothing was requested for this segment yet.

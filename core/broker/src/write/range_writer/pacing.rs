@@ -62,7 +62,9 @@ impl Pacer {
         self.last_topic = Some(topic);
         let mut queue = self.queued.remove(&topic)?;
         let id = queue.pop_front();
-        self.queued.extend((!queue.is_empty()).then_some((topic, queue)));
+        if !queue.is_empty() {
+            self.queued.insert(topic, queue);
+        }
         id
     }
 
@@ -73,7 +75,8 @@ impl Pacer {
     }
 
     pub(super) fn on_seal_answered(&mut self, node: NodeId, segment: SegmentId) {
-        if self.seals.get_mut(&node).is_some_and(|seals| seals.remove(&segment) && seals.is_empty()) {
+        let Some(seals) = self.seals.get_mut(&node) else { return };
+        if seals.remove(&segment) && seals.is_empty() {
             self.seals.remove(&node);
         }
     }
@@ -94,8 +97,12 @@ impl RangeWriter {
     pub(super) fn release_slot_if_done(&self, env: &mut Env<'_>) {
         let needs_slot = match &self.state {
             WriterState::Creating { .. } => self.replica_set.is_some(),
-            WriterState::Open(open) => open.in_flight.front().is_some_and(|it| it.batch.base == open.base),
-            WriterState::Sealing(it) => it.next.as_ref().is_some_and(|next| next.create_reply.is_none()),
+            WriterState::Open(open) => {
+                open.in_flight.front().is_some_and(|oldest| oldest.batch.base == open.base)
+            }
+            WriterState::Sealing(sealer) => {
+                sealer.next.as_ref().is_some_and(|next| next.create_reply.is_none())
+            }
             _ => false,
         };
         if !needs_slot {

@@ -54,9 +54,11 @@ impl OpenSegment {
     /// Registers the range's next segment, at most once. If this fails, the segment is registered on demand.
     pub(super) fn prepare_next(&mut self, ctx: &mut Context) {
         let id = self.segment.range;
-        if ctx.rt.config.prepare_segments
-            && !std::mem::replace(&mut self.next_prepared, true)
-            && let Some(range) = ctx.meta.state_for(id.topic).range(id)
+        if !ctx.rt.config.prepare_segments || self.next_prepared {
+            return;
+        }
+        self.next_prepared = true;
+        if let Some(range) = ctx.meta.state_for(id.topic).range(id)
             && range.prepared.is_none()
             && range.state == RangeState::Active
         {
@@ -85,7 +87,10 @@ impl PreparedSegment {
             && replicas.iter().all(|node| eligible.contains(node))
             && !placement::is_misplaced(ctx, segment, &replicas)
             && placement::choose_replicas(ctx, segment)?.len() == replicas.len();
-        let replica_set = is_usable.then(|| open::create_replicas(ctx, segment, base, replicas))?;
+        if !is_usable {
+            return None;
+        }
+        let replica_set = open::create_replicas(ctx, segment, base, replicas);
         pacer.take_slot(ctx.rt.now, id);
         Some(Box::new(Self { segment, base, replica_set, create_reply: None }))
     }

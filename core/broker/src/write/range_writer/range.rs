@@ -129,7 +129,7 @@ pub(crate) struct PendingAppend {
 }
 
 impl OpenSegment {
-    /// No imported batch follows a producer's, so the first uncommitted one tells.
+    /// Imported batches precede all others, so it is enough to look at the oldest uncommitted batch.
     pub(crate) fn has_committed_all_imports(&self) -> bool {
         match self.in_flight.front() {
             Some(first) => first.records.import.is_none() && first.batch.base <= self.committed_end,
@@ -225,7 +225,9 @@ impl RangeWriter {
             index.remove(&self.id);
         }
         if let Some((in_flight, _)) = self.state.progress_mut() {
-            in_flight.iter().for_each(|append| env.complete_append(self.id, append, Err(Error::NoSuchTopic)));
+            for append in in_flight.iter() {
+                env.complete_append(self.id, append, Err(Error::NoSuchTopic));
+            }
         }
         env.shared.pacer.release_slot(env.ctx.rt.now, self.id);
         self.fail_blocked(env, Error::NoSuchTopic);

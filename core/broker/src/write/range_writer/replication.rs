@@ -19,6 +19,7 @@ use std::time::Duration;
 use replication::follower::{Priority, Window};
 use replication::primary::{
     Action as PrimaryAction, BatchSpan, FollowerReply, FollowerRequest, Primary, PrimaryConfig,
+    ReplicationStatus,
 };
 use storage::format::batch::{Batch, HEADER_BYTES};
 use storage::store::{self, State as ReplicaState};
@@ -103,6 +104,25 @@ impl ReplicaSet {
         if working.min(responsive) >= needed { BUSY_CREATE_TIMEOUT } else { CREATE_TIMEOUT }
     }
 
+    /// Steers new segments away from followers whose replica has failed, and from a slow local disk.
+    fn avoid_unhealthy_nodes(&self, ctx: &mut Context, status: ReplicationStatus) {
+        if status.failed && !ctx.raft.is_topic_in_doubt(&ctx.meta, self.segment.range.topic) {
+            for follower in self.primary.failed_followers() {
+                placement::avoid(ctx, self.replicas[follower]);
+            }
+        }
+        if status.local_lag >= ctx.rt.config.follower_lag_max {
+            // A slow local disk delays readers even though followers keep committing. Let other nodes open
+            // the next segments, unless `health` has compared the disks and decided.
+            ctx.replicas.mark_disk_slow(&ctx.rt);
+            let liveness = &ctx.rt.liveness;
+            let local = ctx.rt.config.node;
+            if !liveness.is_slow(local) && !liveness.are_most_disks_slow {
+                placement::avoid(ctx, local);
+            }
+        }
+    }
+
     /// Sets up replication and asks the followers to create their replicas.
     pub(super) fn start(ctx: &mut Context, segment: SegmentId, base: Offset, replicas: Vec<NodeId>) -> Self {
         let primary = Primary::new(ctx.rt.now, Self::CONFIG, base, replicas.len());
@@ -158,7 +178,10 @@ impl ReplicaSet {
     /// Best effort. Repair later seals any replica that misses the request, or gets none during a burst.
     pub(super) fn seal_replicas(&self, env: &mut Env<'_>, end: Offset, at: WallTime) {
         let segment = self.segment;
-        for node in self.replicas.iter().filter(|node| env.shared.pacer.admit_seal(**node, segment)) {
+        for node in &self.replicas {
+            if !env.shared.pacer.admit_seal(*node, segment) {
+                continue;
+            }
             env.ctx.request_replica(
                 *node,
                 WriteIo(segment, WriteStep::Seal),
@@ -180,7 +203,8 @@ impl RangeWriter {
         assert_eq!((replica_set.segment, replica_set.base), (segment, base), "the replicas start elsewhere");
         replica_set.since = env.ctx.rt.now;
         env.shared.pacer.take_slot(env.ctx.rt.now, self.id);
-        (self.state, self.replica_set) = (WriterState::Creating { segment, base }, Some(replica_set));
+        self.state = WriterState::Creating { segment, base };
+        self.replica_set = Some(replica_set);
         if self.has_followers() {
             env.shared.replicated.insert(self.id);
             env.ctx.rt.timers.set_earliest(WriteTimer::CheckFollowers, env.ctx.rt.now.plus(CHECK_INTERVAL));
@@ -285,57 +309,63 @@ impl RangeWriter {
         }
     }
 
-    /// Seals the segment if its replica set is unhealthy, and fails the appends that have timed out.
+    /// Seals the segment if its replica set is unhealthy, and fails the requests that have waited for too long.
     fn check_replica_set(&mut self, env: &mut Env<'_>) {
         let Some(set) = &self.replica_set else { return };
         let now = env.ctx.rt.now;
         let full_wait_max = env.ctx.rt.space.full_wait_max().unwrap_or(Duration::MAX);
-        let timeout = env.ctx.rt.config.replication_timeout.min(full_wait_max);
         let is_cut_off = env.ctx.rt.liveness.is_cut_off(now) || stuck::lacks_replicas(env.ctx, &set.replicas);
-        let timeout = if is_cut_off { Duration::ZERO } else { timeout };
+        let timeout = if is_cut_off {
+            Duration::ZERO
+        } else {
+            env.ctx.rt.config.replication_timeout.min(full_wait_max)
+        };
         let status = set.primary.status(now);
         let waited = now.since(set.since);
-        let can_commit = status.responsive >= quorum::ack_count(set.replicas.len());
-        let can_seal = status.responsive >= quorum::seal_count(set.replicas.len());
-        if status.failed && !env.ctx.raft.is_topic_in_doubt(&env.ctx.meta, self.id.topic) {
-            set.primary
-                .failed_followers()
-                .for_each(|follower| placement::avoid(env.ctx, set.replicas[follower]));
+        set.avoid_unhealthy_nodes(env.ctx, status);
+        self.seal_if_unhealthy(env, status, timeout);
+        self.fail_overdue_appends(env, timeout);
+        if is_cut_off {
+            self.fail_waiting(env, Error::Unavailable);
         }
-        if status.local_lag >= env.ctx.rt.config.follower_lag_max {
-            // A slow local disk delays readers even though followers keep committing. Let other nodes open
-            // the next segments, unless `health` has compared the disks and decided.
-            env.ctx.replicas.mark_disk_slow(&env.ctx.rt);
-            let liveness = &env.ctx.rt.liveness;
-            let local = env.ctx.rt.config.node;
-            if !liveness.is_slow(local) && !liveness.are_most_disks_slow {
-                placement::avoid(env.ctx, local);
-            }
+        // While volumes are full, requests wait only briefly for the next segment.
+        if waited >= full_wait_max && self.open().is_none() {
+            self.fail_waiting(env, Error::Storage);
         }
-        let overdue = |appends: &VecDeque<InFlightAppend>| {
-            appends.iter().take_while(|append| now.since(append.at) >= timeout).count()
-        };
-        let timed_out = match &self.state {
-            WriterState::Creating { .. } => waited >= set.create_timeout(env.ctx),
-            WriterState::Open(open) => overdue(&open.in_flight) > 0,
+    }
+
+    /// Whether the creation, an append or the drain has waited too long for the replicas.
+    fn has_timed_out(&self, ctx: &Context, set: &ReplicaSet, timeout: Duration) -> bool {
+        let now = ctx.rt.now;
+        let waited = now.since(set.since);
+        match &self.state {
+            WriterState::Creating { .. } => waited >= set.create_timeout(ctx),
+            WriterState::Open(open) => count_overdue(&open.in_flight, now, timeout) > 0,
             WriterState::Sealing(sealer) if matches!(sealer.step, SealStep::Draining { .. }) => {
-                waited >= timeout || overdue(&sealer.in_flight) > 0
+                waited >= timeout || count_overdue(&sealer.in_flight, now, timeout) > 0
             }
             _ => false,
-        };
+        }
+    }
+
+    /// Abandons a segment that cannot commit, and rolls one that has lost a follower.
+    fn seal_if_unhealthy(&mut self, env: &mut Env<'_>, status: ReplicationStatus, timeout: Duration) {
+        let set = self.replica_set.as_ref().expect("the status is that of a replica set");
+        let now = env.ctx.rt.now;
+        let can_commit = status.responsive >= quorum::ack_count(set.replicas.len());
+        let can_seal = status.responsive >= quorum::seal_count(set.replicas.len());
+        let timed_out = self.has_timed_out(env.ctx, set, timeout);
+        let is_creating = matches!(self.state, WriterState::Creating { .. });
         if !can_commit {
             // The segment waits for nodes, not for disks, and must not hold up those on other nodes.
             env.shared.pacer.release_slot(now, self.id);
         }
-        if timed_out
-            && matches!(self.state, WriterState::Creating { .. })
-            && now.since(env.shared.pacer.opened_at) >= CREATE_TIMEOUT
-        {
+        if timed_out && is_creating && now.since(env.shared.pacer.opened_at) >= CREATE_TIMEOUT {
             env.follow_up(self.id, FollowUp::Stalled);
         }
         probe!("write: a primary finds its segment fenced", status.superseded && self.open().is_some());
         if timed_out || status.superseded || (!can_commit && can_seal) {
-            if env.ctx.rt.space.was_cluster_full && matches!(self.state, WriterState::Creating { .. }) {
+            if env.ctx.rt.space.was_cluster_full && is_creating {
                 // The next segment would fail in the same way and restart the wait, without end.
                 self.fail_waiting(env, Error::Storage);
             }
@@ -343,15 +373,13 @@ impl RangeWriter {
         } else if status.failed {
             self.roll(env, SealCause::Moved);
         }
-        if let Some((in_flight, _)) = self.state.progress_mut() {
-            let expired = in_flight.drain(..overdue(in_flight));
-            expired.for_each(|append| env.complete_append(self.id, &append, Err(Error::NoQuorum)));
-        }
-        if is_cut_off {
-            self.fail_waiting(env, Error::Unavailable);
-        }
-        if waited >= full_wait_max && self.open().is_none() {
-            self.fail_waiting(env, Error::Storage);
+    }
+
+    fn fail_overdue_appends(&mut self, env: &mut Env<'_>, timeout: Duration) {
+        let Some((in_flight, _)) = self.state.progress_mut() else { return };
+        let overdue = count_overdue(in_flight, env.ctx.rt.now, timeout);
+        for append in in_flight.drain(..overdue) {
+            env.complete_append(self.id, &append, Err(Error::NoQuorum));
         }
     }
 
@@ -432,10 +460,17 @@ impl Ranges {
         for (id, mut lagging) in moves {
             // Placement already skips unreachable nodes.
             lagging.retain(|node| ctx.rt.liveness.is_usable(*node));
-            lagging.into_iter().for_each(|node| placement::avoid(ctx, node));
+            for node in lagging {
+                placement::avoid(ctx, node);
+            }
             self.roll(ctx, id, SealCause::Moved);
         }
     }
+}
+
+/// The number of appends, from the oldest on, that have been in flight for at least `timeout`.
+fn count_overdue(appends: &VecDeque<InFlightAppend>, now: Instant, timeout: Duration) -> usize {
+    appends.iter().take_while(|append| now.since(append.at) >= timeout).count()
 }
 
 fn span_of(batch: &Batch) -> BatchSpan {

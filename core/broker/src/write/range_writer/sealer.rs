@@ -30,9 +30,11 @@ use metadata::vnode::{Command, SealSegment, Segment};
 use storage::store::{self, Extent};
 use types::{Epoch, Instant, Offset, RangeId, SegmentId};
 
+use super::append::SealOutcome;
 use super::prepared_segment::{PreparedSegment, discard_prepared_replica};
 use super::{
-    Env, Error, FollowUp, InFlightAppend, OpenSegment, RETRY_AFTER, RangeWriter, WriterState, data_loss,
+    Env, Error, FollowUp, InFlightAppend, OpenSegment, RETRY_AFTER, RangeWriter, ReplicaSet, WriterState,
+    data_loss,
 };
 use crate::api::action::{LogEvent, SealCause};
 use crate::context::Context;
@@ -210,8 +212,9 @@ impl RangeWriter {
             *self.state.expect_open();
         let mut sealer =
             Sealer::new(segment, base, cause, SealStep::Draining { failed: cause == SealCause::Failure });
-        (sealer.in_flight, sealer.committed_end, sealer.bytes) =
-            (std::mem::take(in_flight), Some(committed_end), bytes);
+        sealer.in_flight = std::mem::take(in_flight);
+        sealer.committed_end = Some(committed_end);
+        sealer.bytes = bytes;
         assert!(
             base <= committed_end && committed_end <= appended_end,
             "the high watermark left its segment"
@@ -257,7 +260,7 @@ impl RangeWriter {
         let Sealer { segment, epoch, .. } = *sealer;
         // Another node may have sealed and deleted the segment. A missing entry does not mean that it had one
         // replica.
-        if self.has_followers() || env.ctx.meta.segment(segment).is_some_and(|it| it.replicas.len() > 1) {
+        if self.has_followers() || env.ctx.meta.segment(segment).is_some_and(|row| row.replicas.len() > 1) {
             return self.delegate_seal(env);
         }
         // From here on, only the replica knows where the segment ends.
@@ -293,15 +296,16 @@ impl RangeWriter {
             return self.delegate_seal(env);
         }
         let sealer = self.state.expect_sealing();
-        (sealer.cause, sealer.step) = (SealCause::Failure, SealStep::Draining { failed: true });
+        sealer.cause = SealCause::Failure;
+        sealer.step = SealStep::Draining { failed: true };
         self.seal_if_drained(env);
     }
 
     /// Continues after the only replica has answered a fence, an inspection or a seal.
     pub(super) fn on_seal_reply(&mut self, env: &mut Env<'_>, tag: WriteIo, reply: store::Reply) {
         use store::{Error as E, Reply as R};
-        let segment = tag.0;
-        let is_fence = tag.1 == WriteStep::Fence;
+        let WriteIo(segment, step) = tag;
+        let is_fence = step == WriteStep::Fence;
         let WriterState::Sealing(sealer) = &mut self.state else { return };
         if sealer.segment != segment || !matches!(sealer.step, SealStep::Fencing | SealStep::Sealing) {
             return;
@@ -354,7 +358,8 @@ impl RangeWriter {
     /// Proposes the segment's final extent to the metadata.
     pub(super) fn propose_seal(&mut self, env: &mut Env<'_>, end: Offset, byte_size: u64) {
         let sealer = self.state.expect_sealing();
-        (sealer.step, sealer.committed_end) = (SealStep::Committing(end), Some(end));
+        sealer.step = SealStep::Committing(end);
+        sealer.committed_end = Some(end);
         sealer.proposed_at = env.ctx.rt.now;
         self.appended_at = self.appended_at.max(env.ctx.rt.wall);
         let segment = sealer.segment;
@@ -379,7 +384,8 @@ impl RangeWriter {
             return self.on_seal_failed(env, error.to_string());
         }
         // Nothing is wrong with the storage, so producers keep waiting for one immediate retry.
-        (sealer.step, sealer.failures) = (SealStep::Backoff, 1);
+        sealer.step = SealStep::Backoff;
+        sealer.failures = 1;
         self.retry_seal(env);
     }
 
@@ -390,34 +396,18 @@ impl RangeWriter {
         let vnode = env.ctx.meta.state_for(self.id.topic);
         let entry = vnode.segment(segment);
         let range_end = vnode.sealed_end_of(self.id);
-        // With `Ok(end)`, exactly the records below `end` are stored. With `Err(end)`, their outcome is
-        // unknown.
-        let stored = match (entry.map(Segment::end), range_end) {
-            (Some(Some(end)), _) => Ok(end),
+        let sealed_end = match (entry.map(Segment::end), range_end) {
+            (Some(Some(end)), _) => Some(end),
             (Some(None), _) => return false,
             (None, None) if !vnode.is_range_removed(self.id) => return false,
             // The segment was sealed empty and deleted, so the range ends at its base offset.
-            (None, Some(end)) if end == base => Ok(end),
+            (None, Some(end)) if end == base => Some(end),
             // The segment was deleted and the range has moved on, so its contents are unknown.
-            (None, _) => Err(Offset(u64::MAX)),
+            (None, _) => None,
         };
         probe!("write: a primary learns of a seal after the segment was deleted", entry.is_none());
         let replica_set = self.replica_set.take();
-        // Only the node that proposed the seal logs it and cleans up.
-        if let Some(&Sealer { step: SealStep::Committing(proposed), cause, .. }) = self.sealer()
-            && let (Some(entry), Ok(end)) = (entry, stored)
-        {
-            let resumes_at = entry.next_start().unwrap_or(end);
-            env.ctx.log(LogEvent::SegmentSealed { segment, end, cause });
-            data_loss::log_data_loss(env.ctx, segment);
-            self.propose_summary(env.ctx, segment, end);
-            if resumes_at == base {
-                env.ctx.propose(&Command::DeleteSegment { segment }, Proposal::Ignore);
-            }
-            if let Some(replica_set) = replica_set.as_ref().filter(|_| end == proposed) {
-                replica_set.seal_replicas(env, end, self.appended_at);
-            }
-        }
+        self.clean_up_own_seal(env, replica_set.as_deref());
         let (in_flight, next) = match std::mem::replace(&mut self.state, WriterState::Idle) {
             WriterState::Sealing(sealer) => (sealer.in_flight, sealer.next),
             WriterState::Open(open) => (open.in_flight, None),
@@ -427,18 +417,18 @@ impl RangeWriter {
             index.remove(&self.id);
         }
         env.shared.pacer.release_slot(env.ctx.rt.now, self.id);
-        let sealed_on = replica_set.as_ref().map_or(1, |set| types::quorum::seal_count(set.replicas.len()));
+        let replicas = replica_set.as_ref().map_or(1, |set| types::quorum::seal_count(set.replicas.len()));
         let is_quorum = replica_set.is_none_or(|replica_set| replica_set.seal_implies_quorum());
         probe!(
             "write: a seal leaves appends on fewer replicas than a quorum",
             !is_quorum && !in_flight.is_empty()
         );
-        self.resolve_in_flight(
-            env,
-            in_flight,
-            stored.and_then(|end| if is_quorum { Ok(end) } else { Err(end) }),
-            sealed_on,
-        );
+        let outcome = match sealed_end {
+            Some(end) => SealOutcome { end, is_on_quorum: is_quorum, replicas },
+            // Any of the appends may be stored, so none is retried.
+            None => SealOutcome { end: Offset(u64::MAX), is_on_quorum: false, replicas },
+        };
+        self.resolve_in_flight(env, in_flight, outcome);
         self.balance.on_sealed(env.ctx.rt.now);
         if let Some(next) = next {
             self.activate_prepared(env, *next);
@@ -452,10 +442,33 @@ impl RangeWriter {
         true
     }
 
+    /// If this node proposed the seal that the metadata now shows, logs it and seals the replicas.
+    fn clean_up_own_seal(&self, env: &mut Env<'_>, replica_set: Option<&ReplicaSet>) {
+        let Some(&Sealer { step: SealStep::Committing(proposed), segment, base, cause, .. }) = self.sealer()
+        else {
+            return;
+        };
+        let Some(entry) = env.ctx.meta.state_for(self.id.topic).segment(segment) else { return };
+        let Some(end) = entry.end() else { return };
+        let resumes_at = entry.next_start().unwrap_or(end);
+        env.ctx.log(LogEvent::SegmentSealed { segment, end, cause });
+        data_loss::log_data_loss(env.ctx, segment);
+        self.propose_summary(env.ctx, segment, end);
+        if resumes_at == base {
+            env.ctx.propose(&Command::DeleteSegment { segment }, Proposal::Ignore);
+        }
+        if let Some(replica_set) = replica_set
+            && end == proposed
+        {
+            replica_set.seal_replicas(env, end, self.appended_at);
+        }
+    }
+
     /// Schedules another attempt. The range refuses writes in the meantime.
     fn on_seal_failed(&mut self, env: &mut Env<'_>, detail: String) {
         let sealer = self.state.expect_sealing();
-        (sealer.step, sealer.failures) = (SealStep::Backoff, sealer.failures.saturating_add(1));
+        sealer.step = SealStep::Backoff;
+        sealer.failures = sealer.failures.saturating_add(1);
         // The delay does not double, because writes fail in the meantime.
         let delay = RETRY_AFTER.saturating_mul(sealer.failures).min(RETRY_AFTER_MAX);
         env.ctx.rt.after(delay, WriteTimer::RetrySeal(self.id));

@@ -27,8 +27,9 @@ impl RunningSummary {
         if header.base_offset == base {
             *running = Some(Box::new(Self { segment, end: base, summary: Summary::default() }));
         }
-        if let Some(running) =
-            running.as_mut().filter(|it| (it.segment, it.end) == (segment, header.base_offset))
+        if let Some(running) = running
+            && running.segment == segment
+            && running.end == header.base_offset
         {
             let timestamp = payload::declared_timestamp_max(batch).unwrap_or(0);
             running.summary.add(timestamp, header.append_time);
@@ -40,7 +41,8 @@ impl RunningSummary {
 impl RangeWriter {
     /// A summary of at least the segment's records below `end`, if this primary has one.
     pub(crate) fn summary(&self, segment: SegmentId, end: Offset) -> Option<Summary> {
-        self.summary.as_ref().filter(|it| it.segment == segment && it.end >= end).map(|it| it.summary)
+        let running = self.summary.as_ref()?;
+        (running.segment == segment && running.end >= end).then_some(running.summary)
     }
 
     /// Follows the seal of `segment` at `end`.

@@ -81,12 +81,12 @@ impl Transactions {
 
     /// The transactions that are open at the high watermark `end`, if the segment has changed any.
     pub(crate) fn open_at(&self, end: Offset) -> impl Iterator<Item = OpenTransaction> {
-        let ending = self.ending.iter().filter(move |(_, marker)| *marker >= end).map(|(it, _)| it);
+        let ending = self.ending.iter().filter(move |(_, marker)| *marker >= end).map(|(open, _)| open);
         self.tracker
             .iter()
-            .flat_map(|it| it.open.values())
+            .flat_map(|tracker| tracker.open.values())
             .chain(ending)
-            .filter(move |it| it.first < end)
+            .filter(move |open| open.first < end)
             .copied()
     }
 
@@ -95,7 +95,7 @@ impl Transactions {
     }
 
     fn grant(&self, producer: ProducerId, write: &Write) -> Option<Grant> {
-        self.grants.get(&producer)?.iter().find(|(it, _)| it == write).map(|(_, grant)| *grant)
+        self.grants.get(&producer)?.iter().find(|(granted, _)| granted == write).map(|(_, grant)| *grant)
     }
 
     /// The frame's producer fields for an admitted step.
@@ -113,9 +113,13 @@ impl Transactions {
         if let TransactionStep::End(marker) = step {
             self.grants.remove(&marker.producer);
         }
-        self.ending.drain(..self.ending.partition_point(|(_, marker)| *marker < committed_end));
-        let ended = self.tracker.as_mut().and_then(|tracker| tracker.apply(batch));
-        self.ending.extend(ended.map(|it| (it, batch.header.base_offset)));
+        let committed = self.ending.partition_point(|(_, marker)| *marker < committed_end);
+        self.ending.drain(..committed);
+        if let Some(tracker) = &mut self.tracker
+            && let Some(ended) = tracker.apply(batch)
+        {
+            self.ending.push_back((ended, batch.header.base_offset));
+        }
     }
 }
 
@@ -129,7 +133,8 @@ impl RangeWriter {
     ) -> Poll<Result<(), Error>> {
         if self.ledger(&env.ctx.meta).is_none() {
             let is_provisional = env.ctx.meta.state_for(self.id.topic).ledger(self.id).is_some();
-            // No grant precedes the ledger. The topic could become elastic, and then gets no marker to void it.
+            // Nothing is granted until the range has a ledger. Before that the topic could still become elastic, and
+            // an elastic topic gets no marker that would void the grant.
             return match step {
                 TransactionStep::End(_) if !is_provisional => Poll::Ready(Ok(())),
                 _ => self.tracker(env.ctx).map(|_| Err(TRY_LATER)),
@@ -221,12 +226,14 @@ impl RangeWriter {
         self.append_waiting(env);
         let mut grants = self.transactions.grants.remove(&producer).unwrap_or_default();
         grants.retain(|(_, grant)| !matches!(grant, Grant::Refused(..)));
-        self.transactions.grants.extend((!grants.is_empty()).then_some((producer, grants)));
+        if !grants.is_empty() {
+            self.transactions.grants.insert(producer, grants);
+        }
     }
 
     /// The range's ledger, unless it may yet be removed.
     fn ledger<'a>(&self, meta: &'a Catalog) -> Option<&'a Ledger> {
-        meta.state_for(self.id.topic).ledger(self.id).filter(|it| it.provisional_end.is_none())
+        meta.state_for(self.id.topic).ledger(self.id).filter(|ledger| ledger.provisional_end.is_none())
     }
 
     /// Whether the ledger has reached the open segment, and no step has made use of that yet.
@@ -270,7 +277,7 @@ impl RangeWriter {
     /// Follows the proposal to seal a segment whose appends, from `from` to `end`, are all committed.
     pub(super) fn propose_ledger(&self, ctx: &mut Context, from: Offset, end: Offset) {
         let ledger = ctx.meta.state_for(self.id.topic).ledger(self.id);
-        if let Some(ledger) = ledger.filter(|it| it.through == from && from < end) {
+        if let Some(ledger) = ledger.filter(|ledger| ledger.through == from && from < end) {
             let to = self
                 .transactions
                 .tracker

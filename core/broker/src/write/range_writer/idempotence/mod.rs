@@ -100,7 +100,9 @@ impl ProducerState {
     /// Records a request that was appended as `batch`.
     pub(crate) fn on_append(
         &mut self,
-        (sequence, records, requester): (&ProducerSequence, &Records, Requester),
+        sequence: &ProducerSequence,
+        records: &Records,
+        requester: Requester,
         open: &OpenSegment,
         batch: StoredBatch,
     ) {
@@ -142,7 +144,8 @@ impl RangeWriter {
         let registered_at = ctx.meta.segment(segment).map_or(ctx.rt.wall, |entry| entry.opened_at);
         let bound = self.appended_at.max(registered_at.min(ctx.rt.wall));
         let rewind = append_times::find_rewind(ctx, self.id, bound).unwrap_or_default();
-        (producers.started_at, producers.rewound_from) = (bound, rewind.from);
+        producers.started_at = bound;
+        producers.rewound_from = rewind.from;
         producers.table = ProducerTable::default();
         producers.kafka = KafkaProducers::before(ctx.meta.state_for(self.id.topic), self.id, base);
         producers.recovery = StateRecovery::before(segment, base, bound, rewind.is_recent);
@@ -186,6 +189,56 @@ impl RangeWriter {
         None
     }
 
+    /// Looks a request up. One whose time proves nothing counts as forgotten, so that recovery reads on.
+    fn status_of(&mut self, ctx: &Context, sequence: &ProducerSequence) -> RequestStatus {
+        let mut status = self.producers.classify(sequence);
+        if status == RequestStatus::Forgotten {
+            // Recovery may have reached the start of a range, or the unread segments may have expired.
+            self.producers.recovery.advance_frontiers(&ctx.meta, self.id);
+            status = self.producers.classify(sequence);
+        }
+        if sequence.is_retry
+            && matches!(status, RequestStatus::New | RequestStatus::PartlyStored(_))
+            && !self.producers.has_whole_history()
+            && append_times::may_precede_rewind(ctx, self.id, sequence.first_sent_at)
+        {
+            return RequestStatus::Forgotten;
+        }
+        status
+    }
+
+    /// Fails unless every sealed segment that may hold the request's original is known to be on a quorum.
+    fn check_original(
+        &self,
+        env: &mut Env<'_>,
+        sequence: &ProducerSequence,
+        status: &RequestStatus,
+    ) -> Result<(), Error> {
+        let mut replicated = Ok(());
+        // A failed check asks the segment's replicas, so go on to ask those of all segments at once.
+        for segment in segments_with_original(&env.ctx.meta, self.id, sequence, status) {
+            let checked = env.shared.quorum_checks.check(env.ctx, self.id, segment);
+            replicated = replicated.and(checked);
+        }
+        replicated
+    }
+
+    /// Appends the records of a retry that lie outside `spans`, whose records the ancestors store.
+    fn append_rest(&mut self, env: &mut Env<'_>, request: PendingAppend, spans: &[KeySpan]) {
+        match records_outside(&env.ctx.meta, self.id.topic, &request.records, spans) {
+            Some(rest) if rest.count == 0 => {
+                env.shared.dedup.duplicates += 1;
+                env.complete(&request, Ok(self.producers.batches_of(&request.records, None)));
+            }
+            Some(rest) => {
+                probe!("write: an ancestor has part of a retried request");
+                env.shared.dedup.partial_duplicates += 1;
+                self.append_batch(env, request, Some(rest));
+            }
+            None => env.complete(&request, Err(Error::NoSuchTopic)),
+        }
+    }
+
     /// The slow path, for a request that is not simply its producer's next one.
     fn deduplicate(
         &mut self,
@@ -193,24 +246,8 @@ impl RangeWriter {
         sequence: ProducerSequence,
         request: PendingAppend,
     ) -> Option<PendingAppend> {
-        let mut status = self.producers.classify(&sequence);
-        if status == RequestStatus::Forgotten {
-            // Recovery may have reached the start of a range, or the unread segments may have expired.
-            self.producers.recovery.advance_frontiers(&env.ctx.meta, self.id);
-            status = self.producers.classify(&sequence);
-        }
-        if sequence.is_retry
-            && matches!(status, RequestStatus::New | RequestStatus::PartlyStored(_))
-            && !self.producers.has_whole_history()
-            && append_times::may_precede_rewind(env.ctx, self.id, sequence.first_sent_at)
-        {
-            // Its time does not prove it new, so recovery must read on.
-            status = RequestStatus::Forgotten;
-        }
-        let mut replicated = Ok(());
-        for segment in segments_with_original(&env.ctx.meta, self.id, &sequence, &status) {
-            replicated = replicated.and(env.shared.quorum_checks.check(env.ctx, self.id, segment));
-        }
+        let status = self.status_of(env.ctx, &sequence);
+        let replicated = self.check_original(env, &sequence, &status);
         probe!("write: a duplicate's original is not known to be on a quorum", replicated.is_err());
         if let Err(error) = replicated {
             env.complete(&request, Err(error));
@@ -240,20 +277,7 @@ impl RangeWriter {
                 stats.duplicates += 1;
                 self.wait_for_original(env, original, request);
             }
-            RequestStatus::PartlyStored(spans) => {
-                match records_outside(&env.ctx.meta, self.id.topic, &request.records, &spans) {
-                    Some(rest) if rest.count == 0 => {
-                        stats.duplicates += 1;
-                        env.complete(&request, Ok(self.producers.batches_of(&request.records, None)));
-                    }
-                    Some(rest) => {
-                        probe!("write: an ancestor has part of a retried request");
-                        stats.partial_duplicates += 1;
-                        self.append_batch(env, request, Some(rest));
-                    }
-                    None => env.complete(&request, Err(Error::NoSuchTopic)),
-                }
-            }
+            RequestStatus::PartlyStored(spans) => self.append_rest(env, request, &spans),
             RequestStatus::Fenced => {
                 stats.fenced += 1;
                 env.complete(&request, Err(Error::Fenced));
@@ -422,7 +446,9 @@ fn segments_with_original(
     let sealed_after_send = |(_, entry): &(_, &Segment)| entry.sealed_at() >= Some(sequence.first_sent_at);
     let parents = |range| vnode().range(range).into_iter().flat_map(|entry| entry.parents.iter().copied());
     let mut pending: SortedSet<_> = parents(id).collect();
-    pending.extend(matches!(status, RequestStatus::Stored(_)).then_some(id.seq));
+    if matches!(status, RequestStatus::Stored(_)) {
+        pending.insert(id.seq);
+    }
     // Children have higher numbers than their parents, so no range is visited twice.
     while let Some(seq) = pending.pop_last() {
         let range = RangeId { seq, ..id };

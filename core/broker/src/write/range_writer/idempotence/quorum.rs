@@ -93,7 +93,7 @@ impl QuorumChecks {
     }
 
     fn count_replicas(&mut self, ctx: &mut Context, segment: SegmentId) -> Result<(), Cause> {
-        let Some(entry) = ctx.meta.segment(segment).filter(|it| !it.is_evicted()) else { return Ok(()) };
+        let Some(entry) = ctx.meta.segment(segment).filter(|row| !row.is_evicted()) else { return Ok(()) };
         let total = entry.replicas.len();
         let mut unknown = entry.replicas.clone();
         unknown.retain(|node| !self.complete.contains(&(segment, *node)));

@@ -142,7 +142,7 @@ impl StateRecovery {
     /// Index of the readable frontier with the latest bound, preferably a local one.
     fn latest(&self) -> Option<usize> {
         let readable = self.frontiers.iter().enumerate().filter(|(_, frontier)| !frontier.exhausted);
-        readable.max_by_key(|(_, it)| (it.bound, !it.is_remote)).map(|(index, _)| index)
+        readable.max_by_key(|(_, frontier)| (frontier.bound, !frontier.is_remote)).map(|(index, _)| index)
     }
 }
 
@@ -171,7 +171,9 @@ fn skip_lost_offsets(vnode: &Vnode, frontier: &Frontier) -> Offset {
 /// Whether the range's ancestors were removed, and may have held the original of a retry.
 fn follows_removed_records(vnode: &Vnode, id: RangeId) -> bool {
     vnode.stored(id.topic).is_some_and(|topic| match vnode.range(id) {
-        Some(range) => range.parents.is_empty() && topic.partitions_in(range.span).any(|it| it.base > 0),
+        Some(range) => {
+            range.parents.is_empty() && topic.partitions_in(range.span).any(|partition| partition.base > 0)
+        }
         None => topic.removed_offsets() > 0,
     })
 }
@@ -217,7 +219,8 @@ impl StateRecovery {
         if self.pending.is_some() {
             return;
         }
-        let mut pending: SortedMap<_, _> = self.frontiers.drain(..).map(|it| (it.range, it)).collect();
+        let mut pending: SortedMap<_, _> =
+            self.frontiers.drain(..).map(|frontier| (frontier.range, frontier)).collect();
         // Children have higher numbers than their parents, so no range is visited twice.
         while let Some((_, mut frontier)) = pending.pop_last() {
             frontier.end = skip_lost_offsets(vnode, &frontier);

@@ -153,7 +153,8 @@ impl ProducerTable {
     /// The batches in which the parents of a merge store parts of the request.
     pub(crate) fn parts_of(&self, sequence: &ProducerSequence) -> Vec<StoredBatch> {
         let entry = self.producers.get(&sequence.producer).filter(|entry| entry.epoch == sequence.epoch);
-        let request = entry.and_then(|entry| entry.requests.iter().find(|it| it.first == sequence.first));
+        let request =
+            entry.and_then(|entry| entry.requests.iter().find(|request| request.first == sequence.first));
         request.iter().flat_map(|request| &request.spans).map(|(_, batch)| *batch).collect()
     }
 
@@ -205,7 +206,10 @@ impl ProducerTable {
         let request = entry.request(sequence.first);
         match found {
             FoundIn::ThisRange(batch) => request.batch = Some(batch),
-            FoundIn::CoveringAncestor(batch) => (request.batch, request.is_recovered) = (Some(batch), true),
+            FoundIn::CoveringAncestor(batch) => {
+                request.batch = Some(batch);
+                request.is_recovered = true;
+            }
             FoundIn::PartialAncestor(span, batch) => request.spans.push((span, batch)),
         }
         if entry.requests.len() > limits::PRODUCER_REQUESTS_MAX
@@ -236,7 +240,9 @@ impl ProducerTable {
                     is_recovered: false,
                     spans: Vec::new(),
                 });
-                self.requests = self.requests + 1 - entry.prune_resolved(sequence);
+                self.requests += 1;
+                let pruned = entry.prune_resolved(sequence);
+                self.requests -= pruned;
             }
             Some(_) | None => {
                 self.record(sequence, FoundIn::ThisRange(batch), batch.time);
@@ -247,8 +253,9 @@ impl ProducerTable {
 
     /// Drops the requests that `sequence` declares resolved.
     fn prune_resolved(&mut self, sequence: &ProducerSequence) {
-        self.requests -=
-            self.producers.get_mut(&sequence.producer).map_or(0, |entry| entry.prune_resolved(sequence));
+        let Some(entry) = self.producers.get_mut(&sequence.producer) else { return };
+        let pruned = entry.prune_resolved(sequence);
+        self.requests -= pruned;
     }
 
     /// Forgets the appends beyond `end`, which were not stored.
@@ -286,7 +293,9 @@ impl ProducerTable {
         let requests = &mut self.requests;
         self.producers.retain(|_, entry| {
             let keep = entry.used_at > limit;
-            *requests -= if keep { 0 } else { entry.requests.len() };
+            if !keep {
+                *requests -= entry.requests.len();
+            }
             keep
         });
     }
