@@ -429,9 +429,14 @@ impl<B: Clone> Primary<B> {
         let window = self.config.window;
         let retry_at = now.plus(self.config.retry_after);
         let closes_gap = spans.last().is_some_and(|last| Some(last.end) >= self.synced_end);
+        let was_appended = |span: &BatchSpan| span.from < span.end && span.end <= self.appended_end;
+        let is_plausible = spans.iter().all(was_appended);
         let follower = &mut self.followers[index];
+        if matches!(follower.state, FollowerState::Excluded(_)) {
+            return (0, Priority::Bulk);
+        }
         follower.reading = false;
-        if spans.first().is_none_or(|first| first.from != follower.next) {
+        if !is_plausible || spans.first().is_none_or(|first| first.from != follower.next) {
             // The local read failed. The caller is responsible for checking the local replica's health.
             follower.begin_round(follower.durable_end);
             follower.set_state(FollowerState::Backoff { retry_at }, now);

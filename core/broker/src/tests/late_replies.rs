@@ -102,3 +102,22 @@ fn while_a_corrupt_replica_is_verified() {
     assert!(matches!(state, WriterState::Sealing(Sealer { step: SealStep::Verifying, .. })), "{state:?}");
     broker.ignores_late_replies(segment, extent);
 }
+
+#[test]
+fn peer_has_no_say_in_the_seal_of_an_only_replica() {
+    let (mut broker, first, _) = after_first_segment();
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    let tag = WriteIo(SegmentId { seq: SegmentSeq(1), ..first }, WriteStep::Seal);
+    broker.restart_and_run_jobs(0);
+    let mut has_awaited_replica = false;
+    while broker.run_jobs(1) == 0 {
+        let Node { writer, ctx, .. } = &mut broker.node;
+        has_awaited_replica |= matches!(
+            writer.range(first.range).map(|range| &range.state),
+            Some(WriterState::Sealing(Sealer { step: SealStep::Fencing | SealStep::Sealing, .. }))
+        );
+        writer.on_replica(ctx, types::NodeId(99).into(), tag, ReplicaResponse::Store(store::Reply::Created));
+    }
+    assert!(has_awaited_replica);
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
+}

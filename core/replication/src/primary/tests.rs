@@ -522,6 +522,24 @@ fn superseded_failed_or_inconsistent_follower_is_excluded() {
 }
 
 #[test]
+fn catch_up_read_of_batches_that_were_never_appended_counts_as_failed() {
+    for end in [BASE, BASE.plus(9)] {
+        let mut world = open(3);
+        let span = BatchSpan { from: BASE, end, bytes: BATCH_BYTES };
+        assert_eq!(world.primary.on_catch_up_read(world.now, 1, 0, &[span]), (0, Priority::Bulk));
+        assert_eq!(world.primary.follower_activity(1), Some(FollowerActivity::Backoff));
+    }
+}
+
+#[test]
+fn catch_up_read_does_not_bring_back_an_excluded_follower() {
+    let mut world = open(3);
+    world.primary.on_reply(world.now, 1, 0, FollowerReply::Failed, &mut Vec::new());
+    assert_eq!(world.primary.on_catch_up_read(world.now, 1, 1, &[]), (0, Priority::Bulk));
+    assert_eq!(world.primary.follower_activity(1), Some(FollowerActivity::Failed));
+}
+
+#[test]
 fn lag_starts_when_follower_misses_a_commit() {
     let mut world = open(3);
     let second = Duration::from_secs(1);

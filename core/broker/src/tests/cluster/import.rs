@@ -266,6 +266,25 @@ fn append_that_reaches_its_primary_after_the_finish_is_refused() {
     assert_eq!(end(&mut cluster, leader), 1);
 }
 
+/// The producer table then expects the batch to end earlier than it does.
+#[test]
+fn repeated_batch_to_which_a_peer_gives_a_sequence_and_a_wider_span_stops_no_node() {
+    let (mut cluster, [_, _, other]) = with_three_roles();
+    cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
+    let request = cluster.nodes[other].send(append(1..2, &[&[1]]));
+    cluster.deliver_all();
+    let [(_, Action::SendRequest { message: Message::Append(forwarded), .. })] = &mut cluster.held[..] else {
+        panic!("{:?}", cluster.held)
+    };
+    let mut sub_batch = forwarded.sub_batches[0].clone();
+    sub_batch.sequence =
+        Some(types::ProducerSequence::kafka(types::ProducerId(0), types::ProducerEpoch(0), 0));
+    sub_batch.import.as_mut().unwrap().span += 1;
+    forwarded.sub_batches = vec![sub_batch; 2];
+    cluster.release();
+    assert_eq!(cluster.await_reply(other, request), produced(1));
+}
+
 #[test]
 fn finish_waits_for_an_append_that_is_being_replicated() {
     let (mut cluster, [primary, leader, _]) = with_three_roles();

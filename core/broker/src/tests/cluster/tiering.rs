@@ -94,6 +94,23 @@ fn recall(cluster: &mut Cluster) {
 }
 
 #[test]
+fn late_registration_of_an_evicted_segment_creates_no_replica() {
+    use crate::runtime::tags::write::WriteProposal;
+
+    let mut cluster = with_upload(InMemory, 1, |_| {});
+    evict(&mut cluster);
+    let (segment, row) = first(&cluster);
+    let Node { writer, ctx, .. } = &mut cluster.nodes[0].node;
+    // Only a range without an open segment registers one.
+    writer.forget_open_segment(ctx, segment.range);
+    writer.claim_range(ctx, segment.range);
+    assert!(writer.is_registering(segment.range));
+    let late = WriteProposal::Register { segment, base: row.start };
+    writer.on_proposal(ctx, late, Ok(::metadata::vnode::Reply::SegmentRegistered));
+    assert_ne!(writer.range(segment.range).unwrap().segment(), Some(segment));
+}
+
+#[test]
 fn evicted_segment_leaves_every_disk_and_a_recall_brings_it_back() {
     let mut cluster = with_upload(InMemory, 3, |_| {});
     cluster.isolate(2);

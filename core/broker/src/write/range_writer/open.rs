@@ -78,9 +78,10 @@ impl RangeWriter {
 
     pub(super) fn create_segment_now(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
         let vnode = env.ctx.meta.state_for(self.id.topic);
-        let Some(replicas) = vnode.segment(segment).map(|entry| entry.replicas.clone()) else {
+        let row = vnode.segment(segment).filter(|row| !row.is_evicted());
+        let Some(replicas) = row.map(|row| row.replicas.clone()) else {
             // A registration result can arrive late, from a vnode that the topic has left, after the segment
-            // was sealed and deleted.
+            // was sealed and then deleted or evicted.
             let error =
                 if vnode.stored(self.id.topic).is_some() { Error::Unavailable } else { Error::NoSuchTopic };
             return self.on_registration_failed(env, error);

@@ -213,6 +213,8 @@ impl RangeWriter {
             WriteStep::CatchUpRead { follower, round } => {
                 self.on_catch_up_read(env, segment, follower, round, reply)
             }
+            // Followers are sealed on a best-effort basis. Only the local replica says where a segment ends.
+            WriteStep::Seal if source.expect_node() != env.ctx.rt.config.node => {}
             WriteStep::Fence | WriteStep::Seal => self.on_seal_reply(env, tag, reply),
             WriteStep::VerifyLoss => self.on_loss_verified(env, segment, reply),
             _ => unreachable!("{step:?} has been handled"),

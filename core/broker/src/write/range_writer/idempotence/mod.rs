@@ -407,8 +407,13 @@ impl RangeWriter {
         }
         probe!("write: a duplicate waits for its original");
         let index = open.in_flight.binary_search_by_key(&end, |append| append.batch.end());
-        let index = index.expect("an append that fails or times out closes its segment");
-        assert_eq!(open.in_flight[index].batch, original, "the offsets were assigned twice");
+        let found = index.ok().filter(|index| open.in_flight[*index].batch == original);
+        let Some(index) = found else {
+            // Only this node's appends get here from the native table. The Kafka table also has what peers, disks and the
+            // metadata have supplied, and that may name offsets which no append has.
+            assert_eq!(request.records.encoding, Encoding::Kafka, "an uncommitted original is in flight");
+            return env.complete(&request, Err(Error::Storage));
+        };
         open.in_flight[index].duplicates.push(request);
     }
 }
