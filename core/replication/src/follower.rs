@@ -156,6 +156,7 @@ impl Follower {
 
     /// Records that the follower has fsynced everything below `end`.
     pub(crate) fn on_acked(&mut self, end: Offset) {
+        assert!(end <= self.next, "a follower counts only for what it was sent");
         self.durable_end = self.durable_end.max(end);
         self.mismatches = 0;
         while let Some(batch) = self.in_flight.front().copied()
@@ -164,6 +165,10 @@ impl Follower {
             self.in_flight.pop_front();
             self.in_flight_bytes -= batch.bytes;
         }
+        assert!(
+            !self.in_flight.is_empty() || self.in_flight_bytes == 0,
+            "an idle follower has its whole window"
+        );
     }
 
     /// Abandons all outstanding requests and resumes replication from `next`.
@@ -178,6 +183,7 @@ impl Follower {
     }
 
     pub(crate) fn set_state(&mut self, state: FollowerState, now: Instant) {
+        assert!(!matches!(self.state, FollowerState::Excluded(_)), "an exclusion is final");
         self.state = state;
         if state != FollowerState::Replicating {
             self.absent_since.get_or_insert(now);

@@ -236,7 +236,7 @@ impl<B: Clone> Primary<B> {
 
     /// Records that the empty local replica now exists.
     pub fn on_local_created(&mut self) {
-        self.synced_end = Some(self.base);
+        self.synced_end = self.synced_end.max(Some(self.base));
         self.quorum.report(0, self.base);
     }
 
@@ -643,6 +643,30 @@ impl<B: Clone> Primary<B> {
         for follower in &mut self.followers {
             follower.update_lag_checkpoint(committed, now);
         }
+        self.check_invariants();
+    }
+
+    /// Takes a few comparisons for each replica. No reply can break these: one that contradicts them excludes its
+    /// follower first.
+    fn check_invariants(&self) {
+        assert!(self.committed() <= Some(self.appended_end), "only appended records are committed");
+        for (index, follower) in self.followers.iter().enumerate() {
+            assert!(follower.next <= self.appended_end, "only appended records are sent");
+            assert!(
+                !follower.rebuilding || self.matched(index + 1).is_none(),
+                "a replica does not count while it is being rebuilt"
+            );
+        }
+        if let Some(newest) = self.buffer.back() {
+            assert_eq!(newest.span.end, self.appended_end, "the buffer ends with the last append");
+        } else {
+            assert_eq!(self.buffered_bytes, 0, "an empty buffer holds no bytes");
+        }
+        let buffered_from = self.buffer.front().map_or(self.appended_end, |oldest| oldest.span.from);
+        assert!(
+            !self.has_followers() || buffered_from <= self.readable_end(),
+            "a batch stays buffered until it is committed and readable"
+        );
     }
 }
 

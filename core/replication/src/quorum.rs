@@ -41,6 +41,13 @@ impl Quorum {
         let quorum_end = self.quorum_end();
         let advanced = quorum_end > self.committed;
         self.committed = self.committed.max(quorum_end);
+        if advanced {
+            let holders = self.matched.iter().filter(|matched| **matched >= self.committed).count();
+            assert!(
+                holders >= quorum::ack_count(self.matched.len()),
+                "a commit never passes a quorum's fsync"
+            );
+        }
         advanced
     }
 

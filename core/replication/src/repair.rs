@@ -240,6 +240,7 @@ impl Repair {
             (Stage::VerifyingSource(_), RepairReply::Verified { records, bytes })
                 if self.expected.is_covered_by(records, bytes) =>
             {
+                assert!(!self.removed, "a repair removes its target at most once");
                 self.stage = Stage::Removing;
                 RepairAction::Remove { node: self.target }
             }
@@ -313,6 +314,7 @@ impl Repair {
             return self.verify();
         }
         let Some(from) = self.sources.pop_front() else { return self.fail(Failure::NoSource) };
+        assert!(from != Source::Node(self.target), "a replica is not its own source");
         self.stage = Stage::Backfilling(from);
         RepairAction::Backfill { from, to: self.target, at, epoch: self.epoch }
     }
@@ -331,6 +333,7 @@ impl Repair {
             self.sources.retain(|source| *source != last);
         }
         let Some(source) = self.sources.front().copied() else { return self.fail(Failure::NoSource) };
+        assert!(source != Source::Node(self.target), "only another copy justifies the removal of a replica");
         self.stage = Stage::VerifyingSource(source);
         match source {
             Source::Node(node) => RepairAction::Verify { node },

@@ -407,6 +407,8 @@ impl QuorumSealer {
             }
         }
         let end = source.end;
+        let not_beyond = candidates.iter().filter(|candidate| candidate.end <= end).count();
+        assert!(not_beyond >= self.needed(), "a seal cuts off only records that `R` fenced replicas lack");
         let bytes = source.bytes;
         let is_complete = |candidate: &&Candidate| candidate.end >= end;
         let complete: Vec<NodeId> =
@@ -534,6 +536,7 @@ impl QuorumSealer {
         }
         let BackfillGoal { end, bytes, is_lossy, .. } = *goal;
         let count = complete.len();
+        assert!(count > 0, "a seal ends where at least one replica has every record");
         let mut replicas: Vec<NodeId> = self.replicas.clone();
         // The sort is stable, so the metadata order is otherwise preserved.
         replicas.shared_sort_by_key(|node| !complete.contains(node));

@@ -109,6 +109,7 @@ impl Admission {
             Entry::Vacant(_) => result.map_err(Failure::from),
             Entry::Occupied(mut entry) => {
                 let request = entry.get_mut();
+                assert!(request.remaining > 0, "a request ends with its last sub-batch");
                 request.remaining -= 1;
                 if !matches!(result, Err(cause) if cause.outcome() == Outcome::NotStored) {
                     request.outcome = Outcome::Unknown;
@@ -125,7 +126,13 @@ impl Admission {
                 }
                 match entry.remove() {
                     SplitRequest { failed: None, appended, .. } => Ok(appended),
-                    SplitRequest { failed: Some(cause), outcome, .. } => Err(Failure { cause, outcome }),
+                    SplitRequest { failed: Some(cause), outcome, appended, .. } => {
+                        assert!(
+                            appended.count == 0 || outcome == Outcome::Unknown,
+                            "a request that is partly stored is never reported as not stored"
+                        );
+                        Err(Failure { cause, outcome })
+                    }
                 }
             }
         };
@@ -133,8 +140,23 @@ impl Admission {
         let pool = self.pool_of(requester);
         assert!(pool.requests > 0, "a request completed twice");
         pool.requests -= 1;
+        assert!(pool.records >= records, "a request releases only the records that it was admitted with");
         pool.records -= records;
+        #[cfg(any(test, feature = "test-hooks"))]
+        self.check_invariants();
         Some(result)
+    }
+
+    /// Checks that completed requests leave nothing behind, which would shrink the limits for good.
+    #[cfg(any(test, feature = "test-hooks"))]
+    fn check_invariants(&self) {
+        for pool in [&self.local, &self.forwarded] {
+            assert!(pool.requests > 0 || pool.bytes == 0, "sub-batches release all of their request's bytes");
+            assert!(pool.requests > 0 || pool.records == 0, "a request releases all of its records");
+        }
+        let (requests, _) = self.in_flight();
+        assert!(self.split_requests.len() <= requests, "only requests in flight have sub-batches");
+        assert!(self.records_by_requester.len() <= requests, "only requests in flight hold records");
     }
 
     /// Completes one sub-batch of `bytes` and, if it was the last, the whole append.

@@ -124,6 +124,10 @@ impl Writer {
         if !self.forwarders.must_queue(&ctx.meta, range)
             && self.ranges.primary_of(ctx, range) == PrimaryLocation::Local
         {
+            assert!(
+                self.forwarders.queue_depths(range).is_none(),
+                "an append never overtakes forwarded ones"
+            );
             return self.ranges.append(ctx, range, request);
         }
         probe!(
@@ -138,6 +142,10 @@ impl Writer {
     pub(super) fn drive_forwarder(&mut self, ctx: &mut Context, id: RangeId) {
         match self.forwarders.drive(ctx, &self.ranges, &mut self.admission, id) {
             Some(Released::Local(queue)) => {
+                assert!(
+                    self.forwarders.queue_depths(id).is_none(),
+                    "a new primary waits for its predecessor's responses"
+                );
                 for queued in queue {
                     self.ranges.append(ctx, id, queued.request);
                 }

@@ -132,7 +132,8 @@ impl Writer {
     /// Records the outcome of one forwarded sub-batch and responds to the peer once all are known.
     fn record_outcome(&mut self, ctx: &mut Context, caller: (NodeId, CallId), index: u32, outcome: Outcome) {
         let outcomes = self.peer_calls.get_mut(&caller).expect("a call stays open until its last outcome");
-        outcomes[index as usize] = Some(outcome);
+        let earlier = outcomes[index as usize].replace(outcome);
+        assert!(earlier.is_none(), "a forwarded sub-batch has exactly one outcome");
         if outcomes.iter().all(Option::is_some) {
             let outcomes = outcomes.drain(..).flatten().collect();
             self.peer_calls.remove(&caller);
@@ -161,5 +162,10 @@ fn to_peer_outcome(cause: Error) -> Outcome {
         Error::WrongSequence => Refusal::WrongSequence,
         Error::InsufficientDomains => Refusal::InsufficientDomains,
     };
+    assert_eq!(
+        cause.outcome(),
+        crate::api::append::Outcome::NotStored,
+        "only what is certainly not stored is refused"
+    );
     Outcome::NotStored(refusal)
 }

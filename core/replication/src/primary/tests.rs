@@ -532,6 +532,15 @@ fn catch_up_read_of_batches_that_were_never_appended_counts_as_failed() {
 }
 
 #[test]
+fn late_news_of_the_local_replica_does_not_lower_the_readable_end() {
+    let mut world = open(1);
+    world.append(3);
+    world.sync_local();
+    world.primary.on_local_created();
+    assert_eq!(world.primary.readable_end(), BASE.plus(3));
+}
+
+#[test]
 fn catch_up_read_does_not_bring_back_an_excluded_follower() {
     let mut world = open(3);
     world.primary.on_reply(world.now, 1, 0, FollowerReply::Failed, &mut Vec::new());

@@ -242,7 +242,9 @@ impl Forwarders {
 
     fn remove(&mut self, id: RangeId) -> VecDeque<Queued> {
         self.waiting.remove(&id);
-        self.ranges.remove(&id).map(|forwarder| forwarder.queue).unwrap_or_default()
+        let Some(forwarder) = self.ranges.remove(&id) else { return VecDeque::new() };
+        assert!(forwarder.sent.is_empty(), "a queue moves on only after all that was sent has an outcome");
+        forwarder.queue
     }
 
     /// Removes an idle forwarder, and returns what may go on of its queue.
@@ -286,6 +288,14 @@ impl Forwarders {
     /// Moves the range's next sub-batch into `rpc`, which is sent at the end of the event batch.
     fn stage(&mut self, now: Instant, id: RangeId, to: NodeId, rpc: RpcId) {
         let forwarder = self.range_mut(id);
+        if !forwarder.sent.is_empty() {
+            assert_eq!(
+                forwarder.target,
+                Some(to),
+                "a range's sub-batches are in flight to one node at a time"
+            );
+            assert!(!forwarder.refused, "nothing is sent while a refused sub-batch awaits its retry");
+        }
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
         let send_by = queued.request.receipt.map(|_| now.plus(PAUSE_THRESHOLD));
@@ -303,6 +313,7 @@ impl Forwarders {
         load.bytes += bytes;
         let new = || OutgoingRpc { to, rpc, sub_batches: Vec::new(), bytes: 0, send_by: None };
         let outgoing = self.outgoing.entry(id).or_insert_with(new);
+        assert!(outgoing.to == to && outgoing.rpc == rpc, "a range stages one RPC at a time");
         outgoing.sub_batches.push(primary::SubBatch {
             count,
             crc,
@@ -329,6 +340,7 @@ impl Forwarders {
             load.sub_batches -= 1;
             load.bytes -= bytes;
             if load.sub_batches == 0 {
+                assert_eq!(load.bytes, 0, "a peer without sub-batches in flight has no load");
                 self.loads.remove(&to);
             }
         }
@@ -351,9 +363,28 @@ impl Forwarders {
 }
 
 impl Forwarder {
+    /// Takes time in proportion to the window.
+    #[cfg(any(test, feature = "test-hooks"))]
+    fn check_invariants(&self) {
+        let bytes: usize = self.sent.iter().map(|sent| sent.queued.bytes()).sum();
+        assert_eq!(self.sent_bytes, bytes, "the window counts exactly the sub-batches in flight");
+        assert!(
+            self.sent.iter().is_sorted_by_key(|sent| sent.number),
+            "sub-batches stay in the order of their sends"
+        );
+        for sent in self.sent.iter().filter(|sent| sent.refused) {
+            assert!(self.refused, "a refusal stops the pipeline");
+            assert!(
+                self.last_stored < Some(sent.number),
+                "no sub-batch is retried after a later one may be stored"
+            );
+        }
+    }
+
     /// Handles the outcome of the sub-batch at `index` in `sent`.
     fn on_outcome(&mut self, ctx: &mut Context, admission: &mut Admission, index: usize, outcome: &Outcome) {
         let sent = &mut self.sent[index];
+        assert!(!sent.refused, "each send has one outcome");
         let result = match *outcome {
             Outcome::Stored { count, .. } if count != sent.queued.request.records.count => {
                 Err(Error::Storage)
@@ -652,6 +683,8 @@ impl Forwarders {
     /// Keeps the `waiting` set up to date. Drops the forwarder and returns `true` if it is empty.
     fn prune(&mut self, id: RangeId) -> bool {
         let forwarder = &self.ranges[&id];
+        #[cfg(any(test, feature = "test-hooks"))]
+        forwarder.check_invariants();
         if !forwarder.queue.is_empty() {
             self.waiting.insert(id);
             return false;

@@ -220,6 +220,19 @@ impl RangeWriter {
         let end = header.end_offset();
         assert!(open.committed_end <= from, "a committed offset is never assigned again");
         assert!(open.in_flight.back().is_none_or(|last| last.batch.end() == from), "appends leave no gap");
+        assert!(from < end, "offsets only grow");
+        assert!(
+            open.in_flight.back().is_none_or(|last| last.batch.time <= header.append_time),
+            "append times never decrease within a segment"
+        );
+        assert!(
+            written.import.as_ref().is_none_or(|import| import.base == from),
+            "an imported batch keeps its offsets"
+        );
+        assert!(
+            self.transactions.covers(segment),
+            "every append goes through its segment's transaction state"
+        );
         open.appended_end = end;
         open.bytes += header.frame_len();
         let batch = StoredBatch {
@@ -253,6 +266,7 @@ impl RangeWriter {
         }
         // Send to the followers first, so that the network round trip overlaps with the local write.
         let set = self.replica_set.as_mut().expect("an open segment has a replica set");
+        assert_eq!(set.segment, segment, "a batch goes to the replicas of its own segment");
         set.replicate(ctx, &batch);
         let local = ctx.rt.config.node;
         let tag = WriteIo(segment, WriteStep::Append { from, end });
@@ -372,13 +386,17 @@ impl RangeWriter {
     ) {
         let end = seal.end;
         let mut retries = VecDeque::new();
+        let mut resolved_end = Offset::ZERO;
         for append in in_flight {
+            assert!(resolved_end <= append.batch.base, "appends are resolved in the order of their offsets");
+            resolved_end = append.batch.end();
             probe!("write: a seal decides that an append is stored", append.batch.end() <= end);
             let result = if append.batch.end() <= end && seal.replicas < append.replicas_min {
                 Err(Error::NotEnoughReplicasAfterAppend)
             } else if append.batch.end() <= end {
                 if seal.is_on_quorum { Ok(()) } else { Err(Error::NoQuorum) }
             } else if env.ctx.meta.is_range_active(self.id) {
+                assert!(resolved_end > end, "a stored append is never retried");
                 let InFlightAppend { requester, records, receipt, .. } = append;
                 retries.push_back(PendingAppend { requester, records, receipt });
                 probe!("write: a duplicate is retried with its original", !append.duplicates.is_empty());

@@ -13,6 +13,8 @@ mod balance;
 mod data_loss;
 mod idempotence;
 mod in_sync;
+#[cfg(any(test, feature = "test-hooks"))]
+mod invariants;
 mod meter;
 mod open;
 mod pacing;
@@ -170,7 +172,10 @@ impl Ranges {
     /// Appends an admitted sub-batch to a range, or queues it until a segment is open.
     pub(super) fn append(&mut self, ctx: &mut Context, id: RangeId, request: PendingAppend) {
         let env = &mut Env { ctx, shared: &mut self.shared };
-        self.writers.entry(id).or_insert_with(|| RangeWriter::new(env.ctx, id)).append(env, request);
+        let range = self.writers.entry(id).or_insert_with(|| RangeWriter::new(env.ctx, id));
+        range.append(env, request);
+        #[cfg(any(test, feature = "test-hooks"))]
+        range.check_invariants(env.shared);
         self.run_follow_ups(ctx);
     }
 
@@ -356,6 +361,8 @@ impl Ranges {
             let env = &mut Env { ctx, shared: &mut self.shared };
             change(range, env);
             range.release_slot_if_done(env);
+            #[cfg(any(test, feature = "test-hooks"))]
+            range.check_invariants(env.shared);
         }
     }
 
@@ -364,6 +371,8 @@ impl Ranges {
         for range in self.writers.values_mut() {
             change(range, env);
             range.release_slot_if_done(env);
+            #[cfg(any(test, feature = "test-hooks"))]
+            range.check_invariants(env.shared);
         }
     }
 

@@ -39,6 +39,14 @@ impl RangeWriter {
 
     /// Proposes the next segment, with this node as its primary and no append time before `time_floor`.
     pub(super) fn register_segment(&mut self, env: &mut Env<'_>, time_floor: WallTime) {
+        assert!(
+            matches!(self.state, WriterState::Idle | WriterState::Blocked),
+            "a range has one active segment at a time"
+        );
+        assert!(
+            env.ctx.meta.state_for(self.id.topic).open_ancestors_of(self.id).is_empty(),
+            "a child registers a segment only after its ancestors are sealed"
+        );
         env.shared.blocked.remove(&self.id);
         // Another node may have had a segment since these requests were queued.
         self.fail_abandoned(env, Stage::Routing);
@@ -139,6 +147,8 @@ impl RangeWriter {
     pub(super) fn open_if_quorum(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
         let now = env.ctx.rt.now;
         let Some(set) = self.replica_set.as_ref().filter(|set| set.has_quorum()) else { return };
+        assert!(matches!(self.state, WriterState::Creating { .. }), "only a new segment opens");
+        assert_eq!(set.primary.committed(), Some(base), "a segment opens empty");
         self.state = WriterState::Open(OpenSegment {
             segment,
             seed: Seed::of(segment),

@@ -286,10 +286,15 @@ impl RangeWriter {
                 readable = readable.min(append.batch.base);
                 break;
             };
+            assert!(
+                Some(append.batch.end()) <= set.primary.committed(),
+                "no answer precedes a quorum's fsync"
+            );
             env.complete_append(self.id, append, outcome);
             in_flight.pop_front();
         }
         if readable > *high_watermark {
+            assert!(Some(readable) <= set.primary.committed(), "readers see only committed records");
             *high_watermark = readable;
             env.ctx.emit(InternalEvent::RangeAdvanced(self.id));
         }

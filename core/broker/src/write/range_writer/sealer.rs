@@ -202,6 +202,7 @@ impl RangeWriter {
     /// Starts sealing at the fence step. The segment must have no appends in flight.
     pub(super) fn start_seal(&mut self, env: &mut Env<'_>, cause: SealCause) {
         let (segment, base) = self.segment_and_base().expect("only a registered segment is sealed");
+        assert!(self.state.progress_mut().is_none(), "a segment that has taken appends is drained first");
         self.state = WriterState::Sealing(Sealer::new(segment, base, cause, SealStep::Fencing));
         self.fence_local_replica(env);
     }
@@ -358,6 +359,15 @@ impl RangeWriter {
     /// Proposes the segment's final extent to the metadata.
     pub(super) fn propose_seal(&mut self, env: &mut Env<'_>, end: Offset, byte_size: u64) {
         let sealer = self.state.expect_sealing();
+        assert!(sealer.in_flight.is_empty(), "a seal is proposed only after every append has an outcome");
+        // After a fence the disk supplies the end, and a damaged one may have less than was committed.
+        if matches!(sealer.step, SealStep::Draining { .. }) {
+            assert_eq!(
+                Some(end),
+                sealer.committed_end,
+                "a seal that this node computes never cuts below its commit"
+            );
+        }
         sealer.step = SealStep::Committing(end);
         sealer.committed_end = Some(end);
         sealer.proposed_at = env.ctx.rt.now;

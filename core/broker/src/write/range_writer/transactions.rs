@@ -110,6 +110,14 @@ impl Transactions {
     }
 
     pub(super) fn on_append(&mut self, step: &TransactionStep, batch: &Batch, committed_end: Offset) {
+        assert!(
+            self.tracker.is_some() || matches!(step, TransactionStep::End(_)),
+            "a transactional batch is tracked from the ledger on"
+        );
+        assert!(
+            self.ending.back().is_none_or(|(_, marker)| *marker < batch.header.base_offset),
+            "markers are noted in the order of their offsets"
+        );
         if let TransactionStep::End(marker) = step {
             self.grants.remove(&marker.producer);
         }
@@ -250,6 +258,11 @@ impl RangeWriter {
             self.transactions.tracker =
                 ledger.filter(|_| self.may_start_tracking(&ctx.meta)).map(TransactionTracker::after);
             if self.transactions.tracker.is_some() {
+                assert_eq!(
+                    ledger.map(|ledger| ledger.through),
+                    self.open().map(|open| open.base),
+                    "a segment's transactions start from a ledger that reaches it"
+                );
                 ctx.rt.timers.cancel(timer);
             } else if ctx.rt.timers.deadline(timer).is_none() {
                 probe!("transactions: a write waits for the ledger", ledger.is_some());

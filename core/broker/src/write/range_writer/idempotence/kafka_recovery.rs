@@ -185,6 +185,7 @@ impl KafkaProducers {
                         self.table.on_recovered(&found.batch, found.base, found.time);
                     }
                 }
+                assert!(pending.chunk.start < self.known_from, "the tail is read backwards");
                 self.known_from = pending.chunk.start;
                 self.is_stuck = false;
             }

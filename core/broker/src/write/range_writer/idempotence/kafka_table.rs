@@ -258,6 +258,20 @@ impl KafkaTable {
         }
     }
 
+    /// Visits every batch. Call it when a segment opens after the records below `stored_end`.
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(super) fn check_invariants(&self, stored_end: Offset) {
+        let mut batches = 0;
+        for (_, known) in self.producers.iter() {
+            batches += known.batches.len();
+            assert!(
+                known.batches.iter().all(|entry| entry.end() <= stored_end),
+                "a batch that a seal has cut off is forgotten"
+            );
+        }
+        assert_eq!(self.batches, batches, "the total counts every producer's batches");
+    }
+
     /// The rows of the producers that have a batch in `offsets`, at whose start the `snapshot` ends.
     pub(super) fn changes(&mut self, snapshot: &ProducerRows, offsets: &Range<Offset>) -> ProducerRows {
         let mut rows = ProducerRows::default();

@@ -97,6 +97,28 @@ impl ProducerState {
         native.iter().flat_map(|sequence| self.table.parts_of(sequence)).chain(last).collect()
     }
 
+    /// Looks up again a request that is being appended, whichever path has admitted it.
+    #[cfg(any(test, feature = "test-hooks"))]
+    fn check_is_new(&self, sequence: &ProducerSequence, records: &Records) {
+        if records.encoding == Encoding::Kafka {
+            let status = self.kafka.table.classify_known(&sent_batch(*sequence, records));
+            assert!(
+                matches!(status, None | Some(Status::New)),
+                "a known producer appends only its next batch"
+            );
+        } else {
+            let status = self.classify(sequence);
+            assert!(
+                matches!(status, RequestStatus::New | RequestStatus::PartlyStored(_)),
+                "only a request that is provably new is appended"
+            );
+            assert!(
+                !self.table.is_out_of_order(sequence),
+                "a request is appended only after its predecessor"
+            );
+        }
+    }
+
     /// Records a request that was appended as `batch`.
     pub(crate) fn on_append(
         &mut self,
@@ -106,6 +128,8 @@ impl ProducerState {
         open: &OpenSegment,
         batch: StoredBatch,
     ) {
+        #[cfg(any(test, feature = "test-hooks"))]
+        self.check_is_new(sequence, records);
         self.last = Some(open.segment);
         match records.encoding {
             Encoding::Native(_) => self.table.on_append(sequence, batch),
@@ -136,6 +160,8 @@ impl RangeWriter {
             let lossy = previous.filter(|row| row.lost() >= limits::RESERVED_OFFSETS_MIN);
             let base = lossy.and_then(Segment::end).unwrap_or(base);
             producers.kafka.table.truncate(base);
+            #[cfg(any(test, feature = "test-hooks"))]
+            producers.kafka.table.check_invariants(base);
             return producers.table.truncate(base);
         }
         probe!("write: another primary has outdated the producer table", producers.len().1 > 0);
@@ -398,6 +424,10 @@ impl RangeWriter {
         let end = original.end();
         // The followers can commit an append before the local fsync raises the high watermark.
         if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {
+            assert!(
+                open.in_flight.front().is_none_or(|oldest| end <= oldest.batch.base),
+                "a duplicate is never answered before its original"
+            );
             let needed = super::in_sync::replicas_min(&env.ctx.meta, self.id, &request.records);
             if end > open.base && self.replica_set.as_ref().is_some_and(|set| !set.is_stored_on(needed, end))
             {
@@ -409,8 +439,8 @@ impl RangeWriter {
         let index = open.in_flight.binary_search_by_key(&end, |append| append.batch.end());
         let found = index.ok().filter(|index| open.in_flight[*index].batch == original);
         let Some(index) = found else {
-            // Only this node's appends get here from the native table. The Kafka table also has what peers, disks and the
-            // metadata have supplied, and that may name offsets which no append has.
+            // Only this node's appends get here from the native table. The Kafka table also has what peers, disks and
+            // the metadata have supplied, and that may name offsets which no append has.
             assert_eq!(request.records.encoding, Encoding::Kafka, "an uncommitted original is in flight");
             return env.complete(&request, Err(Error::Storage));
         };

@@ -103,6 +103,7 @@ impl Ranges {
         question: Newcomer,
         is_new: bool,
     ) {
+        assert!(self.shared.newcomers.questions_in_flight > 0, "each question has one answer");
         self.shared.newcomers.questions_in_flight -= 1;
         if is_new {
             self.update(ctx, question.range, |range, env| {

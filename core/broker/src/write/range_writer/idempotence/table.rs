@@ -268,6 +268,34 @@ impl ProducerTable {
             });
             self.requests -= before - entry.requests.len();
         }
+        #[cfg(any(test, feature = "test-hooks"))]
+        self.check_invariants();
+    }
+
+    /// Visits every request, so only the operations that visit every producer call it.
+    #[cfg(any(test, feature = "test-hooks"))]
+    fn check_invariants(&self) {
+        let mut requests = 0;
+        for entry in self.producers.values() {
+            requests += entry.requests.len();
+            assert!(
+                entry.requests.len() <= limits::PRODUCER_REQUESTS_MAX,
+                "a producer's requests are bounded"
+            );
+            assert!(
+                entry.requests.iter().is_sorted_by(|earlier, later| earlier.first < later.first),
+                "requests are distinct and sorted by sequence number"
+            );
+            assert!(
+                entry.requests.front().is_none_or(|oldest| oldest.first >= entry.from),
+                "resolved requests are not tracked"
+            );
+            assert!(
+                self.oldest_use <= entry.used_at,
+                "no producer is older than the bound that eviction trusts"
+            );
+        }
+        assert_eq!(self.requests, requests, "the total counts every producer's requests");
     }
 
     /// Evicts the least recently active quarter of the producers, which amortizes the cost of the search.
@@ -298,6 +326,8 @@ impl ProducerTable {
             }
             keep
         });
+        #[cfg(any(test, feature = "test-hooks"))]
+        self.check_invariants();
     }
 }
 
