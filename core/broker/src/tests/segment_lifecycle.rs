@@ -97,6 +97,27 @@ fn crash_twice_and_check(first_jobs: usize, second_jobs: usize) -> usize {
 }
 
 #[test]
+fn only_replica_that_vanishes_under_its_primary_is_a_reported_loss() {
+    use crate::runtime::tags::write::{WriteIo, WriteStep};
+
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a", "b"])), produced(2));
+    let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
+    // The writer ignores the reply under this tag.
+    let tag = WriteIo(segment, WriteStep::InspectUnused);
+    broker.node.ctx.submit_to_store(tag, store::Request::Delete { segment });
+    broker.step(Event::Timer);
+    broker.run_to_idle();
+    assert_eq!(broker.call(produce("t", &["c"])), failed(Reason::Storage));
+    broker.run_to_idle();
+    let gap = broker.log_events.iter().find_map(|log_event| match log_event {
+        LogEvent::RecordsLost { end, resumes_at, .. } => Some(end.0..resumes_at.0),
+        _ => None,
+    });
+    assert_eq!(gap, Some(0..2), "{:?}", broker.log_events);
+}
+
+#[test]
 fn a_registered_segment_without_a_replica_is_no_loss() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
     let id = broker.send(produce("t", &["a"]));

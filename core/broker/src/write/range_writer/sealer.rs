@@ -322,6 +322,10 @@ impl RangeWriter {
             R::Failed(E::Sealed { .. }) if is_fence => {
                 env.ctx.submit_to_store(tag, store::Request::Inspect { segment })
             }
+            // The replica had records, so an empty seal would drop them silently and assign their offsets again.
+            R::Failed(E::NoSuchSegment) if is_fence && sealer.committed_end > Some(sealer.base) => {
+                self.check_for_data_loss(env);
+            }
             // The process exited after registering the segment but before creating the replica.
             R::Failed(E::NoSuchSegment) if is_fence => {
                 env.ctx.log(LogEvent::SegmentMissing { segment });
