@@ -18,7 +18,6 @@ use crate::api::action::{Action, Actions, LogEvent, StopReason};
 use crate::api::config::Config;
 use crate::api::event::{CallId, Event, PeerEvent, RequestId, RpcId, Volume};
 use crate::api::health_log::HealthLogEvent;
-use crate::api::kafka::Request as KafkaRequest;
 use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::api::session::Session;
@@ -48,10 +47,13 @@ use crate::write::{ForwardedAppend, Writer};
 use gate::Inbound;
 use intake::Intake;
 
+mod freshness;
 mod gate;
 mod intake;
+mod operations;
 mod queries;
 mod recheck;
+mod requests;
 mod stats;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod test_hooks;
@@ -80,6 +82,7 @@ pub struct Node {
     pub(crate) tier: Tier,
     pub(crate) admin: Admin,
     intake: Intake,
+    waiting: freshness::Waiting,
     wake_at: Option<Instant>,
 }
 
@@ -93,7 +96,6 @@ macro_rules! deps {
             ctx: &mut $node.ctx,
             writer: &$node.writer,
             reader: &mut $node.reader,
-            consumers: &mut $node.consumers,
             ledgers: &$node.kafka.ledgers,
             health: &$node.health,
             groups: &mut $node.groups,
@@ -111,6 +113,7 @@ macro_rules! deps {
         $module::Deps { ctx: &mut $node.ctx, writer: &mut $node.writer, reader: &mut $node.reader }
     };
 }
+use deps;
 
 impl Node {
     /// Creates a node that keeps its replicas on disk. Recovery begins with [`Event::Start`].
@@ -138,6 +141,7 @@ impl Node {
             tier: Tier::default(),
             admin: Admin::new(),
             intake: Intake::new(),
+            waiting: freshness::Waiting::new(),
             wake_at: None,
             ctx: Context::new(config, store),
         }
@@ -346,7 +350,7 @@ impl Node {
         match request {
             Inbound::Client(id, session, request) => {
                 match intake::check(&self.ctx, &session, &request.needs()) {
-                    Ok(()) => self.on_client_request(id, &session, request),
+                    Ok(()) => requests::start(self, id, &session, request),
                     Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
                 }
             }
@@ -362,59 +366,9 @@ impl Node {
         session.may_send_other_name =
             self.ctx.meta.cluster().version() >= ::metadata::machine::Version::RELEASE_0_6;
         if self.intake.passes(&mut self.ctx, &session, &request) {
-            self.on_client_request(id, &session, request);
+            requests::start(self, id, &session, request);
         } else {
             self.admit(Inbound::Client(id, session, request));
-        }
-    }
-
-    /// The intake has just checked the request's needs.
-    fn on_client_request(&mut self, id: RequestId, session: &Session, request: Request) {
-        use wire::Request as Wire;
-        let ctx = &mut self.ctx;
-        match request {
-            Request::Produce(request) => {
-                produce::produce(ctx, (&mut self.writer, &mut self.id_requests), id, session, request)
-            }
-            Request::CheckProduce { topic } => produce::check_produce(ctx, &mut self.writer, id, topic),
-            Request::Fetch(fetch) if fetch.group.is_none() => {
-                self.consumers.fetch(deps!(self, consume), id, session, fetch)
-            }
-            Request::Fetch(_)
-            | Request::Subscribe(_)
-            | Request::OpenStream(_)
-            | Request::AckStream { .. }
-            | Request::RewindStream { .. }
-            | Request::CloseStream { .. }
-            | Request::Wire(Wire::Commit { .. } | Wire::LeaveGroup { .. } | Wire::StreamAck { .. }) => {
-                self.groups.on_request(deps!(self, groups), id, session, request);
-            }
-            Request::Kafka(request) => self.on_kafka_request(id, session, *request),
-            _ => self.admin.on_request(deps!(self, admin), id, session, request),
-        }
-    }
-
-    fn on_kafka_request(&mut self, id: RequestId, session: &Session, request: KafkaRequest) {
-        match request {
-            KafkaRequest::Import(it) if it.is_administrative() => {
-                self.admin.on_request(deps!(self, admin), id, session, it.into())
-            }
-            KafkaRequest::Import(it) => self.kafka.on_import(deps!(self, kafka), id, session, it),
-            KafkaRequest::Scram(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
-            KafkaRequest::Produce(it) => self.kafka.produces.on_request(deps!(self, kafka), id, session, it),
-            KafkaRequest::Offsets(it) => self.admin.on_offsets_request(deps!(self, admin), id, session, it),
-            KafkaRequest::ShareOffsets(it) => {
-                self.admin.on_share_offsets_request(deps!(self, admin), id, session, it)
-            }
-            KafkaRequest::Groups(it) => self.kafka_groups.on_request(&mut self.ctx, id, session, it),
-            KafkaRequest::Transactions(it) => {
-                self.transactions.on_request(&mut self.ctx, &mut self.kafka.produces.kinds, (id, session), it)
-            }
-            KafkaRequest::Share(it) => {
-                self.share_groups.on_request(deps!(self, share_groups), id, session, it)
-            }
-            KafkaRequest::Admin(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
-            KafkaRequest::Fetch(it) => self.kafka.fetches.on_request(deps!(self, kafka), id, session, it),
         }
     }
 
@@ -644,7 +598,7 @@ impl Node {
                 }
                 Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
                 Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
-                Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope, confirmed),
+                Barrier::Report(scope) => requests::on_report_barrier(self, scope, confirmed),
                 Barrier::DeferredFetch(scope) => {
                     self.consumers.on_barrier(deps!(self, consume), scope, confirmed)
                 }
@@ -659,7 +613,7 @@ impl Node {
                 }
                 Barrier::Retention | Barrier::OrphanGc => self.maintenance.on_barrier(ctx, tag, confirmed),
                 Barrier::Job(tag) | Barrier::Census(tag) => self.complete_job(tag, confirmed),
-                Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),
+                Barrier::DeferredAdmin(scope) => requests::on_required_barrier(self, scope, confirmed),
             },
         }
     }
@@ -680,6 +634,9 @@ impl Node {
         self.tier.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
         self.intake.on_event(&mut self.ctx, event);
+        if let InternalEvent::ClientDisconnected(connection) = event {
+            self.waiting.forget(*connection);
+        }
     }
 
     fn on_lifecycle(&mut self, report: Lifecycle) {

@@ -13,7 +13,7 @@ use crate::runtime::tags::admin::TopicChange;
 /// A restore names its uploads with the round that is this far ahead.
 const RESTORE_HORIZON_MS: u128 = 7 * 24 * 3600 * 1000;
 
-pub(super) fn serve(ctx: &mut Context, id: RequestId, topic: &Str, loss: AcceptedLoss) -> Outcome {
+pub(crate) fn serve(ctx: &mut Context, id: RequestId, topic: &Str, loss: AcceptedLoss) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let is_possible = match loss {
         AcceptedLoss::Nothing => true,

@@ -16,7 +16,7 @@ use crate::runtime::tags::admin::ClusterChange;
 const VISITED_MAX: usize = 4096;
 
 /// A page that fits in `bytes_max`. It may be empty although more follow.
-pub(super) fn list(
+pub(crate) fn list(
     meta: &Catalog,
     filter: &Filter,
     after: Option<&Rule>,
@@ -40,7 +40,7 @@ pub(super) fn list(
     Ok(RulePage { rules, next: None })
 }
 
-pub(super) fn change(
+pub(crate) fn change(
     ctx: &mut Context,
     id: RequestId,
     command: fn(Vec<Rule>) -> Command,

@@ -41,7 +41,7 @@ use crate::tier::{JobContext, Tier};
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves an authorized request from the local metadata.
-pub(super) fn serve(
+pub(crate) fn serve(
     ctx: &mut Context,
     tier: &mut Tier,
     capacity: &mut Capacity,

@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const UNCOORDINATED_SHARE: u64 = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Capacity {
+pub(crate) struct Capacity {
     pub(super) mutations: super::quotas::Mutations,
     /// Whether [`take_turns`] is running.
     is_taking_turns: bool,

@@ -30,7 +30,7 @@ impl Admin {
         std::mem::replace(&mut self.clients, Arc::new(rows))
     }
 
-    pub(super) fn list_clients(
+    pub(crate) fn list_clients(
         &mut self,
         ctx: &Context,
         id: RequestId,

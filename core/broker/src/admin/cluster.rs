@@ -28,7 +28,7 @@ const UNLISTED_MAX: usize = 4;
 const STATUS_OVERHEAD_BYTES: usize = 128 + 16 * UNLISTED_MAX + RaftGroupStatus::BYTES_MAX;
 
 /// Builds a status page. The cluster Raft group's member status is filled in later.
-pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Reason> {
+pub(crate) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Reason> {
     let meta = &ctx.meta;
     let local = ctx.rt.config.node;
     let state = meta.cluster();
@@ -90,7 +90,7 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
 
 /// A drain or removal, with what the node hosts.
 #[derive(Debug)]
-pub(super) struct NodeChangeRequest {
+pub(crate) struct NodeChangeRequest {
     pub(super) node: NodeId,
     pub(super) change: NodeChange,
     pub(super) dry_run: bool,

@@ -18,7 +18,7 @@ use crate::metadata::{Catalog, cluster_error_reason};
 use crate::runtime::ProposalError;
 use crate::runtime::tags::admin::ClusterChange;
 
-pub(super) fn on_request(ctx: &mut Context, id: RequestId, request: Request) -> Outcome {
+pub(crate) fn on_request(ctx: &mut Context, id: RequestId, request: Request) -> Outcome {
     match request {
         Request::Describe(names) => ready(describe(&ctx.meta, &names)),
         Request::Alter { user, changes } => alter(ctx, id, user, changes),

@@ -24,7 +24,7 @@ use crate::runtime::liveness::Health;
 use crate::runtime::tags::admin::ClusterChange;
 
 /// Lists the flags that this build supports or that are enabled.
-pub(super) fn list(ctx: &Context) -> Outcome {
+pub(crate) fn list(ctx: &Context) -> Outcome {
     let state = ctx.meta.cluster();
     let supported = &ctx.rt.config.identity.flags;
     let mut names: Vec<&str> = supported.iter().map(|flag| &**flag).collect();
@@ -50,7 +50,7 @@ fn nodes_blocking_flag(ctx: &Context, flag: &str) -> Vec<Bytes> {
     blocking.map(|(_, node)| text(node.name.as_str())).collect()
 }
 
-pub(super) fn enable(
+pub(crate) fn enable(
     ctx: &mut Context,
     jobs: &mut Jobs<Admin>,
     id: RequestId,

@@ -40,7 +40,7 @@ impl Call for Measure {
     }
 }
 
-pub(super) async fn report(job: Job, key: GroupKey) -> Outcome {
+pub(crate) async fn report(job: Job, key: GroupKey) -> Outcome {
     ready(Payload::GroupProgress(measure(&job, key).await?))
 }
 

@@ -32,7 +32,7 @@ use crate::runtime::CallResult;
 use crate::runtime::tags::admin::{AdminCall, TopicChange};
 
 impl Admin {
-    pub(super) fn import(
+    pub(crate) fn import(
         &mut self,
         ctx: &mut Context,
         id: RequestId,

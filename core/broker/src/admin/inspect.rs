@@ -75,7 +75,7 @@ pub(super) fn describe_topic(
     ready(Payload::Topic(TopicInfo { summary, ranges, more }))
 }
 
-pub(super) fn describe_setup(ctx: &Context, topic: &Str) -> Outcome {
+pub(crate) fn describe_setup(ctx: &Context, topic: &Str) -> Outcome {
     let id = resolve_topic(&ctx.meta, topic)?;
     let topic = ctx.meta.stored(id).ok_or(Reason::NoSuchTopic)?;
     let attribution = |by: &vnode::Attribution| Attribution { user: by.user.clone(), at_ms: by.at.0 };

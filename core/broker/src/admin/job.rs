@@ -19,7 +19,7 @@ pub(super) const SHARED_REQUESTS_MAX: usize = REQUESTS_MAX * 3 / 4;
 /// Short, because an operator waits for a node that hangs.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) type Job = jobs::Job<Admin>;
+pub(crate) type Job = jobs::Job<Admin>;
 
 pub(crate) struct Env<'a> {
     pub(super) admin: &'a mut Admin,
@@ -41,7 +41,7 @@ impl Host for Admin {
 
 impl Admin {
     /// Replies to `id` with the outcome of `work`, which is dropped if the connection closes first.
-    pub(super) fn serve<F: Future<Output = Outcome> + 'static>(
+    pub(crate) fn serve<F: Future<Output = Outcome> + 'static>(
         &mut self,
         id: RequestId,
         work: impl FnOnce(Job) -> F + 'static,
@@ -66,7 +66,7 @@ impl Admin {
     }
 
     /// Like [`serve`](Self::serve), for a request that any user may make. No user can take all the room.
-    pub(super) fn serve_in_share<F: Future<Output = Outcome> + 'static>(
+    pub(crate) fn serve_in_share<F: Future<Output = Outcome> + 'static>(
         &mut self,
         id: RequestId,
         session: &Session,

@@ -17,7 +17,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// It is never repeated, because that could undo another operator's later reshard.
 #[derive(Clone, Copy, Debug, Codec)]
-pub(super) struct ChangeRing {
+pub(crate) struct ChangeRing {
     /// `None` for a rebalance.
     vnode_count: Option<u32>,
     dry_run: bool,
@@ -38,7 +38,7 @@ impl Call for ChangeRing {
     }
 }
 
-pub(super) async fn forward(job: Job, request: Request) -> Outcome {
+pub(crate) async fn forward(job: Job, request: Request) -> Outcome {
     let change = ChangeRing::of(&request)?;
     let body = match job.try_call_leader(CLUSTER, change, NODE_TIMEOUT).await {
         Ok((_, body)) => body,
@@ -55,7 +55,7 @@ pub(super) async fn forward(job: Job, request: Request) -> Outcome {
 }
 
 impl ChangeRing {
-    pub(super) fn of(request: &Request) -> Result<Self, Reason> {
+    pub(crate) fn of(request: &Request) -> Result<Self, Reason> {
         match *request {
             Request::Reshard { to, dry_run } => Ok(Self { vnode_count: Some(to), dry_run }),
             Request::Rebalance { dry_run } => Ok(Self { vnode_count: None, dry_run }),
@@ -63,7 +63,7 @@ impl ChangeRing {
         }
     }
 
-    pub(super) fn run(self, deps: &mut Deps<'_>) -> Result<Payload, Reason> {
+    pub(crate) fn run(self, deps: &mut Deps<'_>) -> Result<Payload, Reason> {
         match self.vnode_count {
             Some(to) => ring::reshard(deps.ctx, deps.control, to, self.dry_run),
             None => ring::rebalance(deps.ctx, deps.control, self.dry_run),

@@ -9,7 +9,7 @@ use crate::context::Context;
 pub(super) const REPLY_OVERHEAD_BYTES: usize = 128;
 
 /// The page size for a client's `max`, of which 0 selects the default.
-pub(super) fn size(max: u32) -> usize {
+pub(crate) fn size(max: u32) -> usize {
     wire::request::list_max_effective(max) as usize
 }
 

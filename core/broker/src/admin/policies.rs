@@ -32,7 +32,7 @@ pub(super) const LIST_BYTES: usize = 64;
 /// Upper bound on the JSON around a policy's name or one of its values, which escaping may double in size.
 const FIELD_BYTES: usize = 48;
 
-pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Policy) -> Outcome {
+pub(crate) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Policy) -> Outcome {
     let parsed = PolicyName::new(&name).map_err(|_| Reason::InvalidPolicy)?;
     if !types::name::is_valid(&name, limits::POLICY_NAME_BYTES_MAX) || !policy.is_valid(Scope::Policy) {
         return Err(Reason::InvalidPolicy);
@@ -87,13 +87,13 @@ pub(super) fn delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
 }
 
 /// Removes the definition at once, even a retired one, so that it deletes no more records of its topics.
-pub(super) fn force_delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
+pub(crate) fn force_delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
     let parsed = PolicyName::new(&name).map_err(|_| Reason::NoSuchPolicy)?;
     ctx.meta.cluster().policy(parsed.as_str()).ok_or(Reason::NoSuchPolicy)?;
     propose_cluster(ctx, id, &Command::DeletePolicy { name }, ClusterChange::Limits)
 }
 
-pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -> Outcome {
+pub(crate) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     if let Some(name) = &policy {
         bindable_policy(&ctx.meta, name)?;
@@ -101,13 +101,13 @@ pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -
     topics::propose(ctx, id, &vnode::Command::BindTopicPolicy { topic, policy }, TopicChange::Configure)
 }
 
-pub(super) fn get(meta: &Catalog, topic: &Str) -> Outcome {
+pub(crate) fn get(meta: &Catalog, topic: &Str) -> Outcome {
     let topic = resolve_topic(meta, topic)?;
     let topic = meta.stored(topic).ok_or(Reason::NoSuchTopic)?;
     ready(Reply::Policy(Box::new(effective_policy(meta, topic))))
 }
 
-pub(super) fn list(ctx: &Context) -> Outcome {
+pub(crate) fn list(ctx: &Context) -> Outcome {
     let cluster = ctx.meta.cluster();
     let mut bytes = LIST_BYTES;
     let mut rows = Vec::new();

@@ -20,7 +20,7 @@ use crate::runtime::tags::admin::ClusterChange;
 /// A response's correlation id and status.
 const HEADER_BYTES: usize = 6;
 
-pub(super) fn list(ctx: &Context) -> Outcome {
+pub(crate) fn list(ctx: &Context) -> Outcome {
     let quotas = ctx.meta.cluster().quotas();
     if HEADER_BYTES + quotas.encoded_len() > ctx.rt.config.frame_bytes_max {
         return Err(Reason::Unsupported);
@@ -28,7 +28,7 @@ pub(super) fn list(ctx: &Context) -> Outcome {
     ready(Payload::Quotas(quotas.clone()))
 }
 
-pub(super) fn set(
+pub(crate) fn set(
     ctx: &mut Context,
     id: RequestId,
     entity: Entity,

@@ -33,7 +33,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A reply whose Raft group states still have to be filled in.
 #[derive(Debug)]
-pub(super) enum PartialReply {
+pub(crate) enum PartialReply {
     /// Needs the state of the cluster Raft group.
     Status(Box<ClusterStatus>),
     /// Needs the state of each vnode on the page.
@@ -51,7 +51,7 @@ struct Query {
 }
 
 impl Admin {
-    pub(super) fn add_raft_status(
+    pub(crate) fn add_raft_status(
         &mut self,
         ctx: &mut Context,
         health: &Health,

@@ -22,7 +22,7 @@ pub(crate) fn other_brokers(ctx: &Context) -> Vec<Bytes> {
     addresses.map(|address| text(address.as_str())).collect()
 }
 
-pub(super) fn describe(ctx: &mut Context, writer: &Writer, topic: &Str) -> Outcome {
+pub(crate) fn describe(ctx: &mut Context, writer: &Writer, topic: &Str) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let vnode = ctx.meta.state_for(topic);
     let entry = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;

@@ -35,7 +35,7 @@ const DETAIL_BYTES_MAX: usize = 120;
 const PAGE_OVERHEAD_BYTES: usize = 6 + 4 + 1;
 
 #[derive(Debug, Default)]
-pub(super) struct Inspections(SortedMap<RequestId, Inspection>);
+pub(crate) struct Inspections(SortedMap<RequestId, Inspection>);
 
 /// An inspection of the replicas of one page of segments.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Inspections {
         self.0.len()
     }
 
-    pub(super) fn list_segments(
+    pub(crate) fn list_segments(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,

@@ -13,7 +13,6 @@ use types::{Codec, GroupName, NodeId, TopicId};
 use wire::request::{ConfigScope, SettingChanges};
 use wire::{Payload, Reason, Str};
 
-use super::topics::Setup;
 use super::{Outcome, policies, propose_cluster, ready, resolve_topic, topics};
 use crate::api::event::RequestId;
 use crate::api::session::Session;
@@ -121,7 +120,7 @@ fn group_of(name: &Str) -> Result<GroupName, Reason> {
     name.and_then(|name| GroupName::new(name).ok()).ok_or(Reason::InvalidSetting)
 }
 
-pub(super) fn configure(
+pub(crate) fn configure(
     ctx: &mut Context,
     id: RequestId,
     session: &Session,
@@ -255,7 +254,7 @@ fn defeated_by_policy<'a>(
     Ok(names)
 }
 
-pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
+pub(crate) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
     let none = Settings::default();
     let row;
     let mut defaults = settings::Defaults { broker: Settings::default(), ..meta.defaults().clone() };
@@ -316,28 +315,11 @@ pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
     ready(Payload::Policies(json.to_string().into()))
 }
 
-/// What a request creates its topic with.
-pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
-    use wire::Request as R;
-    let own = |changes: &SettingChanges| {
-        let mut own = Settings::default();
-        own.merge(parse(Scope::Topic, changes)?);
-        Ok::<_, Reason>(own)
-    };
-    Ok(match *request {
-        R::CreateTopic { keyspace_bits: bits, .. } => Setup::Plain { bits },
-        R::CreateTopicWith { keyspace_bits: bits, ranges, ref settings, .. } => {
-            Setup::Elastic { bits, ranges, settings: own(settings)? }
-        }
-        R::CreateFixedTopic { partitions, ref settings, dry_run, ref assignments, .. } => Setup::Fixed {
-            partitions,
-            settings: own(settings)?,
-            dry_run,
-            import: None,
-            assignments: assignments.clone(),
-        },
-        _ => return Err(Reason::UnknownApiKey),
-    })
+/// The own settings of a topic that is created with `changes`.
+pub(crate) fn initial(changes: &SettingChanges) -> Result<Settings, Reason> {
+    let mut own = Settings::default();
+    own.merge(parse(Scope::Topic, changes)?);
+    Ok(own)
 }
 
 pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Reason> {

@@ -11,7 +11,7 @@ use crate::tier::steps;
 
 const STEPS_MAX: usize = 8;
 
-pub(super) fn serve(deps: &mut Deps<'_>, id: RequestId, session: Session, request: Request) -> Outcome {
+pub(crate) fn serve(deps: &mut Deps<'_>, id: RequestId, session: Session, request: Request) -> Outcome {
     if let Request::Recall { topic } = request {
         // The mark outlasts any leader. Repair then rebuilds the replicas, and `tier` detaches the uploads.
         let topic = resolve_topic(&deps.ctx.meta, &topic)?;

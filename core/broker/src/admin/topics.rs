@@ -27,7 +27,7 @@ use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 const USER_PARTITIONS_MAX: u32 = 1024;
 
 /// What a topic is created with.
-pub(super) enum Setup {
+pub(crate) enum Setup {
     Plain {
         bits: u8,
     },
@@ -47,10 +47,10 @@ pub(super) enum Setup {
 }
 
 /// The partitions that a topic should have.
-pub(super) struct Growth {
-    pub(super) total: u32,
+pub(crate) struct Growth {
+    pub(crate) total: u32,
     /// The nodes of each added one, or empty.
-    pub(super) assignments: Vec<Vec<NodeId>>,
+    pub(crate) assignments: Vec<Vec<NodeId>>,
 }
 
 pub(super) fn create(
@@ -162,13 +162,13 @@ pub(super) fn add_partitions(
     capacity.propose(ctx, id, session, command, change)
 }
 
-pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
+pub(crate) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let pin = pinned.then(|| attribution(ctx, session));
     propose(ctx, id, &Command::SetPin { topic, pin }, TopicChange::Configure)
 }
 
-pub(super) fn make_elastic(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
+pub(crate) fn make_elastic(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     propose(ctx, id, &Command::MakeElastic { topic }, TopicChange::Configure)
 }
@@ -177,12 +177,12 @@ pub(super) fn attribution(ctx: &Context, session: &Session) -> Attribution {
     Attribution { user: session.user.to_string(), at: ctx.rt.wall }
 }
 
-pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
+pub(crate) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     propose(ctx, id, &Command::SealTopic { topic }, TopicChange::Close(topic, Closure::Seal))
 }
 
-pub(super) fn delete(
+pub(crate) fn delete(
     ctx: &mut Context,
     capacity: &mut Capacity,
     id: RequestId,
@@ -199,7 +199,7 @@ pub(super) fn delete(
     propose(ctx, id, &command, TopicChange::Close(topic, Closure::Delete(deletion)))
 }
 
-pub(super) fn split_range(
+pub(crate) fn split_range(
     ctx: &mut Context,
     capacity: &mut Capacity,
     id: RequestId,
@@ -211,7 +211,7 @@ pub(super) fn split_range(
     capacity.propose(ctx, id, session, Command::SplitRange { range }, TopicChange::Split(range))
 }
 
-pub(super) fn force_split(
+pub(crate) fn force_split(
     ctx: &mut Context,
     capacity: &mut Capacity,
     id: RequestId,
@@ -224,7 +224,7 @@ pub(super) fn force_split(
     capacity.propose(ctx, id, session, Command::ForceSplit { range }, TopicChange::Split(range))
 }
 
-pub(super) fn merge_ranges(ctx: &mut Context, id: RequestId, topic: &Str, ranges: [u64; 2]) -> Outcome {
+pub(crate) fn merge_ranges(ctx: &mut Context, id: RequestId, topic: &Str, ranges: [u64; 2]) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let [a, b] = ranges.map(|seq| RangeId { topic, seq: RangeSeq(seq) });
     propose(ctx, id, &Command::MergeRanges { a, b }, TopicChange::Merge([a, b]))

@@ -29,7 +29,7 @@ const TOPICS_NAMED_MAX: usize = 16;
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Admin {
-    pub(super) fn list_transactions(
+    pub(crate) fn list_transactions(
         &mut self,
         meta: &Catalog,
         id: RequestId,
@@ -58,7 +58,7 @@ impl Admin {
         })
     }
 
-    pub(super) fn abort_transaction(
+    pub(crate) fn abort_transaction(
         &mut self,
         meta: &Catalog,
         id: RequestId,
@@ -79,7 +79,7 @@ impl Admin {
         })
     }
 
-    pub(super) fn describe_withheld(
+    pub(crate) fn describe_withheld(
         &mut self,
         ctx: &Context,
         id: RequestId,

@@ -134,7 +134,7 @@ fn find<'a>(meta: &'a Catalog, name: &Str, id: Option<TopicId>) -> Result<(Topic
     matching.max_by_key(|(_, row)| row.trashed_at()).ok_or(Reason::NoSuchTopic)
 }
 
-pub(super) fn undelete(
+pub(crate) fn undelete(
     ctx: &mut Context,
     tier: &mut Tier,
     id: RequestId,
@@ -170,7 +170,7 @@ pub(super) fn undelete(
     }
 }
 
-pub(super) fn purge(ctx: &mut Context, id: RequestId, name: &Str, topic: TopicId) -> Outcome {
+pub(crate) fn purge(ctx: &mut Context, id: RequestId, name: &Str, topic: TopicId) -> Outcome {
     let (_, row) = find(&ctx.meta, name, Some(topic))?;
     row.trashed_at().ok_or(Reason::NoSuchTopic)?;
     let step = TrashStep::Purge { undone: row.deletions.undone };

@@ -21,7 +21,7 @@ use crate::runtime::tags::admin::ClusterChange;
 const REPLY_OVERHEAD_BYTES: usize = 16;
 
 /// Answers `upgrade_status`.
-pub(super) fn report(ctx: &Context, segments_at_risk: u64) -> Outcome {
+pub(crate) fn report(ctx: &Context, segments_at_risk: u64) -> Outcome {
     let status = UpgradeStatus { segments_at_risk, ..status(ctx) };
     if status.encoded_len() + REPLY_OVERHEAD_BYTES > ctx.rt.config.frame_bytes_max {
         return Err(Reason::Unsupported);
@@ -74,7 +74,7 @@ fn status(ctx: &Context) -> UpgradeStatus {
 }
 
 /// Brings the local node table up to date. [`raise_version`] continues.
-pub(super) fn finalize(ctx: &mut Context, id: RequestId) -> Outcome {
+pub(crate) fn finalize(ctx: &mut Context, id: RequestId) -> Outcome {
     propose_cluster(ctx, id, &Command::Upgrade { to: Version::FIRST }, ClusterChange::UpgradeBarrier)
 }
 

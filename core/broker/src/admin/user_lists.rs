@@ -37,17 +37,17 @@ const _: () = {
     );
 };
 
-pub(super) fn without_roles(ctx: &Context) -> Outcome {
+pub(crate) fn without_roles(ctx: &Context) -> Outcome {
     let users = ctx.meta.cluster().users().map(listed);
     let users = users.map(|UserV2 { username, permissions, .. }| User { username, permissions });
     ready(Payload::Users(take_all(ctx, users, User::encoded_len)?))
 }
 
-pub(super) fn with_roles(ctx: &Context) -> Outcome {
+pub(crate) fn with_roles(ctx: &Context) -> Outcome {
     ready(Payload::UsersV2(take_all(ctx, ctx.meta.cluster().users().map(listed), max_encoded_len)?))
 }
 
-pub(super) fn page(ctx: &Context, after: &Str, max: u32) -> Outcome {
+pub(crate) fn page(ctx: &Context, after: &Str, max: u32) -> Outcome {
     let users = ctx.meta.cluster().users_after(page::start(after)).map(listed);
     let budget = ctx.rt.config.frame_bytes_max.saturating_sub(LIST_OVERHEAD_BYTES + 1);
     let (users, more) = page::take_fitting(users, max, budget, max_encoded_len)?;
@@ -55,7 +55,7 @@ pub(super) fn page(ctx: &Context, after: &Str, max: u32) -> Outcome {
 }
 
 /// A page of users that starts at the name `from`, which need not exist.
-pub(super) fn details(ctx: &Context, from: &Str, max: u32) -> Outcome {
+pub(crate) fn details(ctx: &Context, from: &Str, max: u32) -> Outcome {
     let max =
         page::size(max).min((ctx.rt.config.frame_bytes_max - DETAILS_OVERHEAD_BYTES) / DETAILS_BYTES_MAX);
     let mut rest = ctx.meta.cluster().users_from(page::start(from)).map(|(name, user)| UserDetails {
@@ -68,7 +68,7 @@ pub(super) fn details(ctx: &Context, from: &Str, max: u32) -> Outcome {
     ready(Payload::UserDetails(UserDetailsPage { users, next, acl_strict: ctx.rt.config.acl_strict }))
 }
 
-pub(super) fn grants(ctx: &Context, user: &Str) -> Outcome {
+pub(crate) fn grants(ctx: &Context, user: &Str) -> Outcome {
     let user = std::str::from_utf8(user.as_deref().unwrap_or_default()).unwrap_or_default();
     let grants = ctx.meta.cluster().rules().grants_of(user).into_iter().map(|(operation, pattern)| Grant {
         operation: Some(text(operation.name())),

@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::admin::ClusterChange;
 
-pub(super) fn set_password(
+pub(crate) fn set_password(
     ctx: &mut Context,
     id: RequestId,
     session: &Session,
@@ -56,30 +56,30 @@ pub(super) fn renew_session(ctx: &mut Context, id: RequestId, session: Session) 
     ready(Payload::Empty)
 }
 
-pub(super) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {
+pub(crate) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {
     propose_cluster(ctx, id, &Command::DeleteUser { user: user.unwrap_or_default() }, ClusterChange::User)
 }
 
-pub(super) fn set_role(ctx: &mut Context, id: RequestId, user: Str, role: Str) -> Outcome {
+pub(crate) fn set_role(ctx: &mut Context, id: RequestId, user: Str, role: Str) -> Outcome {
     let user = user.unwrap_or_default();
     let role = parse_role(role)?;
     let at = ctx.rt.wall;
     propose_cluster(ctx, id, &Command::SetRole { user, role, at }, ClusterChange::User)
 }
 
-pub(super) fn set_permissions(ctx: &mut Context, id: RequestId, user: Str, names: &[Str]) -> Outcome {
+pub(crate) fn set_permissions(ctx: &mut Context, id: RequestId, user: Str, names: &[Str]) -> Outcome {
     let user = user.unwrap_or_default();
     let permissions = parse_permissions(names)?;
     let at = ctx.rt.wall;
     propose_cluster(ctx, id, &Command::SetPermissions { user, permissions, at }, ClusterChange::User)
 }
 
-pub(super) fn unlock(ctx: &mut Context, id: RequestId, user: Str, address: Str) -> Outcome {
+pub(crate) fn unlock(ctx: &mut Context, id: RequestId, user: Str, address: Str) -> Outcome {
     let user = user.filter(|user| UserName::new(user).is_ok()).ok_or(Reason::InvalidUsername)?;
     propose_cluster(ctx, id, &Command::Unlock { user, address }, ClusterChange::Unlock)
 }
 
-pub(super) fn change_acl(
+pub(crate) fn change_acl(
     ctx: &mut Context,
     id: RequestId,
     command: fn(Grant) -> Command,

@@ -20,16 +20,6 @@ pub(crate) enum Lookup {
     Seek(TimeBound),
 }
 
-impl Lookup {
-    pub(crate) fn of(request: &wire::Request) -> Self {
-        match request {
-            wire::Request::SeekRecord { is_end: true, .. } => Self::Seek(TimeBound::End),
-            wire::Request::SeekRecord { .. } => Self::Seek(TimeBound::Start),
-            _ => Self::Fetch,
-        }
-    }
-}
-
 /// How the client names a record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Address<'a> {

@@ -43,7 +43,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which nodes run a read barrier before they answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Barriers {
+pub(crate) enum Barriers {
     /// A vnode without a quorum answers too.
     None,
     /// The answer includes everything that this node has acknowledged.
@@ -53,7 +53,7 @@ pub(super) enum Barriers {
 
 /// The result of a census.
 #[derive(Debug)]
-pub(super) struct Answers<A> {
+pub(crate) struct Answers<A> {
     /// Partial if there is a `failure`.
     pub(super) found: A,
     pub(super) failure: Option<Reason>,

@@ -6,7 +6,7 @@ use types::{Codec, TopicId, VnodeId};
 
 use crate::context::Context;
 
-pub(in crate::admin) trait Question: Codec + 'static {
+pub(crate) trait Question: Codec + 'static {
     /// Identifies the question in `answer::decode`. Never reused.
     const KIND: u8;
     /// Whether the answer needs no scan, so that a short timeout will do.
@@ -39,7 +39,7 @@ pub(in crate::admin) trait Question: Codec + 'static {
     fn remember(_ctx: &mut Context, _found: &mut Self::Answer) {}
 }
 
-pub(in crate::admin) trait Merge: Codec + Default + 'static {
+pub(crate) trait Merge: Codec + Default + 'static {
     /// Adds the answer of other vnodes.
     fn merge(&mut self, other: Self);
 

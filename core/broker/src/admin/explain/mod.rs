@@ -35,11 +35,13 @@ use wire::request::Subject;
 use wire::response::Explanation;
 use wire::{Payload, Reason, Str};
 
-use super::census::Tally;
-use super::segments::Inspections;
+use super::census::usage::HostedBy;
+use super::census::{Barriers, Tally};
+use super::cluster_wide::Caller;
+use super::segments::{INSPECTIONS_MAX, Inspections};
 use super::{Admin, Deps, Outcome, group_key, ready, resolve_topic};
 use crate::api::event::RequestId;
-use crate::api::session::{Operation, Resource, Session};
+use crate::api::session::{Operation, Resource, Role, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::metadata::{Catalog, group_name};
@@ -66,11 +68,11 @@ pub(super) struct Explainer {
 }
 
 #[derive(Debug)]
-pub(super) struct Asked {
-    pub(super) session: Session,
-    pub(super) subject: Subject,
+struct Asked {
+    session: Session,
+    subject: Subject,
     /// Counts the segments of a subject that is a node.
-    pub(super) tally: Option<Tally>,
+    tally: Option<Tally>,
 }
 
 impl Asked {
@@ -95,7 +97,35 @@ impl Asked {
 }
 
 impl Admin {
-    pub(super) fn explain(&mut self, deps: &mut Deps<'_>, id: RequestId, asked: Asked) -> Outcome {
+    pub(crate) fn explain_node(&mut self, caller: Caller, node: NodeId) -> Outcome {
+        let id = caller.id;
+        let session = caller.session.clone();
+        caller.ask(self, HostedBy { node }, Barriers::None, None, move |admin, deps, mut tally| {
+            tally.found.demands.redact(deps.ctx, &session);
+            admin.explain(deps, id, Asked { session, subject: Subject::Node { node }, tally: Some(tally) })
+        })
+    }
+
+    /// Explains a range or a group.
+    pub(crate) fn explain_in_topic(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        subject: Subject,
+    ) -> Outcome {
+        self.check_room(&deps.ctx.meta, session)?;
+        self.explain(deps, id, Asked { session: session.clone(), subject, tally: None })
+    }
+
+    /// Tenants must not use up the few diagnoses that can run at once, just when an operator needs one.
+    pub(crate) fn check_room(&self, meta: &Catalog, session: &Session) -> Result<(), Reason> {
+        let running = self.inspections.in_progress() + self.explainer.in_progress();
+        let has_room = running < INSPECTIONS_MAX * 3 / 4 || auth::has_role(meta, session, Role::Viewer);
+        if has_room { Ok(()) } else { Err(Reason::Overloaded) }
+    }
+
+    fn explain(&mut self, deps: &mut Deps<'_>, id: RequestId, asked: Asked) -> Outcome {
         let explainer = &self.explainer;
         if let Some(explanation) = explainer.view(deps).explain_unknown_topic(&asked.subject) {
             return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));

@@ -3,7 +3,7 @@
 mod configs;
 pub(super) mod directory;
 pub(super) mod native_members;
-pub(super) mod partitions;
+pub(crate) mod partitions;
 pub(super) mod reassignments;
 pub(super) mod topic_ids;
 
@@ -18,14 +18,13 @@ use wire::Reason;
 
 use super::census::Barriers;
 use super::raft_status::PartialReply;
-use super::{Admin, Outcome, ready, text, topics};
+use super::{Admin, Deps, Outcome, ready, text, topics};
 use crate::api::event::{RequestId, VolumeSpace};
+use crate::api::kafka::Listener;
 use crate::api::kafka::admin::{Cluster, LogDir, Member, Partition, Reply, Request, Topic, VisibleTopic};
-use crate::api::kafka::{Listener, Request as AnyRequest};
 use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
-use crate::health::Health;
 use crate::metadata::{Catalog, brokers};
 use crate::runtime::tags::admin::Deletion;
 
@@ -33,23 +32,17 @@ use crate::runtime::tags::admin::Deletion;
 const COORDINATOR_CACHE_AGE: Duration = Duration::from_secs(15 * 60);
 
 impl Admin {
-    pub(super) fn dispatch_kafka(
+    pub(crate) fn dispatch_kafka(
         &mut self,
-        ctx: &mut Context,
-        health: &Health,
+        deps: &mut Deps<'_>,
         id: RequestId,
         session: &Session,
-        request: AnyRequest,
+        request: Request,
     ) -> Outcome {
-        let request = match request {
-            AnyRequest::Admin(request) => request,
-            AnyRequest::Scram(request) => return super::credentials::on_request(ctx, id, request),
-            AnyRequest::Import(request) => return self.import(ctx, id, session, request),
-            _ => return Err(Reason::UnknownApiKey),
-        };
+        let ctx = &mut *deps.ctx;
         match request {
             Request::Cluster(listener) => ready(Reply::Cluster(cluster(ctx, session, listener)?)),
-            Request::Quorum => self.add_raft_status(ctx, health, id, PartialReply::Quorum),
+            Request::Quorum => self.add_raft_status(ctx, deps.health, id, PartialReply::Quorum),
             Request::Topic(name) => ready(topic(ctx, session, &name)),
             Request::LedElsewhere(listener, topics) => ready(led_elsewhere(ctx, session, listener, topics)?),
             Request::ReadReplicas { listener, rack, topics } => {

@@ -18,7 +18,7 @@ use crate::metadata::absent_reason;
 const ENDS_BYTES: usize = 2 * size_of::<u64>();
 
 /// One page of partitions, without their ends.
-pub(in crate::admin) fn list(
+pub(crate) fn list(
     ctx: &Context,
     session: &Session,
     id: TopicId,

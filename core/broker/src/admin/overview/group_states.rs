@@ -26,7 +26,7 @@ const PAGE_NAME_BYTES_MAX: u64 = 256 * 1024;
 
 type Key = (GroupName, TopicName);
 
-pub(in crate::admin) async fn list(job: Job, question: ListKeys) -> Outcome {
+pub(crate) async fn list(job: Job, question: ListKeys) -> Outcome {
     let vnodes = match question.topic {
         Some(topic) => {
             Some(vec![job.with(move |ctx| ctx.meta.owner_of(topic)).await.ok_or(Reason::Migrating)?])
@@ -51,7 +51,7 @@ pub(in crate::admin) async fn list(job: Job, question: ListKeys) -> Outcome {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct ListKeys {
+pub(crate) struct ListKeys {
     session: Session,
     topic: Option<TopicId>,
     group: Option<GroupName>,
@@ -59,7 +59,7 @@ pub(in crate::admin) struct ListKeys {
 }
 
 impl ListKeys {
-    pub(in crate::admin) fn new(
+    pub(crate) fn new(
         meta: &Catalog,
         session: &Session,
         topic: &Str,
@@ -124,7 +124,7 @@ impl Question for ListKeys {
 
 /// The lowest keys that fit a page.
 #[derive(Debug, Default, Codec)]
-pub(in crate::admin) struct KeyPage {
+pub(crate) struct KeyPage {
     keys: SortedSet<Key>,
     /// The lowest key that was left out. The page has all keys below it, and no others.
     next: Option<Key>,

@@ -5,7 +5,7 @@
 //! names the vnodes and nodes that did not answer.
 
 mod answer;
-pub(super) mod group_states;
+pub(crate) mod group_states;
 mod rows;
 
 use std::collections::VecDeque;
@@ -36,7 +36,7 @@ pub(super) struct Overview {
 }
 
 impl Admin {
-    pub(super) fn report_overview(
+    pub(crate) fn report_overview(
         &mut self,
         ctx: &mut Context,
         id: RequestId,

@@ -6,7 +6,7 @@
 pub(super) mod import;
 pub(super) mod leader;
 pub(super) mod questions;
-pub(super) mod status;
+pub(crate) mod status;
 
 use types::{GroupName, VnodeId};
 

@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::groups::GroupKey;
 use crate::share_groups::calls::{Inspect, InspectReply, OldestLock, PartitionStatus, QueueStatus, Refusal};
 
-pub(in crate::admin) async fn report(job: Job, key: GroupKey) -> Outcome {
+pub(crate) async fn report(job: Job, key: GroupKey) -> Outcome {
     ready(Payload::ShareGroup(inspect(&job, key).await?.map(Box::new)))
 }
 
