@@ -20,7 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["read"],
     &["skips"],
     &["native", "kafka"],
-    &["health", "needs"],
+    &["health", "needs", "observations"],
     &["groups", "maintenance", "control", "share_groups"],
     &["kafka_groups"],
     &["transactions"],

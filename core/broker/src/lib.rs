@@ -20,6 +20,7 @@
 //! | `share_groups` | Kafka's share groups: record locks, share sessions and dead letters. |
 //! | `health` | Detects sick nodes and volumes. |
 //! | `needs` | Checks what a request declares: its permissions, its topic and that topic's vnode. |
+//! | `observations` | What the driver reports only so that operators can see it. |
 //! | `native` | The native protocol: names, cursors and replies of produce and fetch. |
 //! | `kafka` | The same for the Kafka protocol: partitions and their offsets. |
 //! | `read` | Fetch, long polls, high watermarks and seek. |
@@ -53,6 +54,7 @@ pub mod metadata;
 mod native;
 mod needs;
 mod node;
+mod observations;
 pub mod probe;
 mod read;
 mod replica;

@@ -36,6 +36,7 @@ use crate::maintenance::{self, Maintenance};
 use crate::metadata::group_name;
 use crate::native::consume::{self, Consumers};
 use crate::native::produce;
+use crate::observations::Observations;
 use crate::read::Reader;
 use crate::runtime::tags::read::ReadTag;
 use crate::runtime::tags::{Barrier, Call, ClusterProposal, Io, JobTag, Object, Proposal, Rpc, Timer};
@@ -47,11 +48,13 @@ use crate::write::{ForwardedAppend, Writer};
 use gate::Inbound;
 use intake::Intake;
 
+mod calls;
 mod freshness;
 mod gate;
 mod intake;
 mod operations;
 mod queries;
+mod questions;
 mod recheck;
 mod requests;
 mod stats;
@@ -72,6 +75,7 @@ pub struct Node {
     id_requests: produce::IdRequests,
     pub(crate) kafka: Kafka,
     pub(crate) health: Health,
+    observations: Observations,
     pub(crate) groups: Groups,
     pub(crate) maintenance: Maintenance,
     pub(crate) control: Control,
@@ -98,6 +102,7 @@ macro_rules! deps {
             reader: &mut $node.reader,
             ledgers: &$node.kafka.ledgers,
             health: &$node.health,
+            observations: &$node.observations,
             groups: &mut $node.groups,
             control: &mut $node.control,
             maintenance: &$node.maintenance,
@@ -131,6 +136,7 @@ impl Node {
             id_requests: produce::IdRequests::default(),
             kafka: Kafka::new(&config),
             health: Health::new(&config),
+            observations: Observations::default(),
             groups: Groups::new(&config),
             maintenance: Maintenance::default(),
             control: Control::new(&config),
@@ -139,7 +145,7 @@ impl Node {
             kafka_groups: KafkaGroups::default(),
             transactions: Transactions::default(),
             tier: Tier::default(),
-            admin: Admin::new(),
+            admin: Admin::new(questions::decode),
             intake: Intake::new(),
             waiting: freshness::Waiting::new(),
             wake_at: None,
@@ -255,7 +261,7 @@ impl Node {
 
     fn on_event(&mut self, event: Event) {
         let ctx = &mut self.ctx;
-        let observations = self.admin.observations_mut();
+        let observations = &mut self.observations;
         match event {
             Event::Start => {
                 ctx.emit(InternalEvent::Started);
@@ -434,7 +440,7 @@ impl Node {
             }
             Message::Transaction(question) => self.transactions.on_question(ctx, node, call, question),
             Message::Job { kind, .. } if kind >= FIRST_ADMIN_KIND => {
-                self.admin.on_job_request(ctx, node, call, message)
+                calls::on_request(&mut self.admin, ctx, node, call, message)
             }
             Message::Job { kind, .. } if share_groups::calls::KINDS.contains(&kind) => {
                 self.share_groups.on_job_request(ctx, node, call, message)

@@ -16,7 +16,7 @@ pub(super) async fn report(job: Job, segment: SegmentId) {
 }
 
 #[derive(Debug, Codec)]
-pub(super) struct CompleteSeal {
+pub(crate) struct CompleteSeal {
     segment: SegmentId,
 }
 

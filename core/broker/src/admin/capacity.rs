@@ -61,7 +61,7 @@ struct Turn {
 
 /// Takes the turn for `node`, or releases it.
 #[derive(Clone, Copy, Debug, Codec)]
-pub(super) struct TurnRequest {
+pub(crate) struct TurnRequest {
     node: NodeId,
     releases: bool,
 }

@@ -25,11 +25,6 @@ const ANSWER_BYTES_MAX: usize = 512 * 1024;
 const ROWS_PER_STEP: usize = 256;
 
 impl Admin {
-    /// Returns the previous table.
-    pub(crate) fn record_clients(&mut self, rows: Vec<Row>) -> Arc<Vec<Row>> {
-        std::mem::replace(&mut self.clients, Arc::new(rows))
-    }
-
     pub(crate) fn list_clients(
         &mut self,
         ctx: &Context,
@@ -111,7 +106,7 @@ fn shorten(list: &mut List, rows_max: usize, bytes_max: usize) {
 
 /// Asks one node for its own clients.
 #[derive(Clone, Debug, Codec)]
-pub(super) struct Largest(Query);
+pub(crate) struct Largest(Query);
 
 impl Call for Largest {
     const KIND: u8 = 140;
@@ -121,7 +116,7 @@ impl Call for Largest {
 
     async fn serve(self, job: &Job) -> List {
         let rows_max = page::size(self.0.max) + SPARE_ROWS;
-        let table = job.with_env(|env| env.admin.clients.clone()).await;
+        let table = job.with_env(|env| env.deps.observations.clients.clone()).await;
         let mut list = List { rows: select(job, table, self.0).await, ..List::default() };
         shorten(&mut list, rows_max, ANSWER_BYTES_MAX);
         list

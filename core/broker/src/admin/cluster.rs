@@ -12,7 +12,7 @@ use wire::response::{
 };
 use wire::{Payload, Reason};
 
-use super::census::Tally;
+use super::census::usage::Tally;
 use super::drain::remaining_nodes;
 use super::{Outcome, count, page, propose_cluster, ready, refusal, text};
 use crate::api::event::RequestId;

@@ -40,7 +40,7 @@ const LOGGED_REWINDS_MAX: usize = 1024;
 const HIDDEN_AT_ONCE: usize = 64;
 
 #[derive(Debug, Codec)]
-pub(super) struct OffsetsOf {
+pub(crate) struct OffsetsOf {
     pub(super) group: GroupName,
     /// `None` for all topics with positions of the group.
     topics: Option<Selection>,
@@ -48,19 +48,19 @@ pub(super) struct OffsetsOf {
 
 /// The topics with positions of a group, each with whether a Kafka client has written them.
 #[derive(Debug, Codec)]
-pub(super) struct TopicsOf {
+pub(crate) struct TopicsOf {
     group: GroupName,
 }
 
 /// The groups of these coordinator topics.
 #[derive(Debug, Codec)]
-pub(super) struct GroupsOf {
+pub(crate) struct GroupsOf {
     session: Session,
     coordinators: SortedSet<TopicName>,
 }
 
 #[derive(Default, Codec)]
-pub(super) struct Found {
+pub(crate) struct Found {
     rows: SortedMap<TopicName, Row>,
     /// By coordinator topic.
     splits: SortedMap<TopicName, Splits>,
@@ -109,7 +109,7 @@ impl Row {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     topics: Scan<TopicName>,
     groups: Scan<(GroupName, TopicId)>,
 }

@@ -13,7 +13,7 @@ use crate::metadata::leader_calls::Retry;
 use crate::runtime::tags::groups::{LagRequester, Measured};
 
 #[derive(Debug, Codec)]
-pub(super) struct Measure {
+pub(crate) struct Measure {
     key: GroupKey,
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn announce(job: Job, id: RequestId, topic: TopicName) {
 }
 
 #[derive(Clone, Debug, Codec)]
-pub(super) struct LearnGrowth {
+pub(crate) struct LearnGrowth {
     topic: TopicName,
 }
 

@@ -5,24 +5,23 @@
 
 pub(crate) mod accept_loss;
 pub(crate) mod acls;
-mod awaited_seals;
+pub(crate) mod awaited_seals;
 pub(crate) mod backup;
-mod calls;
 pub(crate) mod capacity;
-mod census;
-mod clients;
+pub(crate) mod census;
+pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod cluster_wide;
 pub(crate) mod credentials;
 mod drain;
-mod explain;
+pub(crate) mod explain;
 pub(crate) mod flags;
-mod group_offsets;
+pub(crate) mod group_offsets;
 pub(crate) mod group_progress;
-mod growth;
+pub(crate) mod growth;
 mod import;
 pub(crate) mod inspect;
-mod job;
+pub(crate) mod job;
 pub(crate) mod kafka;
 pub(crate) mod leader;
 pub(crate) mod overview;
@@ -30,7 +29,7 @@ pub(crate) mod page;
 pub(crate) mod policies;
 mod policy_purge;
 mod preview;
-mod promotion;
+pub(crate) mod promotion;
 pub(crate) mod quotas;
 pub(crate) mod raft_status;
 mod ring;
@@ -41,7 +40,7 @@ pub(crate) mod share_offsets;
 mod summaries;
 pub(crate) mod tier;
 pub(crate) mod topics;
-mod transactions;
+pub(crate) mod transactions;
 pub(crate) mod trash;
 pub(crate) mod upgrade;
 pub(crate) mod user_lists;
@@ -66,6 +65,7 @@ use crate::jobs::Jobs;
 use crate::kafka_groups::KafkaGroups;
 use crate::maintenance::Maintenance;
 use crate::metadata::{Catalog, cluster_error_reason};
+use crate::observations::Observations;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
     AdminCall, AdminClusterProposal, AdminIo, AdminProposal, AdminTimer, ClusterChange,
@@ -87,19 +87,17 @@ pub(crate) const PENDING: Outcome = Ok(None);
 #[derive(Debug)]
 pub(crate) struct Admin {
     pub(crate) jobs: Jobs<Admin>,
+    decode_question: census::DecodeQuestion,
     pub(crate) capacity: capacity::Capacity,
     explainer: explain::Explainer,
     pub(crate) inspections: segments::Inspections,
     directory: kafka::directory::Directory,
     topic_ids: kafka::topic_ids::TopicIds,
-    overview: overview::Overview,
     /// Each user's share of the jobs.
     job_shares: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: summaries::SummariesAsked,
     violations: violations::Violations,
-    /// The driver's latest measurement of this node's clients.
-    clients: std::sync::Arc<Vec<wire::clients::Row>>,
 }
 
 /// The owners below `Admin`.
@@ -109,6 +107,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) reader: &'a mut Reader,
     pub(crate) ledgers: &'a crate::kafka::ledgers::Ledgers,
     pub(crate) health: &'a Health,
+    pub(crate) observations: &'a Observations,
     pub(crate) groups: &'a mut Groups,
     pub(crate) control: &'a mut Control,
     pub(crate) maintenance: &'a Maintenance,
@@ -124,37 +123,24 @@ impl Deps<'_> {
 }
 
 impl Admin {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(decode_question: census::DecodeQuestion) -> Self {
         Self {
             jobs: Jobs::default(),
+            decode_question,
             capacity: capacity::Capacity::default(),
             explainer: explain::Explainer::default(),
             inspections: segments::Inspections::default(),
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
-            overview: overview::Overview::default(),
             job_shares: Pool::new(job::SHARED_REQUESTS_MAX),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: summaries::SummariesAsked::new(),
             violations: violations::Violations::default(),
-            clients: std::sync::Arc::default(),
         }
-    }
-
-    pub(crate) fn observations(&self) -> &explain::Observations {
-        &self.explainer.observations
-    }
-
-    pub(crate) fn observations_mut(&mut self) -> &mut explain::Observations {
-        &mut self.explainer.observations
     }
 
     pub(crate) fn violations(&self) -> &violations::Violations {
         &self.violations
-    }
-
-    pub(crate) fn record_activity(&mut self, ctx: &Context, sample: Bytes) {
-        self.overview.record_activity(ctx.rt.wall, sample);
     }
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: AdminProposal, result: VnodeResult) {

@@ -57,7 +57,7 @@ async fn ask_leader_to_fence(job: &Job, topic: TopicId) -> bool {
 
 /// Asks the vnode's leader, which runs the failovers. It replies whether every segment is fenced.
 #[derive(Debug, Codec)]
-pub(super) struct FenceImporter {
+pub(crate) struct FenceImporter {
     topic: TopicId,
 }
 
@@ -117,7 +117,7 @@ fn fail_over(ctx: &mut Context, topic: TopicId, segments: &[SegmentId]) {
 
 /// Asks a primary for those of its open segments that an importer can no longer change.
 #[derive(Debug, Codec)]
-pub(super) struct ListFenced {
+pub(crate) struct ListFenced {
     topic: TopicId,
 }
 
@@ -140,12 +140,12 @@ fn fenced_segments(deps: &Deps<'_>, topic: TopicId) -> Vec<SegmentId> {
 
 /// One of the selected topics whose import is finished.
 #[derive(Debug, Codec)]
-pub(super) struct FindPromoted {
+pub(crate) struct FindPromoted {
     pub(super) guard: Box<Guard>,
 }
 
 #[derive(Default)]
-pub(super) struct PromotedScan {
+pub(crate) struct PromotedScan {
     topics: Scan<TopicName>,
     /// The guard's expressions. They are compiled at the first promoted topic, which a standby does not have.
     patterns: Option<Box<[Option<Matcher>; 2]>>,

@@ -123,7 +123,7 @@ fn keep_oldest(transactions: &mut Vec<Transaction>) -> bool {
 }
 
 #[derive(Clone, Debug, Codec)]
-pub(super) struct List {
+pub(crate) struct List {
     session: Session,
     /// The asking node's index in the cluster Raft group. An older state may lack the session's permissions.
     cluster_index: RaftIndex,
@@ -132,7 +132,7 @@ pub(super) struct List {
 }
 
 #[derive(Debug, Default, Codec)]
-pub(super) struct Listed {
+pub(crate) struct Listed {
     /// Those whose ids the node has coordinated throughout its scan.
     vnodes: SortedSet<VnodeId>,
     transactions: Vec<Transaction>,
@@ -204,14 +204,14 @@ impl List {
 }
 
 #[derive(Debug, Codec)]
-pub(super) struct Abort {
+pub(crate) struct Abort {
     session: Session,
     id: GroupName,
     number: u64,
 }
 
 #[derive(Clone, Copy, Debug, Codec)]
-pub(super) enum AbortReply {
+pub(crate) enum AbortReply {
     Aborted = 0,
     NotOpen = 1,
     Denied = 2,
@@ -240,7 +240,7 @@ impl Call for Abort {
 
 /// A node answers for the ranges that have no other primary.
 #[derive(Clone, Debug, Codec)]
-pub(super) struct FindWithheld {
+pub(crate) struct FindWithheld {
     topic: TopicId,
 }
 

@@ -106,7 +106,7 @@ impl Admin {
 
 /// A node replies with its own name if it has no room for this topic in the trash.
 #[derive(Clone, Debug, Codec)]
-pub(super) struct LacksRoom {
+pub(crate) struct LacksRoom {
     name: TopicName,
 }
 

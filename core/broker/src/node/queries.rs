@@ -213,13 +213,13 @@ impl Node {
 
     /// Keeps a sample of the driver's metrics under the current time, for any node's charts.
     pub fn record_activity(&mut self, sample: Bytes) {
-        self.admin.record_activity(&self.ctx, sample);
+        self.observations.record_activity(self.ctx.rt.wall, sample);
     }
 
     /// Keeps the driver's measurement of its clients, for any node's `list_clients`. Returns the previous one, so
     /// that another thread can free it.
     pub fn record_clients(&mut self, rows: Vec<wire::clients::Row>) -> Arc<Vec<wire::clients::Row>> {
-        self.admin.record_clients(rows)
+        self.observations.record_clients(rows)
     }
 
     /// The client of each read that waits for a consume quota, which the driver cannot tell from a long poll.

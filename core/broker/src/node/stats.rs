@@ -36,7 +36,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         orphan_replicas: node.maintenance.orphans().count(),
         compaction: node.maintenance.compactor().gauges(),
         reads: node.reader.gauges(),
-        bad_paths: node.admin.observations().bad_paths(&node.ctx.rt).count(),
+        bad_paths: node.observations.bad_paths(&node.ctx.rt).count(),
         is_slow: node.ctx.rt.liveness.is_slow(node.ctx.rt.config.node),
         store: replicas.store().gauges(),
         raft_log: raft.log_gauges(),

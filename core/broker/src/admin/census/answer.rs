@@ -6,47 +6,19 @@ use bytes::Bytes;
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, FenceToken, RaftIndex, TokenRange, VnodeId};
 
-use super::{Question, topics, usage};
+use super::Question;
+use crate::admin::Admin;
 use crate::admin::job::Job;
-use crate::admin::kafka::{directory, reassignments, topic_ids};
-use crate::admin::share_offsets::questions::{KindsOf, OffsetsAndKind, ShareGroupsOf};
-use crate::admin::{Admin, group_offsets, overview, promotion, trash};
 use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::metadata::{CLUSTER, Catalog};
 use crate::runtime::tags::Barrier;
 
-fn decode(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>> {
-    match kind {
-        topics::Summarize::KIND => begin::<topics::Summarize>(body),
-        topics::ListTopics::KIND => begin::<topics::ListTopics>(body),
-        topics::BoundPolicies::KIND => begin::<topics::BoundPolicies>(body),
-        topics::Lowered::KIND => begin::<topics::Lowered>(body),
-        topics::CountGroups::KIND => begin::<topics::CountGroups>(body),
-        topics::ListGroups::KIND => begin::<topics::ListGroups>(body),
-        topics::ExportTopic::KIND => begin::<topics::ExportTopic>(body),
-        usage::HostedBy::KIND => begin::<usage::HostedBy>(body),
-        usage::NeedsRunning::KIND => begin::<usage::NeedsRunning>(body),
-        directory::Digests::KIND => begin::<directory::Digests>(body),
-        directory::Partitions::KIND => begin::<directory::Partitions>(body),
-        topic_ids::Names::KIND => begin::<topic_ids::Names>(body),
-        reassignments::Unsettled::KIND => begin::<reassignments::Unsettled>(body),
-        group_offsets::OffsetsOf::KIND => begin::<group_offsets::OffsetsOf>(body),
-        group_offsets::TopicsOf::KIND => begin::<group_offsets::TopicsOf>(body),
-        group_offsets::GroupsOf::KIND => begin::<group_offsets::GroupsOf>(body),
-        KindsOf::KIND => begin::<KindsOf>(body),
-        ShareGroupsOf::KIND => begin::<ShareGroupsOf>(body),
-        OffsetsAndKind::KIND => begin::<OffsetsAndKind>(body),
-        overview::Query::KIND => begin::<overview::Query>(body),
-        overview::group_states::ListKeys::KIND => begin::<overview::group_states::ListKeys>(body),
-        promotion::FindPromoted::KIND => begin::<promotion::FindPromoted>(body),
-        trash::Query::KIND => begin::<trash::Query>(body),
-        _ => None,
-    }
-}
+/// Finds the question of this kind. The list is in `node`, because it names all who ask.
+pub(crate) type DecodeQuestion = fn(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>>;
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Request {
+pub(crate) struct Request {
     pub(super) kind: u8,
     pub(super) question: Bytes,
     pub(super) vnodes: SortedSet<VnodeId>,
@@ -56,7 +28,7 @@ pub(in crate::admin) struct Request {
 }
 
 #[derive(Debug, Default, Codec)]
-pub(in crate::admin) struct Response {
+pub(crate) struct Response {
     pub(super) vnodes: SortedMap<VnodeId, Coverage>,
     pub(super) found: Bytes,
 }
@@ -71,7 +43,7 @@ pub(super) struct Coverage {
 }
 
 /// A question with its answer so far. Hiding their types lets the rest be compiled once.
-trait Answerer {
+pub(crate) trait Answerer {
     fn reads_cluster_state(&self) -> bool;
     fn lacks_topic(&self, meta: &Catalog, vnode: VnodeId) -> bool;
     /// Returns whether the vnode is done.
@@ -85,7 +57,7 @@ struct Answering<Q: Question> {
     found: Q::Answer,
 }
 
-fn begin<Q: Question>(body: Bytes) -> Option<Box<dyn Answerer>> {
+pub(crate) fn begin<Q: Question>(body: Bytes) -> Option<Box<dyn Answerer>> {
     let question = Q::from_bytes(body).ok()?;
     Some(Box::new(Answering::<Q> { question, progress: Default::default(), found: Default::default() }))
 }
@@ -118,9 +90,12 @@ impl Call for Request {
     type Reply = Response;
 
     async fn serve(self, job: &Job) -> Response {
-        let Some(answerer) = decode(self.kind, self.question.clone()) else { return Response::default() };
-        let reads_cluster_state = answerer.reads_cluster_state();
-        let Plan { vnodes, barrier } = job.with(move |ctx| self.plan(ctx, reads_cluster_state)).await;
+        let planned = job.with_env(move |env| {
+            let answerer = (env.admin.decode_question)(self.kind, self.question.clone())?;
+            let plan = self.plan(env.deps.ctx, answerer.reads_cluster_state());
+            Some((answerer, plan))
+        });
+        let Some((answerer, Plan { vnodes, barrier })) = planned.await else { return Response::default() };
         if vnodes.is_empty() {
             return Response::default();
         }

@@ -12,8 +12,8 @@ mod answer;
 mod question;
 #[cfg(test)]
 mod tests;
-pub(super) mod topics;
-pub(super) mod usage;
+pub(crate) mod topics;
+pub(crate) mod usage;
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -32,9 +32,8 @@ use crate::metadata::{Catalog, cover_all};
 use answer::{Coverage, Response, can_answer};
 use question::merge_all;
 
-pub(super) use answer::Request;
-pub(super) use question::{Merge, Question};
-pub(super) use usage::Tally;
+pub(crate) use answer::{Answerer, DecodeQuestion, Request, begin};
+pub(crate) use question::{Merge, Question};
 
 const ROUNDS_MAX: u8 = 8;
 /// Allows for a read barrier and a scan.

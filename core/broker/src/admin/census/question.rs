@@ -7,7 +7,7 @@ use types::{Codec, TopicId, VnodeId};
 use crate::context::Context;
 
 pub(crate) trait Question: Codec + 'static {
-    /// Identifies the question in `answer::decode`. Never reused.
+    /// Identifies the question in `node::questions`. Never reused.
     const KIND: u8;
     /// Whether the answer needs no scan, so that a short timeout will do.
     const IS_LOOKUP: bool = false;

@@ -20,7 +20,7 @@ use crate::runtime::scan::{Scan, Visit};
 
 /// Renews the asking node's summaries.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Summarize {}
+pub(crate) struct Summarize {}
 
 impl Question for Summarize {
     const KIND: u8 = 0;
@@ -46,7 +46,7 @@ impl Question for Summarize {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct ListTopics {
+pub(crate) struct ListTopics {
     pub(in crate::admin) session: Session,
     pub(in crate::admin) prefix: Str,
     pub(in crate::admin) after: Str,
@@ -93,14 +93,14 @@ impl Question for ListTopics {
 
 /// A scan of the live topics, and then of the trash.
 #[derive(Debug, Default)]
-pub(in crate::admin) struct TopicScan {
+pub(crate) struct TopicScan {
     live: Scan<TopicName>,
     /// Present once the live topics are done.
     trash: Option<Scan<trash::Key>>,
 }
 
 #[derive(Debug, Default, Codec)]
-pub(in crate::admin) struct LiveAndTrashed<T> {
+pub(crate) struct LiveAndTrashed<T> {
     pub(in crate::admin) live: SortedSet<Bytes>,
     pub(in crate::admin) trashed: T,
 }
@@ -114,7 +114,7 @@ impl<T: Merge> Merge for LiveAndTrashed<T> {
 
 /// The policies that topics are bound to.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct BoundPolicies {}
+pub(crate) struct BoundPolicies {}
 
 impl Question for BoundPolicies {
     const KIND: u8 = 2;
@@ -148,7 +148,7 @@ impl Question for BoundPolicies {
 
 /// The topics with segments whose limits these settings lower. A trashed one comes with what it would lose.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Lowered {
+pub(crate) struct Lowered {
     pub(in crate::admin) new: settings::Shared,
 }
 
@@ -191,7 +191,7 @@ impl Question for Lowered {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct CountGroups {
+pub(crate) struct CountGroups {
     pub(in crate::admin) topic: TopicId,
 }
 
@@ -220,7 +220,7 @@ impl Question for CountGroups {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct ListGroups {
+pub(crate) struct ListGroups {
     pub(in crate::admin) session: Session,
     pub(in crate::admin) topic: TopicId,
     pub(in crate::admin) after: Str,
@@ -252,7 +252,7 @@ impl Question for ListGroups {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct ExportTopic {
+pub(crate) struct ExportTopic {
     pub(in crate::admin) topic: TopicId,
 }
 

@@ -24,12 +24,12 @@ impl Tally {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct HostedBy {
+pub(crate) struct HostedBy {
     pub(in crate::admin) node: NodeId,
 }
 
 #[derive(Debug, Default, Codec)]
-pub(in crate::admin) struct Hosted {
+pub(crate) struct Hosted {
     pub(in crate::admin) summaries: SortedMap<VnodeId, Summary>,
     pub(in crate::admin) usage: Usage,
     pub(in crate::admin) demands: Box<drain::Demands>,
@@ -45,7 +45,7 @@ pub(crate) struct Usage {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::admin) struct HostedScan {
+pub(crate) struct HostedScan {
     topics: Scan<TopicName>,
     has_scanned_topics: bool,
     segments: Scan<SegmentId>,
@@ -94,7 +94,7 @@ impl Question for HostedBy {
 
 /// Counts the segments that need `node` to keep running, as `at_risk`.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct NeedsRunning {
+pub(crate) struct NeedsRunning {
     pub(in crate::admin) node: NodeId,
 }
 

@@ -9,7 +9,8 @@ use wire::Reason;
 use wire::request::Subject;
 use wire::response::Explanation;
 
-use super::{cause, group};
+use super::view::View;
+use super::{cause, explain_locally, group};
 use crate::admin::Admin;
 use crate::admin::job::{Job, NODE_TIMEOUT};
 use crate::admin::share_offsets::status::inspect;
@@ -43,7 +44,7 @@ async fn ask_node(job: &Job, node: NodeId, subject: Subject) -> Result<Explanati
     if let Some(report) = reply.flatten().filter(|report| report.reported_by == node) {
         return Ok(report);
     }
-    let name = job.with_env(move |env| env.admin.explainer.view(&env.deps).node_name(node)).await;
+    let name = job.with_env(move |env| View::of(&env.deps).node_name(node)).await;
     let note = format!("{name} did not respond, so this report may be incomplete");
     Ok(cause::with_fact(local_view(job, subject).await?, "note", note))
 }
@@ -63,12 +64,12 @@ async fn ask_coordinator(job: &Job, key: GroupKey, subject: Subject) -> Result<E
 }
 
 async fn local_view(job: &Job, subject: Subject) -> Result<Explanation, Reason> {
-    job.with_env(move |env| env.admin.explainer.explain_locally(&mut env.deps, &subject)).await
+    job.with_env(move |env| explain_locally(&mut env.deps, &subject)).await
 }
 
 /// Asks about a range or a node.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Explain {
+pub(crate) struct Explain {
     subject: Subject,
 }
 
@@ -90,13 +91,13 @@ pub(crate) fn subject_to_explain(request: &Message) -> Option<Subject> {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct ExplainGroup {
+pub(crate) struct ExplainGroup {
     key: GroupKey,
 }
 
 #[derive(Debug, Codec)]
 #[repr(u8)]
-pub(in crate::admin) enum GroupReply {
+pub(crate) enum GroupReply {
     Report(Box<Explanation>) = 0,
     Overloaded = 1,
     /// The topic has another coordinator by now, or is gone.
@@ -115,7 +116,7 @@ impl Call for ExplainGroup {
         let share = share.ok().flatten();
         job.with_env(move |env| match evidence {
             Ok((measured, kafka)) if leads(env.deps.ctx, key.topic) => {
-                let view = env.admin.explainer.view(&env.deps);
+                let view = View::of(&env.deps);
                 let explanation = group::explain_group(&view, &key, &measured, &kafka, share.as_ref());
                 GroupReply::Report(Box::new(explanation))
             }

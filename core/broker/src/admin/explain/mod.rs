@@ -9,7 +9,7 @@
 //! - The number of concurrent requests is bounded.
 
 mod assignment;
-pub(super) mod calls;
+pub(crate) mod calls;
 mod cause;
 mod clock;
 mod closing;
@@ -35,8 +35,8 @@ use wire::request::Subject;
 use wire::response::Explanation;
 use wire::{Payload, Reason, Str};
 
-use super::census::usage::HostedBy;
-use super::census::{Barriers, Tally};
+use super::census::Barriers;
+use super::census::usage::{HostedBy, Tally};
 use super::cluster_wide::Caller;
 use super::segments::{INSPECTIONS_MAX, Inspections};
 use super::{Admin, Deps, Outcome, group_key, ready, resolve_topic};
@@ -48,8 +48,6 @@ use crate::metadata::{Catalog, group_name};
 use crate::runtime::tags::groups::LagReport;
 use calls::Responder;
 use view::View;
-
-pub(crate) use view::Observations;
 
 /// Maximum number of forwarded requests in flight.
 const FORWARDED_MAX: usize = 64;
@@ -64,7 +62,6 @@ const SETTINGS_FACT: &str = "join_settings";
 pub(super) struct Explainer {
     /// Each job that waits for a responder holds a clone.
     forwarded: Arc<()>,
-    pub(super) observations: Observations,
 }
 
 #[derive(Debug)]
@@ -127,12 +124,12 @@ impl Admin {
 
     fn explain(&mut self, deps: &mut Deps<'_>, id: RequestId, asked: Asked) -> Outcome {
         let explainer = &self.explainer;
-        if let Some(explanation) = explainer.view(deps).explain_unknown_topic(&asked.subject) {
+        if let Some(explanation) = View::of(deps).explain_unknown_topic(&asked.subject) {
             return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
         }
-        let Some(responder) = explainer.responder(deps, &asked.subject)? else {
-            let explanation = explainer.explain_locally(deps, &asked.subject)?;
-            return explainer.complete(deps, &mut self.inspections, id, &asked, explanation);
+        let Some(responder) = responder(deps, &asked.subject)? else {
+            let explanation = explain_locally(deps, &asked.subject)?;
+            return complete(deps, &mut self.inspections, id, &asked, explanation);
         };
         if explainer.in_progress() >= FORWARDED_MAX {
             return Err(Reason::Overloaded);
@@ -142,13 +139,7 @@ impl Admin {
             let explanation = calls::ask(&job, responder, asked.subject.clone()).await?;
             drop(counted);
             job.with_env(move |env| {
-                env.admin.explainer.complete(
-                    &mut env.deps,
-                    &mut env.admin.inspections,
-                    id,
-                    &asked,
-                    explanation,
-                )
+                complete(&mut env.deps, &mut env.admin.inspections, id, &asked, explanation)
             })
             .await
         })
@@ -159,112 +150,97 @@ impl Explainer {
     pub(super) fn in_progress(&self) -> usize {
         Arc::strong_count(&self.forwarded) - 1
     }
+}
 
-    /// Whom to ask. `None` if this node answers at once.
-    fn responder(&self, deps: &mut Deps<'_>, subject: &Subject) -> Result<Option<Responder>, Reason> {
-        let peer = match self.remote_responder(deps, subject) {
-            // A stale view cannot show that the subject does not exist.
-            Err(_) if self.view(deps).is_view_stale() => return Err(Reason::Unavailable),
-            found => found?,
-        };
-        let Subject::Group { topic, group } = subject else { return Ok(peer.map(Responder::Node)) };
-        let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
-        // A node outside the vnode may know a former leader, or none, so the call searches for it.
-        let may_have_leader = peer.is_some() || self.view(deps).vnode_outage_cause(key.topic).is_none();
-        Ok(may_have_leader.then_some(Responder::Coordinator(key)))
-    }
+/// Whom to ask. `None` if this node answers at once.
+fn responder(deps: &mut Deps<'_>, subject: &Subject) -> Result<Option<Responder>, Reason> {
+    let peer = match remote_responder(deps, subject) {
+        // A stale view cannot show that the subject does not exist.
+        Err(_) if View::of(deps).is_view_stale() => return Err(Reason::Unavailable),
+        found => found?,
+    };
+    let Subject::Group { topic, group } = subject else { return Ok(peer.map(Responder::Node)) };
+    let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
+    // A node outside the vnode may know a former leader, or none, so the call searches for it.
+    let may_have_leader = peer.is_some() || View::of(deps).vnode_outage_cause(key.topic).is_none();
+    Ok(may_have_leader.then_some(Responder::Coordinator(key)))
+}
 
-    fn view<'a>(&'a self, deps: &'a Deps<'_>) -> View<'a> {
-        let Deps { ctx, writer, reader, health, groups, maintenance, .. } = deps;
-        View {
-            ctx,
-            writer,
-            reader,
-            ledgers: deps.ledgers,
-            health,
-            groups,
-            maintenance,
-            observations: &self.observations,
+/// The node that is responsible for the subject, if it is a reachable peer.
+fn remote_responder(deps: &mut Deps<'_>, subject: &Subject) -> Result<Option<NodeId>, Reason> {
+    let responder = match subject {
+        Subject::Range { topic, range } => {
+            let id = resolve_range(&deps.ctx.meta, topic, *range)?;
+            range::range_responder(&View::of(deps), id)
         }
-    }
-
-    /// The node that is responsible for the subject, if it is a reachable peer.
-    fn remote_responder(&self, deps: &mut Deps<'_>, subject: &Subject) -> Result<Option<NodeId>, Reason> {
-        let responder = match subject {
-            Subject::Range { topic, range } => {
-                let id = resolve_range(&deps.ctx.meta, topic, *range)?;
-                range::range_responder(&self.view(deps), id)
-            }
-            Subject::Node { node } if deps.ctx.meta.cluster().node(*node).is_some() => Some(*node),
-            Subject::Node { .. } => return Err(Reason::NoSuchNode),
-            // The leader of the topic's vnode is the group's coordinator.
-            Subject::Group { topic, .. } => {
-                let topic = resolve_topic(&deps.ctx.meta, topic)?;
-                self.view(deps).topic_leader(topic)
-            }
-        };
-        Ok(responder.filter(|node| *node != deps.ctx.rt.config.node && deps.ctx.rt.liveness.is_up(*node)))
-    }
-
-    fn explain_locally(&self, deps: &mut Deps<'_>, subject: &Subject) -> Result<Explanation, Reason> {
-        if let Some(explanation) = self.view(deps).explain_unknown_topic(subject) {
-            return Ok(explanation);
+        Subject::Node { node } if deps.ctx.meta.cluster().node(*node).is_some() => Some(*node),
+        Subject::Node { .. } => return Err(Reason::NoSuchNode),
+        // The leader of the topic's vnode is the group's coordinator.
+        Subject::Group { topic, .. } => {
+            let topic = resolve_topic(&deps.ctx.meta, topic)?;
+            View::of(deps).topic_leader(topic)
         }
-        match subject {
-            Subject::Range { topic, range } => resolve_range(&deps.ctx.meta, topic, *range)
-                .map(|id| range::explain_range(&self.view(deps), id)),
-            Subject::Node { node } => node::explain_node(&self.view(deps), *node).ok_or(Reason::NoSuchNode),
-            Subject::Group { topic, group } => {
-                let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
-                let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, &key);
-                let lag = lag.map_err(|_| Reason::Unavailable)?;
-                Ok(group::explain_group(
-                    &self.view(deps),
-                    &key,
-                    &LagReport { lag, ..LagReport::default() },
-                    &Ok(None),
-                    None,
-                ))
-            }
+    };
+    Ok(responder.filter(|node| *node != deps.ctx.rt.config.node && deps.ctx.rt.liveness.is_up(*node)))
+}
+
+fn explain_locally(deps: &mut Deps<'_>, subject: &Subject) -> Result<Explanation, Reason> {
+    if let Some(explanation) = View::of(deps).explain_unknown_topic(subject) {
+        return Ok(explanation);
+    }
+    match subject {
+        Subject::Range { topic, range } => {
+            resolve_range(&deps.ctx.meta, topic, *range).map(|id| range::explain_range(&View::of(deps), id))
+        }
+        Subject::Node { node } => node::explain_node(&View::of(deps), *node).ok_or(Reason::NoSuchNode),
+        Subject::Group { topic, group } => {
+            let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
+            let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, &key);
+            let lag = lag.map_err(|_| Reason::Unavailable)?;
+            Ok(group::explain_group(
+                &View::of(deps),
+                &key,
+                &LagReport { lag, ..LagReport::default() },
+                &Ok(None),
+                None,
+            ))
         }
     }
+}
 
-    /// For a range, adds the local forwarding queue and the active segment's replica health. For a node, adds
-    /// its segments.
-    fn complete(
-        &self,
-        deps: &mut Deps<'_>,
-        inspections: &mut Inspections,
-        id: RequestId,
-        asked: &Asked,
-        mut explanation: Explanation,
-    ) -> Outcome {
-        let Asked { subject, tally, .. } = asked;
-        // Ignore a peer's segment details. This node collects them itself.
-        explanation.segment = None;
-        if let (Subject::Node { node }, Some(tally)) = (subject, tally) {
-            explanation = node::with_usage(deps.ctx, *node, tally, explanation);
-        }
-        let Subject::Range { topic, range } = subject else {
-            return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
-        };
-        let range = resolve_range(&deps.ctx.meta, topic, *range)?;
-        let view = self.view(deps);
-        // The vnode leader answered for a primary that it reaches and this node does not.
-        if explanation.cause == range::PRIMARY_NOT_RESPONDING
-            && let Some(primary) = view.active_primary(range).filter(|node| !view.is_up(*node))
-        {
-            explanation =
-                view.conclude(view.link_down_cause(primary), range_facts::facts_of_range(&view, range));
-        }
-        if let Some((waiting, sent)) = view.writer.queue_depths(range) {
-            let name = view.local_name();
-            let text = format!("{waiting} requests queued on {name} for the primary, {sent} in flight to it");
-            explanation = cause::with_fact(explanation, "forwarding", text);
-        }
-        let explanation = asked.redact(deps.ctx, explanation);
-        inspections.attach_active_segment(deps, id, range, explanation)
+/// For a range, adds the local forwarding queue and the active segment's replica health. For a node, adds
+/// its segments.
+fn complete(
+    deps: &mut Deps<'_>,
+    inspections: &mut Inspections,
+    id: RequestId,
+    asked: &Asked,
+    mut explanation: Explanation,
+) -> Outcome {
+    let Asked { subject, tally, .. } = asked;
+    // Ignore a peer's segment details. This node collects them itself.
+    explanation.segment = None;
+    if let (Subject::Node { node }, Some(tally)) = (subject, tally) {
+        explanation = node::with_usage(deps.ctx, *node, tally, explanation);
     }
+    let Subject::Range { topic, range } = subject else {
+        return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
+    };
+    let range = resolve_range(&deps.ctx.meta, topic, *range)?;
+    let view = View::of(deps);
+    // The vnode leader answered for a primary that it reaches and this node does not.
+    if explanation.cause == range::PRIMARY_NOT_RESPONDING
+        && let Some(primary) = view.active_primary(range).filter(|node| !view.is_up(*node))
+    {
+        explanation = view.conclude(view.link_down_cause(primary), range_facts::facts_of_range(&view, range));
+    }
+    if let Some((waiting, sent)) = view.writer.queue_depths(range) {
+        let name = view.local_name();
+        let text = format!("{waiting} requests queued on {name} for the primary, {sent} in flight to it");
+        explanation = cause::with_fact(explanation, "forwarding", text);
+    }
+    let explanation = asked.redact(deps.ctx, explanation);
+    inspections.attach_active_segment(deps, id, range, explanation)
 }
 
 fn resolve_range(meta: &Catalog, topic: &Str, range: u64) -> Result<RangeId, Reason> {

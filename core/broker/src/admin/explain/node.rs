@@ -12,7 +12,7 @@ use super::clock::clock_cause;
 use super::faults::{full_raft_volume, local_disk_cause, sickness};
 use super::raft_group_names;
 use super::view::View;
-use crate::admin::census::Tally;
+use crate::admin::census::usage::Tally;
 use crate::admin::cluster::{node_usage, vnode_memberships};
 use crate::context::Context;
 use crate::control::{Registration, registration};

@@ -5,27 +5,21 @@
 
 use std::time::Duration;
 
-use types::collections::SortedMap;
-use types::{Instant, NodeId, RangeId, TopicId, TopicName, VnodeId, limits};
+use types::{NodeId, RangeId, TopicId, TopicName, VnodeId};
 use wire::request::Subject;
 use wire::response::Explanation;
 
 use super::cause::{Cause, Facts, join_names};
 use super::clock::clock_facts;
-use crate::api::event::{Volume, VolumeSpace};
+use crate::admin::Deps;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::health::Health;
 use crate::maintenance::Maintenance;
 use crate::metadata::{CLUSTER, group_name, nodes};
+use crate::observations::Observations;
 use crate::read::Reader;
-use crate::runtime::Runtime;
 use crate::write::Writer;
-
-/// How long an address counts as foreign. The driver dials it again several times within this period.
-const FOREIGN_REPORT_DURATION: Duration = Duration::from_secs(30);
-/// How long a failed path test is reported. The driver repeats it within this period.
-const BAD_PATH_REPORT_DURATION: Duration = Duration::from_secs(30);
 
 const REPAIR_PATH: &str = "check the MTU and the packet loss between the nodes; they reconnect by themselves";
 
@@ -41,53 +35,10 @@ pub(super) struct View<'a> {
     pub(super) observations: &'a Observations,
 }
 
-/// What the driver reports only so that operators can see it.
-#[derive(Debug, Default)]
-pub(crate) struct Observations {
-    /// The last measurement of each volume, indexed by `Volume`.
-    pub(super) space: [Option<VolumeSpace>; 2],
-    /// Listed addresses that led to another cluster, and when each report expires.
-    foreign_until: SortedMap<String, Instant>,
-    /// Peers whose latest connection runs through a third node.
-    relayed: Vec<NodeId>,
-    /// Peers to which the direct network path failed its test, and when each report expires.
-    bad_path_until: SortedMap<NodeId, Instant>,
-}
-
-impl Observations {
-    pub(crate) fn log_space(&self) -> Option<VolumeSpace> {
-        self.space[Volume::Log as usize]
-    }
-
-    pub(crate) fn on_volume_measured(&mut self, volume: Volume, space: VolumeSpace) {
-        self.space[volume as usize] = Some(space);
-    }
-
-    pub(crate) fn on_peer_relayed(&mut self, rt: &Runtime, node: NodeId, is_relayed: bool) {
-        self.relayed.retain(|other| *other != node && rt.liveness.is_up(*other));
-        self.relayed.extend(is_relayed.then_some(node));
-        self.bad_path_until.retain(|other, _| *other != node || is_relayed);
-    }
-
-    pub(crate) fn on_bad_path(&mut self, ctx: &Context, address: &str) {
-        self.bad_path_until.retain(|_, until| ctx.rt.now < *until);
-        let owners = ctx.meta.cluster().nodes().filter(|(_, entry)| entry.peer.as_str() == address);
-        self.bad_path_until.extend(owners.map(|(node, _)| (node, ctx.rt.now.plus(BAD_PATH_REPORT_DURATION))));
-    }
-
-    /// The peers that have no direct connection because its path failed a test.
-    pub(crate) fn bad_paths(&self, rt: &Runtime) -> impl Iterator<Item = NodeId> {
-        let current = self.bad_path_until.iter().filter(|(_, until)| rt.now < **until).map(|(node, _)| *node);
-        current.filter(|node| !rt.liveness.is_up(*node) || self.relayed.contains(node))
-    }
-
-    pub(crate) fn on_foreign_cluster(&mut self, rt: &Runtime, address: String) {
-        let now = rt.now;
-        let foreign = &mut self.foreign_until;
-        foreign.retain(|_, until| now < *until);
-        if foreign.len() < limits::NODES_MAX {
-            foreign.insert(address, now.plus(FOREIGN_REPORT_DURATION));
-        }
+impl<'a> View<'a> {
+    pub(super) fn of(deps: &'a Deps<'_>) -> Self {
+        let Deps { ctx, writer, reader, ledgers, health, groups, maintenance, observations, .. } = deps;
+        Self { ctx, writer, reader, ledgers, health, groups, maintenance, observations }
     }
 }
 

@@ -53,7 +53,7 @@ struct Round {
 }
 
 #[derive(Debug, Default, Codec)]
-pub(in crate::admin) struct Page {
+pub(crate) struct Page {
     digests: SortedMap<VnodeId, u128>,
     topics: SortedMap<TopicName, Arc<Topic>>,
     /// The page is complete up to and including this name. `None` on the last page.
@@ -206,7 +206,7 @@ impl Merge for Page {
 
 /// Whether each vnode's topics have changed.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Digests {}
+pub(crate) struct Digests {}
 
 impl Question for Digests {
     const KIND: u8 = 30;
@@ -229,7 +229,7 @@ impl Question for Digests {
 
 /// A page of topics with their partitions.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Partitions {
+pub(crate) struct Partitions {
     after: Option<TopicName>,
 }
 

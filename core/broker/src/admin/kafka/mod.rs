@@ -1,11 +1,11 @@
 //! Answers the node requests behind Kafka's Metadata and administration requests.
 
 mod configs;
-pub(super) mod directory;
-pub(super) mod native_members;
+pub(crate) mod directory;
+pub(crate) mod native_members;
 pub(crate) mod partitions;
-pub(super) mod reassignments;
-pub(super) mod topic_ids;
+pub(crate) mod reassignments;
+pub(crate) mod topic_ids;
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ impl Admin {
             }
             Request::Placement { topic, .. } => reassignments::placement(&ctx.meta, &topic),
             Request::Place(topic, changes) => reassignments::place(ctx, id, &topic, changes),
-            Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),
+            Request::LogDir { after } => ready(log_dir(ctx, session, after, deps.observations.log_space())),
             Request::Rules { filter, after, .. } => {
                 ready(Reply::Rules(super::acls::list(&ctx.meta, &filter, after.as_deref(), usize::MAX)?))
             }

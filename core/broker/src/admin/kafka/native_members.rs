@@ -31,7 +31,7 @@ pub(in crate::admin) enum Wanted {
 type Row = (GroupName, TopicName, Vec<(MemberName, SortedSet<u32>)>);
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct FindMembers {
+pub(crate) struct FindMembers {
     vnode: VnodeId,
     wanted: Wanted,
 }

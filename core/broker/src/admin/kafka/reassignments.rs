@@ -122,7 +122,7 @@ pub(super) fn placement(meta: &Catalog, name: &TopicName) -> Outcome {
 
 /// The topics with a reassignment, or with a leader other than the preferred one.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Unsettled {}
+pub(crate) struct Unsettled {}
 
 impl Question for Unsettled {
     const KIND: u8 = 43;

@@ -153,7 +153,7 @@ fn name_in(state: &Vnode, topic: TopicId) -> Option<Bytes> {
 }
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct Names {
+pub(crate) struct Names {
     topics: SortedSet<TopicId>,
 }
 

@@ -33,7 +33,7 @@ struct OverviewScan {
 }
 
 #[derive(Clone, Debug, Codec)]
-pub(in crate::admin) struct AskNode {
+pub(crate) struct AskNode {
     pub(super) session: Session,
     pub(super) poll: Poll,
 }
@@ -57,7 +57,7 @@ impl Call for AskNode {
         };
         let scan = job
             .scan(scan, |scan, env| {
-                scan.is_complete = scan.step(&env.deps, &env.admin.overview.activity);
+                scan.is_complete = scan.step(&env.deps, &env.deps.observations.activity);
                 scan.is_complete || scan.out.len() > ANSWER_BYTES_MAX
             })
             .await;

@@ -157,7 +157,7 @@ impl Merge for KeyPage {
 }
 
 #[derive(Clone, Debug, Codec)]
-pub(in crate::admin) struct AskFigures {
+pub(crate) struct AskFigures {
     keys: SortedSet<Key>,
 }
 

@@ -8,32 +8,24 @@ mod answer;
 pub(crate) mod group_states;
 mod rows;
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use types::collections::SortedMap;
-use types::{GroupName, NodeId, TopicName, WallTime};
+use types::{GroupName, NodeId, TopicName};
 use wire::Reason;
 
 use super::census::{Answers, Barriers};
 use super::job::{Job, NODE_TIMEOUT};
 use super::{Admin, Outcome, ready};
 use crate::api::event::RequestId;
-use crate::api::overview::{ACTIVITY_SAMPLES_MAX, Poll, Report, Request, Subject};
+use crate::api::overview::{Poll, Report, Request, Subject};
 use crate::api::reply::Reply;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::jobs::calls::{NodeAnswers, node_name};
 
-pub(super) use answer::AskNode;
-pub(super) use rows::Query;
-
-#[derive(Debug, Default)]
-pub(super) struct Overview {
-    /// The driver's samples, in ascending order of time.
-    activity: VecDeque<(WallTime, Bytes)>,
-}
+pub(crate) use answer::AskNode;
+pub(crate) use rows::Query;
 
 impl Admin {
     pub(crate) fn report_overview(
@@ -87,17 +79,6 @@ async fn ask(job: &Job, nodes: Option<Vec<NodeId>>, request: AskNode) -> Report 
     report
 }
 
-impl Overview {
-    pub(super) fn record_activity(&mut self, at: WallTime, sample: Bytes) {
-        // Times must ascend even if the clock was set back.
-        self.activity.truncate(self.activity.partition_point(|(other, _)| *other < at));
-        if self.activity.len() == ACTIVITY_SAMPLES_MAX {
-            self.activity.pop_front();
-        }
-        self.activity.push_back((at, sample));
-    }
-}
-
 fn on_listed(Answers { found, failure, missing }: Answers<SortedMap<Bytes, Bytes>>) -> Outcome {
     if let Some(reason) = failure.filter(|reason| *reason != Reason::Unavailable || missing.is_empty()) {
         return Err(reason);
@@ -110,18 +91,4 @@ fn on_listed(Answers { found, failure, missing }: Answers<SortedMap<Bytes, Bytes
 fn shows_group(ctx: &Context, session: &Session, topic: &TopicName, group: &GroupName) -> bool {
     auth::can_access_topic(ctx, session, topic.as_str().as_bytes())
         && auth::can_describe_group(ctx, session, group.as_bytes())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn activity_is_bounded_and_ascends_after_the_clock_is_set_back() {
-        let mut overview = Overview::default();
-        (1..=1000).for_each(|at| overview.record_activity(WallTime(at), Bytes::new()));
-        assert_eq!(overview.activity.len(), ACTIVITY_SAMPLES_MAX);
-        overview.record_activity(WallTime(102), Bytes::new());
-        assert_eq!(Vec::from_iter(overview.activity.iter().map(|(at, _)| at.0)), [101, 102]);
-    }
 }

@@ -17,13 +17,13 @@ use crate::runtime::scan::{Scan, Visit};
 
 /// The rows of a listing that the session may see.
 #[derive(Clone, Debug, Codec)]
-pub(in crate::admin) struct Query {
+pub(crate) struct Query {
     pub(super) session: Session,
     pub(super) listing: Listing,
 }
 
 #[derive(Debug, Default)]
-pub(in crate::admin) struct RowScan {
+pub(crate) struct RowScan {
     topics: Scan<TopicName>,
     groups: Scan<(TopicId, GroupName)>,
 }

@@ -19,7 +19,7 @@ use crate::runtime::{CallError, ProposalError, ProposalFailure, VnodeResult};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct AtRow {
+pub(crate) struct AtRow {
     pub(super) key: GroupKey,
     pub(super) action: Action,
 }
@@ -45,14 +45,14 @@ pub(super) enum Action {
 
 #[derive(Debug, Codec)]
 #[repr(u8)]
-pub(in crate::admin) enum Verdict {
+pub(crate) enum Verdict {
     Done(Seen) = 0,
     Failed(Error) = 1,
 }
 
 /// What the leader had after a read barrier, and before any change.
 #[derive(Clone, Copy, Debug, Codec)]
-pub(in crate::admin) struct Seen {
+pub(crate) struct Seen {
     pub(super) has_row: bool,
     pub(super) partitions: u32,
 }

@@ -4,8 +4,8 @@
 //! check of a row that this node has goes to that leader.
 
 pub(super) mod import;
-pub(super) mod leader;
-pub(super) mod questions;
+pub(crate) mod leader;
+pub(crate) mod questions;
 pub(crate) mod status;
 
 use types::{GroupName, VnodeId};

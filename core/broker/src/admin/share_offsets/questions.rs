@@ -12,24 +12,24 @@ use crate::runtime::scan::{Scan, Visit};
 
 /// The live topics with positions of a group, each with whether they are those of a share group.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct KindsOf {
+pub(crate) struct KindsOf {
     pub(super) group: GroupName,
 }
 
 /// The share groups of these coordinator topics that have positions on a live topic.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct ShareGroupsOf {
+pub(crate) struct ShareGroupsOf {
     pub(super) coordinators: SortedSet<TopicName>,
 }
 
 /// Like [`OffsetsOf`], but also tells whether the group's coordinator row or one of those found is a share group's.
 #[derive(Debug, Codec)]
-pub(in crate::admin) struct OffsetsAndKind {
+pub(crate) struct OffsetsAndKind {
     pub(in crate::admin) offsets: OffsetsOf,
 }
 
 #[derive(Default, Codec)]
-pub(in crate::admin) struct FoundAndKind {
+pub(crate) struct FoundAndKind {
     pub(in crate::admin) found: Found,
     pub(in crate::admin) is_share: bool,
 }

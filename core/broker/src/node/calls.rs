@@ -1,0 +1,62 @@
+//! Lists the requests that the jobs of `admin` send to other nodes. Their kinds start at 128.
+//!
+//! The sender has already authorized its client.
+
+use bytes::Bytes;
+use peer::Message;
+use types::NodeId;
+
+use crate::admin::awaited_seals::CompleteSeal;
+use crate::admin::capacity::TurnRequest;
+use crate::admin::explain::calls::{Explain, ExplainGroup};
+use crate::admin::growth::LearnGrowth;
+use crate::admin::job::Job;
+use crate::admin::kafka::native_members::FindMembers;
+use crate::admin::overview::group_states::AskFigures;
+use crate::admin::promotion::{FenceImporter, ListFenced};
+use crate::admin::share_offsets::leader::AtRow;
+use crate::admin::{self, Admin};
+use crate::api::event::CallId;
+use crate::context::Context;
+use crate::control::StatusQuery;
+use crate::jobs::calls::{Call, serve};
+
+async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
+    let job = &job;
+    match kind {
+        admin::clients::Largest::KIND => serve::<admin::clients::Largest>(job, body).await,
+        admin::census::Request::KIND => serve::<admin::census::Request>(job, body).await,
+        admin::leader::ChangeRing::KIND => serve::<admin::leader::ChangeRing>(job, body).await,
+        admin::group_progress::Measure::KIND => serve::<admin::group_progress::Measure>(job, body).await,
+        admin::transactions::List::KIND => serve::<admin::transactions::List>(job, body).await,
+        admin::transactions::Abort::KIND => serve::<admin::transactions::Abort>(job, body).await,
+        admin::transactions::FindWithheld::KIND => {
+            serve::<admin::transactions::FindWithheld>(job, body).await
+        }
+        admin::trash::LacksRoom::KIND => serve::<admin::trash::LacksRoom>(job, body).await,
+        FenceImporter::KIND => serve::<FenceImporter>(job, body).await,
+        ListFenced::KIND => serve::<ListFenced>(job, body).await,
+        AskFigures::KIND => serve::<AskFigures>(job, body).await,
+        FindMembers::KIND => serve::<FindMembers>(job, body).await,
+        admin::overview::AskNode::KIND => serve::<admin::overview::AskNode>(job, body).await,
+        CompleteSeal::KIND => serve::<CompleteSeal>(job, body).await,
+        AtRow::KIND => serve::<AtRow>(job, body).await,
+        LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
+        TurnRequest::KIND => serve::<TurnRequest>(job, body).await,
+        Explain::KIND => serve::<Explain>(job, body).await,
+        ExplainGroup::KIND => serve::<ExplainGroup>(job, body).await,
+        StatusQuery::KIND => serve::<StatusQuery>(job, body).await,
+        _ => None,
+    }
+}
+
+pub(super) fn on_request(admin: &mut Admin, ctx: &mut Context, node: NodeId, call: CallId, message: Message) {
+    let Message::Job { kind, .. } = message else { return };
+    // A node can lead a Raft group, and coordinate members, while it is still recovering its replicas.
+    let is_ready = match kind {
+        TurnRequest::KIND | StatusQuery::KIND => true,
+        FindMembers::KIND => ctx.rt.can_coordinate(),
+        _ => ctx.rt.is_serving(),
+    };
+    admin.jobs.on_request(ctx, node, call, message, is_ready, answer);
+}
