@@ -26,6 +26,7 @@ const LAYERS: &[&[&str]] = &[
     &["transactions"],
     &["tier"],
     &["admin"],
+    &["diagnosis"],
     &["node"],
 ];
 /// Types that every owner can reach or that reach every owner, each with the one place that holds its methods.

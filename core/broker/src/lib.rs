@@ -10,7 +10,8 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `node` | The step function, which only dispatches. |
-//! | `admin` | One handler per admin operation, and `explain`. |
+//! | `diagnosis` | `explain`, the overview, lag and the list of clients. |
+//! | `admin` | One handler per admin operation, and the census. |
 //! | `tier` | Uploads, eviction, backup rounds and the sweep. |
 //! | `kafka_groups` | The coordinator of Kafka groups. |
 //! | `transactions` | The coordinator of Kafka transactions. |
@@ -44,6 +45,7 @@ mod auth;
 mod context;
 pub mod control;
 mod deferred;
+mod diagnosis;
 mod groups;
 mod health;
 mod jobs;

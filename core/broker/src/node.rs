@@ -26,6 +26,7 @@ use crate::auth::Auth;
 use crate::context::Context;
 use crate::control::Control;
 use crate::control::recovery::Recovery;
+use crate::diagnosis::Diagnosis;
 use crate::groups::{self, Groups};
 use crate::health::Health;
 use crate::jobs::Host;
@@ -85,6 +86,7 @@ pub struct Node {
     transactions: Transactions,
     pub(crate) tier: Tier,
     pub(crate) admin: Admin,
+    diagnosis: Diagnosis,
     intake: Intake,
     waiting: freshness::Waiting,
     wake_at: Option<Instant>,
@@ -146,6 +148,7 @@ impl Node {
             transactions: Transactions::default(),
             tier: Tier::default(),
             admin: Admin::new(questions::decode),
+            diagnosis: Diagnosis::default(),
             intake: Intake::new(),
             waiting: freshness::Waiting::new(),
             wake_at: None,
@@ -492,6 +495,7 @@ impl Node {
             Timer::Maintenance(tag) => self.maintenance.on_timer(deps!(self, maintenance), tag),
             Timer::Job(tag) => self.complete_job(tag, ()),
             Timer::Admin(tag) => self.admin.on_timer(deps!(self, admin), tag),
+            Timer::Violations => self.diagnosis.on_timer(ctx),
             Timer::Control => self.control.on_timer(ctx),
             Timer::Recovery(tag) => self.recovery.on_timer(ctx, tag),
             Timer::Gate => self.intake.release(ctx).into_iter().for_each(|request| self.on_request(request)),
@@ -639,6 +643,7 @@ impl Node {
         self.transactions.on_event(&mut self.ctx, event);
         self.tier.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
+        Diagnosis::on_event(&mut self.ctx, event);
         self.intake.on_event(&mut self.ctx, event);
         if let InternalEvent::ClientDisconnected(connection) = event {
             self.waiting.forget(*connection);

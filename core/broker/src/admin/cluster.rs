@@ -161,7 +161,7 @@ fn checked_command(meta: &Catalog, pending: &PendingNodeChange) -> Result<Comman
 }
 
 /// What `node` hosts. A vnode that did not answer counts with its last known replicas.
-pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChanged {
+pub(crate) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChanged {
     let meta = &ctx.meta;
     let mut vnodes = vnode_memberships(ctx).remove(&node).unwrap_or_default();
     vnodes.extend(tally.found.demands.vnodes.iter().copied());
@@ -184,7 +184,7 @@ pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChan
 
 /// The vnodes of each node: the union of its placements and of the memberships known to local Raft
 /// replicas. Only a census finds the other vnodes that a node has yet to leave.
-pub(super) fn vnode_memberships(ctx: &Context) -> SortedMap<NodeId, SortedSet<VnodeId>> {
+pub(crate) fn vnode_memberships(ctx: &Context) -> SortedMap<NodeId, SortedSet<VnodeId>> {
     let meta = &ctx.meta;
     let mut memberships: SortedMap<NodeId, SortedSet<VnodeId>> = SortedMap::new();
     let Some(topology) = meta.cluster().topology() else { return memberships };

@@ -44,9 +44,9 @@ struct Demand {
 }
 
 /// Why a drain cannot start or finish.
-pub(super) struct Obstacle {
-    pub(super) text: String,
-    pub(super) next_step: &'static str,
+pub(crate) struct Obstacle {
+    pub(crate) text: String,
+    pub(crate) next_step: &'static str,
 }
 
 impl Demand {
@@ -116,7 +116,7 @@ impl Demands {
     }
 
     /// Removes the names of the topics that the session may not see.
-    pub(super) fn redact(&mut self, ctx: &Context, session: &Session) {
+    pub(crate) fn redact(&mut self, ctx: &Context, session: &Session) {
         for demand in [&mut self.in_sync, &mut self.quorum, &mut self.replicas, &mut self.constrained] {
             demand.topic = auth::shown_topic_name(ctx, session, &demand.topic).to_owned();
         }
@@ -133,7 +133,7 @@ impl Demands {
     }
 
     /// Why the change is refused, or what it waits for. `None` unless it is a drain.
-    pub(super) fn obstacle(
+    pub(crate) fn obstacle(
         &self,
         ctx: &Context,
         node: NodeId,

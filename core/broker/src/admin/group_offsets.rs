@@ -412,7 +412,7 @@ impl Question for GroupsOf {
 }
 
 /// Each group with each of its topics, trashed or not: after `last`, or from `first` on at the start of a scan.
-pub(super) fn groups_after(
+pub(crate) fn groups_after(
     state: &Vnode,
     first: Option<GroupName>,
     last: Option<(GroupName, TopicId)>,

@@ -90,7 +90,7 @@ pub(crate) fn describe_setup(ctx: &Context, topic: &Str) -> Outcome {
     })))
 }
 
-pub(super) fn import_info(ctx: &Context, topic: &Topic) -> Option<ImportInfo> {
+pub(crate) fn import_info(ctx: &Context, topic: &Topic) -> Option<ImportInfo> {
     topic.origin.as_ref().map(|origin| ImportInfo {
         source: origin.source.clone(),
         is_finished: !topic.is_importing(),
@@ -99,7 +99,7 @@ pub(super) fn import_info(ctx: &Context, topic: &Topic) -> Option<ImportInfo> {
     })
 }
 
-pub(super) fn remote_bytes(ctx: &Context, state: &vnode::Vnode, topic: TopicId) -> Option<RemoteBytes> {
+pub(crate) fn remote_bytes(ctx: &Context, state: &vnode::Vnode, topic: TopicId) -> Option<RemoteBytes> {
     ctx.meta.cluster().tier().location()?;
     let totals = state.tier_totals(topic);
     let evicted = totals.remote_bytes.saturating_add(totals.pending_bytes).saturating_sub(totals.local_bytes);
@@ -110,7 +110,7 @@ pub(super) fn remote_bytes(ctx: &Context, state: &vnode::Vnode, topic: TopicId) 
     })
 }
 
-pub(super) fn kind(topic: &Topic) -> TopicKind {
+pub(crate) fn kind(topic: &Topic) -> TopicKind {
     if topic.is_fixed() { TopicKind::Fixed } else { TopicKind::Elastic }
 }
 
@@ -184,7 +184,7 @@ pub(super) fn group_page(names: SortedSet<Bytes>, max: u32) -> Outcome {
     ready(Payload::Groups(GroupNames { names, more }))
 }
 
-pub(super) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
+pub(crate) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
     let (segments, bytes) = vnode.topic_totals(id);
     let is_sealed = !topic.life.accepts_appends();
     TopicSummary {

@@ -13,17 +13,17 @@ use crate::jobs::{self, Host};
 use crate::runtime::tags::JobTag;
 
 /// The requests of clients that run as jobs at one time.
-pub(super) const REQUESTS_MAX: usize = 1024;
+pub(crate) const REQUESTS_MAX: usize = 1024;
 /// The part of those that users divide among themselves. The rest is left for an operator who looks for the cause.
 pub(super) const SHARED_REQUESTS_MAX: usize = REQUESTS_MAX * 3 / 4;
 /// Short, because an operator waits for a node that hangs.
-pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) type Job = jobs::Job<Admin>;
 
 pub(crate) struct Env<'a> {
-    pub(super) admin: &'a mut Admin,
-    pub(super) deps: Deps<'a>,
+    pub(crate) admin: &'a mut Admin,
+    pub(crate) deps: Deps<'a>,
 }
 
 impl AsMut<Context> for Env<'_> {
@@ -53,7 +53,7 @@ impl Admin {
     }
 
     /// Like [`serve`](Self::serve), for requests whose number the caller bounds. Other requests cannot crowd them out.
-    pub(super) fn serve_admitted<F: Future<Output = Outcome> + 'static>(
+    pub(crate) fn serve_admitted<F: Future<Output = Outcome> + 'static>(
         &mut self,
         id: RequestId,
         work: impl FnOnce(Job) -> F + 'static,

@@ -1,4 +1,4 @@
-//! Administrative requests: topics, users, policies, the cluster, backups and diagnostics.
+//! Administrative requests: topics, users, policies, the cluster and backups.
 //!
 //! `node` checks a request's needs and calls its handler. A handler that changes something only proposes and replies:
 //! the effects follow from the applied command, on every node.
@@ -9,22 +9,18 @@ pub(crate) mod awaited_seals;
 pub(crate) mod backup;
 pub(crate) mod capacity;
 pub(crate) mod census;
-pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod cluster_wide;
 pub(crate) mod credentials;
 mod drain;
-pub(crate) mod explain;
 pub(crate) mod flags;
 pub(crate) mod group_offsets;
-pub(crate) mod group_progress;
 pub(crate) mod growth;
 mod import;
 pub(crate) mod inspect;
 pub(crate) mod job;
 pub(crate) mod kafka;
 pub(crate) mod leader;
-pub(crate) mod overview;
 pub(crate) mod page;
 pub(crate) mod policies;
 mod policy_purge;
@@ -45,7 +41,6 @@ pub(crate) mod trash;
 pub(crate) mod upgrade;
 pub(crate) mod user_lists;
 pub(crate) mod users;
-mod violations;
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Refusal, Reply as Applied};
@@ -73,8 +68,6 @@ use crate::runtime::tags::admin::{
 use crate::runtime::{CallResult, ClusterResult, InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
 
-pub(crate) use explain::calls::subject_to_explain;
-pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
 pub(crate) use routes::other_brokers;
@@ -89,7 +82,6 @@ pub(crate) struct Admin {
     pub(crate) jobs: Jobs<Admin>,
     decode_question: census::DecodeQuestion,
     pub(crate) capacity: capacity::Capacity,
-    explainer: explain::Explainer,
     pub(crate) inspections: segments::Inspections,
     directory: kafka::directory::Directory,
     topic_ids: kafka::topic_ids::TopicIds,
@@ -97,7 +89,6 @@ pub(crate) struct Admin {
     job_shares: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: summaries::SummariesAsked,
-    violations: violations::Violations,
 }
 
 /// The owners below `Admin`.
@@ -117,7 +108,7 @@ pub(crate) struct Deps<'a> {
 }
 
 impl Deps<'_> {
-    fn with_groups<T>(&mut self, call: impl FnOnce(&mut Groups, &mut groups::Deps<'_>) -> T) -> T {
+    pub(crate) fn with_groups<T>(&mut self, call: impl FnOnce(&mut Groups, &mut groups::Deps<'_>) -> T) -> T {
         call(self.groups, &mut groups::Deps { ctx: self.ctx, writer: self.writer, reader: self.reader })
     }
 }
@@ -128,19 +119,13 @@ impl Admin {
             jobs: Jobs::default(),
             decode_question,
             capacity: capacity::Capacity::default(),
-            explainer: explain::Explainer::default(),
             inspections: segments::Inspections::default(),
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
             job_shares: Pool::new(job::SHARED_REQUESTS_MAX),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: summaries::SummariesAsked::new(),
-            violations: violations::Violations::default(),
         }
-    }
-
-    pub(crate) fn violations(&self) -> &violations::Violations {
-        &self.violations
     }
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: AdminProposal, result: VnodeResult) {
@@ -151,7 +136,6 @@ impl Admin {
         match timer {
             _ if deps.ctx.rt.is_suspended() => {}
             AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
-            AdminTimer::Violations => self.violations.step(deps.ctx),
         }
     }
 
@@ -177,7 +161,6 @@ impl Admin {
                 let at = deps.ctx.rt.now.plus(summaries::SUMMARY_INTERVAL);
                 deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
             }
-            InternalEvent::MetadataAdvanced => violations::Violations::wake(deps.ctx),
             _ => {}
         }
     }
@@ -257,10 +240,10 @@ fn refusal(refused: Option<Reason>, dry_run: bool) -> Result<Str, Reason> {
     refused.map(|reason| if dry_run { Ok(reason.as_str().into()) } else { Err(reason) }).transpose()
 }
 
-fn count(count: usize) -> u32 {
+pub(crate) fn count(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn text(text: &str) -> Bytes {
+pub(crate) fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }

@@ -6,7 +6,7 @@ use wire::{Reason, Str};
 use crate::context::Context;
 
 /// Size of a reply excluding its list, allowing for the longest reason string.
-pub(super) const REPLY_OVERHEAD_BYTES: usize = 128;
+pub(crate) const REPLY_OVERHEAD_BYTES: usize = 128;
 
 /// The page size for a client's `max`, of which 0 selects the default.
 pub(crate) fn size(max: u32) -> usize {
@@ -46,6 +46,6 @@ pub(super) fn items_max(ctx: &Context, item_bytes: usize) -> usize {
 }
 
 /// Where to start in a list of names: the longest prefix that is UTF-8, which sorts no later than `cursor`.
-pub(super) fn start(cursor: &Str) -> &str {
+pub(crate) fn start(cursor: &Str) -> &str {
     cursor.as_deref().unwrap_or_default().utf8_chunks().next().map_or("", |chunk| chunk.valid())
 }

@@ -161,7 +161,7 @@ fn effective_policy(meta: &Catalog, topic: &Topic) -> TopicPolicy {
 }
 
 /// The limits that a topic can set itself, each with its source.
-pub(super) fn describe_limits(meta: &Catalog, topic: &Topic) -> String {
+pub(crate) fn describe_limits(meta: &Catalog, topic: &Topic) -> String {
     let config = meta.config_of(topic);
     let name = topic.policy.as_ref().map_or("", PolicyName::as_str);
     let part = |label: &str, limit: Sourced<Option<u64>>, unit: &str| {

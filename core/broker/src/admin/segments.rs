@@ -24,7 +24,7 @@ use crate::maintenance;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, ReplicaSlot};
 
-pub(super) const INSPECTIONS_MAX: usize = 8;
+pub(crate) const INSPECTIONS_MAX: usize = 8;
 /// Maximum number of concurrent replica requests per inspection.
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// Maximum page size when replicas are verified, so that the reply arrives in reasonable time.
@@ -55,7 +55,7 @@ struct Inspection {
 }
 
 impl Inspections {
-    pub(super) fn in_progress(&self) -> usize {
+    pub(crate) fn in_progress(&self) -> usize {
         self.0.len()
     }
 
@@ -89,7 +89,7 @@ impl Inspections {
     }
 
     /// Inspects the replicas of the range's active segment and attaches them to `explanation`.
-    pub(super) fn attach_active_segment(
+    pub(crate) fn attach_active_segment(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
@@ -330,7 +330,7 @@ fn describe_damage(damage: &Damage) -> String {
     format!("damaged at byte {}, offset {}: {:?}", damage.position, damage.offset, damage.class)
 }
 
-pub(super) fn describe_failure(reason: FailReason) -> &'static str {
+pub(crate) fn describe_failure(reason: FailReason) -> &'static str {
     match reason {
         FailReason::Enospc => "the volume was full",
         FailReason::Eio => "disk I/O error",

@@ -1,4 +1,4 @@
-//! Lists the requests that the jobs of `admin` send to other nodes. Their kinds start at 128.
+//! Lists the requests that the jobs of `admin` and `diagnosis` send to other nodes. Their kinds start at 128.
 //!
 //! The sender has already authorized its client.
 
@@ -8,26 +8,27 @@ use types::NodeId;
 
 use crate::admin::awaited_seals::CompleteSeal;
 use crate::admin::capacity::TurnRequest;
-use crate::admin::explain::calls::{Explain, ExplainGroup};
 use crate::admin::growth::LearnGrowth;
 use crate::admin::job::Job;
 use crate::admin::kafka::native_members::FindMembers;
-use crate::admin::overview::group_states::AskFigures;
 use crate::admin::promotion::{FenceImporter, ListFenced};
 use crate::admin::share_offsets::leader::AtRow;
 use crate::admin::{self, Admin};
 use crate::api::event::CallId;
 use crate::context::Context;
 use crate::control::StatusQuery;
+use crate::diagnosis::explain::calls::{Explain, ExplainGroup};
+use crate::diagnosis::overview::group_states::AskFigures;
+use crate::diagnosis::{clients, group_progress, overview};
 use crate::jobs::calls::{Call, serve};
 
 async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
     let job = &job;
     match kind {
-        admin::clients::Largest::KIND => serve::<admin::clients::Largest>(job, body).await,
+        clients::Largest::KIND => serve::<clients::Largest>(job, body).await,
         admin::census::Request::KIND => serve::<admin::census::Request>(job, body).await,
         admin::leader::ChangeRing::KIND => serve::<admin::leader::ChangeRing>(job, body).await,
-        admin::group_progress::Measure::KIND => serve::<admin::group_progress::Measure>(job, body).await,
+        group_progress::Measure::KIND => serve::<group_progress::Measure>(job, body).await,
         admin::transactions::List::KIND => serve::<admin::transactions::List>(job, body).await,
         admin::transactions::Abort::KIND => serve::<admin::transactions::Abort>(job, body).await,
         admin::transactions::FindWithheld::KIND => {
@@ -38,7 +39,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         ListFenced::KIND => serve::<ListFenced>(job, body).await,
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
-        admin::overview::AskNode::KIND => serve::<admin::overview::AskNode>(job, body).await,
+        overview::AskNode::KIND => serve::<overview::AskNode>(job, body).await,
         CompleteSeal::KIND => serve::<CompleteSeal>(job, body).await,
         AtRow::KIND => serve::<AtRow>(job, body).await,
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,

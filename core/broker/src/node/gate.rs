@@ -52,7 +52,7 @@ impl Inbound {
         let range = match self {
             Self::Client(_, _, request) => return request.needs().topic.key(),
             Self::Peer(_, _, request @ Message::Job { .. }) => {
-                let subject = crate::admin::subject_to_explain(request)?;
+                let subject = crate::diagnosis::explain::calls::subject_to_explain(request)?;
                 return Request::Wire(wire::Request::Explain(subject)).needs().topic.key();
             }
             Self::Peer(_, _, Message::Replica(request)) => request.segment.range,

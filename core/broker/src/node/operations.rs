@@ -15,14 +15,15 @@ use crate::admin::cluster_wide::Caller;
 use crate::admin::raft_status::PartialReply;
 use crate::admin::topics::{Growth, Setup};
 use crate::admin::{
-    self, Outcome, PENDING, accept_loss, acls, backup, cluster, flags, group_key, group_progress, inspect,
-    leader, overview, page, policies, quotas, ready, resolve_topic, routes, settings, share_offsets, tier,
-    topics, trash, upgrade, user_lists, users,
+    self, Outcome, PENDING, accept_loss, acls, backup, cluster, flags, group_key, inspect, leader, page,
+    policies, quotas, ready, resolve_topic, routes, settings, tier, topics, trash, upgrade, user_lists,
+    users,
 };
 use crate::api::event::RequestId;
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::auth;
+use crate::diagnosis::{clients, group_progress, overview, share_status};
 use crate::groups::{self, SkipTask};
 use crate::native::lookup::{Address, Lookup};
 use crate::native::{consume, produce, scan};
@@ -34,6 +35,7 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
     let caller = |request: &R| Caller::new(id, session, request);
     let ctx = &mut node.ctx;
     let admin = &mut node.admin;
+    let explainer = node.diagnosis.explainer();
     match request {
         // Records.
         R::NewProducer { topic } => {
@@ -270,14 +272,14 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
         R::Backup(step) => backup::serve(ctx, &mut node.tier, &mut admin.capacity, id, session, step),
 
         // Diagnosis.
-        R::Explain(Subject::Node { node }) => admin.explain_node(caller(&request), node),
-        R::Explain(subject) => admin.explain_in_topic(deps!(node, admin), id, session, subject),
+        R::Explain(Subject::Node { node }) => explainer.explain_node(admin, caller(&request), node),
+        R::Explain(subject) => explainer.explain_in_topic(admin, deps!(node, admin), id, session, subject),
         R::ListSegments { topic, from_range, from_segment, max, depth } => {
-            admin.check_room(&ctx.meta, session)?;
+            explainer.check_room(admin, &ctx.meta, session)?;
             let from = (from_range, from_segment);
             admin.inspections.list_segments(deps!(node, admin), id, &topic, from, max, depth)
         }
-        R::ListClients(query) => admin.list_clients(ctx, id, session, *query),
+        R::ListClients(query) => clients::list(admin, ctx, id, session, *query),
         R::ListGroupStates { topic, group, from } => {
             let question =
                 overview::group_states::ListKeys::new(&ctx.meta, session, &topic, &group, from.as_deref())?;
@@ -285,7 +287,7 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
         }
         R::DescribeShareGroup { topic, group } => {
             let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
-            admin.serve_in_share(id, session, move |job| share_offsets::status::report(job, key))
+            admin.serve_in_share(id, session, move |job| share_status::report(job, key))
         }
         R::GroupProgress { topic, group } => {
             let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;

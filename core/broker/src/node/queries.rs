@@ -283,7 +283,7 @@ impl Node {
 
     /// Names the first few of `groups` and counts the rest.
     pub fn raft_group_names(groups: impl Iterator<Item = VnodeId>) -> String {
-        admin::raft_group_names(groups)
+        crate::diagnosis::explain::raft_group_names(groups)
     }
 
     /// Starts collecting trace events. The driver must then drain them before it performs any actions.

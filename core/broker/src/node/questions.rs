@@ -5,7 +5,8 @@ use bytes::Bytes;
 use crate::admin::census::{Answerer, Question, begin, topics, usage};
 use crate::admin::kafka::{directory, reassignments, topic_ids};
 use crate::admin::share_offsets::questions::{KindsOf, OffsetsAndKind, ShareGroupsOf};
-use crate::admin::{group_offsets, overview, promotion, trash};
+use crate::admin::{group_offsets, promotion, trash};
+use crate::diagnosis::overview;
 
 pub(super) fn decode(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>> {
     match kind {

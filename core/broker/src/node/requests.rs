@@ -13,6 +13,7 @@ use crate::api::event::RequestId;
 use crate::api::kafka::Request as KafkaRequest;
 use crate::api::request::Request;
 use crate::api::session::Session;
+use crate::diagnosis::overview;
 use crate::groups;
 use crate::kafka;
 use crate::native::{consume, produce};
@@ -87,7 +88,7 @@ fn dispatch(node: &mut Node, id: RequestId, session: &Session, request: Request)
             node.groups.on_request(deps!(node, groups), id, session, request);
             PENDING
         }
-        Request::Overview(request) => node.admin.report_overview(ctx, id, session, *request),
+        Request::Overview(request) => overview::report(&mut node.admin, ctx, id, session, *request),
         Request::AtLeader(request) => node.admin.serve(id, move |job| leader::forward(job, request)),
         Request::CheckAdmin => ready(Payload::Empty),
         Request::DefinePolicy { name, policy } => policies::define(ctx, id, name, policy),

@@ -41,7 +41,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         store: replicas.store().gauges(),
         raft_log: raft.log_gauges(),
         cluster: cluster_gauges(rt, meta, raft),
-        domain_violations: node.admin.violations().totals(&node.ctx),
+        domain_violations: node.diagnosis.violations().totals(&node.ctx),
         failures: replicas.disk_health().failures,
         ..node.writer.gauges()
     }
@@ -53,7 +53,7 @@ pub(super) fn topic_stats(node: &Node, first: TopicId, max: usize) -> (Vec<Topic
         let state = node.ctx.meta.state_for(*id);
         let overview = state.topic_overview(*id)?;
         let is_partial = state.is_partial();
-        let domain_violations = node.admin.violations().of_topic(&node.ctx.meta, *id);
+        let domain_violations = node.diagnosis.violations().of_topic(&node.ctx.meta, *id);
         let backup_age_ms = crate::tier::status::backup_age_ms(&node.ctx, state, *id);
         let now = node.ctx.rt.wall;
         let mirror = state.stored(*id)?.mirror().map(|origin| crate::api::stats::MirrorStats {

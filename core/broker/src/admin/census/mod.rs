@@ -54,21 +54,21 @@ pub(crate) enum Barriers {
 #[derive(Debug)]
 pub(crate) struct Answers<A> {
     /// Partial if there is a `failure`.
-    pub(super) found: A,
-    pub(super) failure: Option<Reason>,
+    pub(crate) found: A,
+    pub(crate) failure: Option<Reason>,
     /// The vnodes for which no member answered.
-    pub(super) missing: SortedSet<VnodeId>,
+    pub(crate) missing: SortedSet<VnodeId>,
 }
 
 impl<A> Answers<A> {
-    pub(super) fn complete(self) -> Result<A, Reason> {
+    pub(crate) fn complete(self) -> Result<A, Reason> {
         self.failure.map_or(Ok(self.found), Err)
     }
 }
 
 impl Job {
     /// Asks `vnodes`, or the whole ring for `None`.
-    pub(in crate::admin) async fn ask_vnodes<Q: Question>(
+    pub(crate) async fn ask_vnodes<Q: Question>(
         &self,
         question: Q,
         barriers: Barriers,
@@ -100,7 +100,7 @@ impl Job {
 
 impl Admin {
     /// Serves a request that needs one census, with whose answers `resume` continues it.
-    pub(super) fn after_census<Q: Question>(
+    pub(crate) fn after_census<Q: Question>(
         &mut self,
         id: RequestId,
         question: Q,

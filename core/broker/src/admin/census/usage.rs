@@ -14,25 +14,25 @@ use crate::runtime::scan::{Scan, Visit};
 use crate::write::placement::placement_needs;
 
 /// What the vnodes have said of a node.
-pub(in crate::admin) type Tally = Answers<Hosted>;
+pub(crate) type Tally = Answers<Hosted>;
 
 impl Tally {
     /// Why the answer may omit something that depends on the node.
-    pub(in crate::admin) fn usage_failure(&self) -> Option<Reason> {
+    pub(crate) fn usage_failure(&self) -> Option<Reason> {
         self.failure.or(self.found.demands.unconfirmed.first().map(|_| Reason::Unavailable))
     }
 }
 
 #[derive(Debug, Codec)]
 pub(crate) struct HostedBy {
-    pub(in crate::admin) node: NodeId,
+    pub(crate) node: NodeId,
 }
 
 #[derive(Debug, Default, Codec)]
 pub(crate) struct Hosted {
     pub(in crate::admin) summaries: SortedMap<VnodeId, Summary>,
-    pub(in crate::admin) usage: Usage,
-    pub(in crate::admin) demands: Box<drain::Demands>,
+    pub(crate) usage: Usage,
+    pub(crate) demands: Box<drain::Demands>,
 }
 
 /// Counts of the segments that depend on one node.
@@ -95,7 +95,7 @@ impl Question for HostedBy {
 /// Counts the segments that need `node` to keep running, as `at_risk`.
 #[derive(Debug, Codec)]
 pub(crate) struct NeedsRunning {
-    pub(in crate::admin) node: NodeId,
+    pub(crate) node: NodeId,
 }
 
 impl Question for NeedsRunning {

@@ -6,7 +6,6 @@
 pub(super) mod import;
 pub(crate) mod leader;
 pub(crate) mod questions;
-pub(crate) mod status;
 
 use types::{GroupName, VnodeId};
 

@@ -14,7 +14,6 @@ use crate::api::kafka::assignments::Obstacle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AdminTimer {
     Summaries,
-    Violations,
 }
 
 #[derive(Debug)]

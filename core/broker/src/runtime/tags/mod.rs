@@ -58,6 +58,8 @@ by_owner! {
         RestrictVnode,
         Job(JobTag),
         Admin(admin::AdminTimer),
+        /// The next step of the count of segments that break their placement rules.
+        Violations,
     }
 
     #[derive(Debug)]

@@ -14,7 +14,7 @@ pub(crate) async fn report(job: Job, key: GroupKey) -> Outcome {
 }
 
 /// `None` unless the topic has a share group of this name.
-pub(in crate::admin) async fn inspect(job: &Job, key: GroupKey) -> Result<Option<ShareGroup>, Reason> {
+pub(in crate::diagnosis) async fn inspect(job: &Job, key: GroupKey) -> Result<Option<ShareGroup>, Reason> {
     let asked = key.clone();
     if !job.with(move |ctx| may_be_share_group(ctx, &asked)).await {
         return Ok(None);

@@ -4,8 +4,8 @@ use types::Codec;
 use wire::response::GroupProgress;
 use wire::{Payload, Reason};
 
-use super::job::{Job, NODE_TIMEOUT};
-use super::{Admin, Outcome, ready};
+use crate::admin::job::{Job, NODE_TIMEOUT};
+use crate::admin::{Admin, Outcome, ready};
 use crate::groups::GroupKey;
 use crate::groups::lag::coordinates;
 use crate::jobs::calls::Call;

@@ -13,9 +13,9 @@ use types::collections::SortedMap;
 use types::{GroupName, NodeId, TopicName};
 use wire::Reason;
 
-use super::census::{Answers, Barriers};
-use super::job::{Job, NODE_TIMEOUT};
-use super::{Admin, Outcome, ready};
+use crate::admin::census::{Answers, Barriers};
+use crate::admin::job::{Job, NODE_TIMEOUT};
+use crate::admin::{Admin, Outcome, ready};
 use crate::api::event::RequestId;
 use crate::api::overview::{Poll, Report, Request, Subject};
 use crate::api::reply::Reply;
@@ -27,40 +27,38 @@ use crate::jobs::calls::{NodeAnswers, node_name};
 pub(crate) use answer::AskNode;
 pub(crate) use rows::Query;
 
-impl Admin {
-    pub(crate) fn report_overview(
-        &mut self,
-        ctx: &mut Context,
-        id: RequestId,
-        session: &Session,
-        request: Request,
-    ) -> Outcome {
-        let meta = &ctx.meta;
-        let local = ctx.rt.config.node;
-        let (nodes, poll) = match request {
-            Request::List(listing) => {
-                let vnodes = match &listing.subject {
-                    Subject::Groups(Some(topic)) => {
-                        let owner = meta.topic_by_name(topic).and_then(|(topic, _)| meta.owner_of(topic));
-                        Some(vec![owner.unwrap_or_else(|| meta.vnode_for_name(topic))])
-                    }
-                    _ => None,
-                };
-                let question = Query { session: session.clone(), listing };
-                return self
-                    .after_census(id, question, Barriers::Peers, vnodes, |_, _, answers| on_listed(answers));
-            }
-            Request::Poll(poll) => match &poll {
-                Poll::LagHistory { topic, .. } => (Some(meta.placement(meta.vnode_for_name(topic))), poll),
-                _ => (None, poll),
-            },
-            Request::Local(poll) => (Some(vec![local]), poll),
-        };
-        let request = AskNode { session: session.clone(), poll };
-        self.serve_in_share(id, session, move |job| async move {
-            ready(Reply::Overview(Box::new(ask(&job, nodes, request).await)))
-        })
-    }
+pub(crate) fn report(
+    admin: &mut Admin,
+    ctx: &mut Context,
+    id: RequestId,
+    session: &Session,
+    request: Request,
+) -> Outcome {
+    let meta = &ctx.meta;
+    let local = ctx.rt.config.node;
+    let (nodes, poll) = match request {
+        Request::List(listing) => {
+            let vnodes = match &listing.subject {
+                Subject::Groups(Some(topic)) => {
+                    let owner = meta.topic_by_name(topic).and_then(|(topic, _)| meta.owner_of(topic));
+                    Some(vec![owner.unwrap_or_else(|| meta.vnode_for_name(topic))])
+                }
+                _ => None,
+            };
+            let question = Query { session: session.clone(), listing };
+            return admin
+                .after_census(id, question, Barriers::Peers, vnodes, |_, _, answers| on_listed(answers));
+        }
+        Request::Poll(poll) => match &poll {
+            Poll::LagHistory { topic, .. } => (Some(meta.placement(meta.vnode_for_name(topic))), poll),
+            _ => (None, poll),
+        },
+        Request::Local(poll) => (Some(vec![local]), poll),
+    };
+    let request = AskNode { session: session.clone(), poll };
+    admin.serve_in_share(id, session, move |job| async move {
+        ready(Reply::Overview(Box::new(ask(&job, nodes, request).await)))
+    })
 }
 
 /// Polls `nodes`, or all of them for `None`.

@@ -9,7 +9,7 @@ use crate::api::stats::DomainViolations;
 use crate::context::Context;
 use crate::metadata::{Catalog, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
-use crate::runtime::tags::admin::AdminTimer;
+use crate::runtime::tags::Timer;
 
 /// The pause after a pass, for each step that it took.
 const PAUSE_PER_STEP: Duration = Duration::from_millis(500);
@@ -46,9 +46,9 @@ impl Violations {
     /// Starts counting if a rule has appeared.
     pub(super) fn wake(ctx: &mut Context) {
         if placement_rules::has_segment_rules(&ctx.meta)
-            && ctx.rt.timers.deadline(AdminTimer::Violations).is_none()
+            && ctx.rt.timers.deadline(Timer::Violations).is_none()
         {
-            ctx.rt.after(STEP_PAUSE, AdminTimer::Violations);
+            ctx.rt.after(STEP_PAUSE, Timer::Violations);
         }
     }
 
@@ -76,10 +76,10 @@ impl Violations {
         });
         self.steps += 1;
         if !is_finished {
-            return ctx.rt.after(STEP_PAUSE, AdminTimer::Violations);
+            return ctx.rt.after(STEP_PAUSE, Timer::Violations);
         }
         self.counted = std::mem::take(&mut self.counting);
         let pause = PAUSE_PER_STEP * std::mem::take(&mut self.steps);
-        ctx.rt.after(pause.min(PAUSE_MAX), AdminTimer::Violations);
+        ctx.rt.after(pause.min(PAUSE_MAX), Timer::Violations);
     }
 }

@@ -28,18 +28,18 @@ mod tier;
 mod transaction;
 mod view;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use types::{NodeId, RangeId, RangeSeq, VnodeId};
 use wire::request::Subject;
 use wire::response::Explanation;
 use wire::{Payload, Reason, Str};
 
-use super::census::Barriers;
-use super::census::usage::{HostedBy, Tally};
-use super::cluster_wide::Caller;
-use super::segments::{INSPECTIONS_MAX, Inspections};
-use super::{Admin, Deps, Outcome, group_key, ready, resolve_topic};
+use crate::admin::census::Barriers;
+use crate::admin::census::usage::{HostedBy, Tally};
+use crate::admin::cluster_wide::Caller;
+use crate::admin::segments::{INSPECTIONS_MAX, Inspections};
+use crate::admin::{Admin, Deps, Outcome, group_key, ready, resolve_topic};
 use crate::api::event::RequestId;
 use crate::api::session::{Operation, Resource, Role, Session};
 use crate::auth;
@@ -59,7 +59,7 @@ const CLUSTER_FACTS: [&str; 5] =
 const SETTINGS_FACT: &str = "join_settings";
 
 #[derive(Debug, Default)]
-pub(super) struct Explainer {
+pub(crate) struct Explainer {
     /// Each job that waits for a responder holds a clone.
     forwarded: Arc<()>,
 }
@@ -93,63 +93,75 @@ impl Asked {
     }
 }
 
-impl Admin {
-    pub(crate) fn explain_node(&mut self, caller: Caller, node: NodeId) -> Outcome {
+impl Explainer {
+    pub(crate) fn explain_node(&self, admin: &mut Admin, caller: Caller, node: NodeId) -> Outcome {
         let id = caller.id;
         let session = caller.session.clone();
-        caller.ask(self, HostedBy { node }, Barriers::None, None, move |admin, deps, mut tally| {
+        let forwarded = Arc::downgrade(&self.forwarded);
+        caller.ask(admin, HostedBy { node }, Barriers::None, None, move |admin, deps, mut tally| {
             tally.found.demands.redact(deps.ctx, &session);
-            admin.explain(deps, id, Asked { session, subject: Subject::Node { node }, tally: Some(tally) })
+            explain(
+                &forwarded,
+                admin,
+                deps,
+                id,
+                Asked { session, subject: Subject::Node { node }, tally: Some(tally) },
+            )
         })
     }
 
     /// Explains a range or a group.
     pub(crate) fn explain_in_topic(
-        &mut self,
+        &self,
+        admin: &mut Admin,
         deps: &mut Deps<'_>,
         id: RequestId,
         session: &Session,
         subject: Subject,
     ) -> Outcome {
-        self.check_room(&deps.ctx.meta, session)?;
-        self.explain(deps, id, Asked { session: session.clone(), subject, tally: None })
+        self.check_room(admin, &deps.ctx.meta, session)?;
+        explain(
+            &Arc::downgrade(&self.forwarded),
+            admin,
+            deps,
+            id,
+            Asked { session: session.clone(), subject, tally: None },
+        )
     }
 
     /// Tenants must not use up the few diagnoses that can run at once, just when an operator needs one.
-    pub(crate) fn check_room(&self, meta: &Catalog, session: &Session) -> Result<(), Reason> {
-        let running = self.inspections.in_progress() + self.explainer.in_progress();
+    pub(crate) fn check_room(&self, admin: &Admin, meta: &Catalog, session: &Session) -> Result<(), Reason> {
+        let running = admin.inspections.in_progress() + Arc::strong_count(&self.forwarded) - 1;
         let has_room = running < INSPECTIONS_MAX * 3 / 4 || auth::has_role(meta, session, Role::Viewer);
         if has_room { Ok(()) } else { Err(Reason::Overloaded) }
     }
-
-    fn explain(&mut self, deps: &mut Deps<'_>, id: RequestId, asked: Asked) -> Outcome {
-        let explainer = &self.explainer;
-        if let Some(explanation) = View::of(deps).explain_unknown_topic(&asked.subject) {
-            return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
-        }
-        let Some(responder) = responder(deps, &asked.subject)? else {
-            let explanation = explain_locally(deps, &asked.subject)?;
-            return complete(deps, &mut self.inspections, id, &asked, explanation);
-        };
-        if explainer.in_progress() >= FORWARDED_MAX {
-            return Err(Reason::Overloaded);
-        }
-        let counted = Arc::clone(&explainer.forwarded);
-        self.serve_admitted(id, move |job| async move {
-            let explanation = calls::ask(&job, responder, asked.subject.clone()).await?;
-            drop(counted);
-            job.with_env(move |env| {
-                complete(&mut env.deps, &mut env.admin.inspections, id, &asked, explanation)
-            })
-            .await
-        })
-    }
 }
 
-impl Explainer {
-    pub(super) fn in_progress(&self) -> usize {
-        Arc::strong_count(&self.forwarded) - 1
+/// `forwarded` is that of the [`Explainer`]. It is weak, so that a wait for a census does not count.
+fn explain(
+    forwarded: &Weak<()>,
+    admin: &mut Admin,
+    deps: &mut Deps<'_>,
+    id: RequestId,
+    asked: Asked,
+) -> Outcome {
+    if let Some(explanation) = View::of(deps).explain_unknown_topic(&asked.subject) {
+        return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
     }
+    let Some(responder) = responder(deps, &asked.subject)? else {
+        let explanation = explain_locally(deps, &asked.subject)?;
+        return complete(deps, &mut admin.inspections, id, &asked, explanation);
+    };
+    if forwarded.strong_count() > FORWARDED_MAX {
+        return Err(Reason::Overloaded);
+    }
+    let counted = forwarded.upgrade();
+    admin.serve_admitted(id, move |job| async move {
+        let explanation = calls::ask(&job, responder, asked.subject.clone()).await?;
+        drop(counted);
+        job.with_env(move |env| complete(&mut env.deps, &mut env.admin.inspections, id, &asked, explanation))
+            .await
+    })
 }
 
 /// Whom to ask. `None` if this node answers at once.

@@ -11,8 +11,8 @@ use types::quota::Kind;
 use wire::clients::{Identity, List, Origin, Query, Row, TOPICS_MAX};
 use wire::{Payload, Reason};
 
-use super::job::{Job, NODE_TIMEOUT, REQUESTS_MAX};
-use super::{Admin, Outcome, page, ready};
+use crate::admin::job::{Job, NODE_TIMEOUT, REQUESTS_MAX};
+use crate::admin::{Admin, Outcome, page, ready};
 use crate::api::event::RequestId;
 use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
@@ -24,28 +24,26 @@ const SPARE_ROWS: usize = 200;
 const ANSWER_BYTES_MAX: usize = 512 * 1024;
 const ROWS_PER_STEP: usize = 256;
 
-impl Admin {
-    pub(crate) fn list_clients(
-        &mut self,
-        ctx: &Context,
-        id: RequestId,
-        session: &Session,
-        mut query: Query,
-    ) -> Outcome {
-        query.check().map_err(|_| Reason::MalformedRequest)?;
-        if !sees_all(ctx, session) {
-            if query.user.as_deref().is_some_and(|user| user != &*session.user) {
-                return Err(Reason::PermissionDenied);
-            }
-            // Tenants must not use up the jobs, just when an operator looks for one of them.
-            if self.jobs.client_count() >= REQUESTS_MAX / 32 {
-                return Err(Reason::Overloaded);
-            }
-            query.user = Some(session.user.to_string());
+pub(crate) fn list(
+    admin: &mut Admin,
+    ctx: &Context,
+    id: RequestId,
+    session: &Session,
+    mut query: Query,
+) -> Outcome {
+    query.check().map_err(|_| Reason::MalformedRequest)?;
+    if !sees_all(ctx, session) {
+        if query.user.as_deref().is_some_and(|user| user != &*session.user) {
+            return Err(Reason::PermissionDenied);
         }
-        let session = session.clone();
-        self.serve(id, move |job| gather(job, session, query))
+        // Tenants must not use up the jobs, just when an operator looks for one of them.
+        if admin.jobs.client_count() >= REQUESTS_MAX / 32 {
+            return Err(Reason::Overloaded);
+        }
+        query.user = Some(session.user.to_string());
     }
+    let session = session.clone();
+    admin.serve(id, move |job| gather(job, session, query))
 }
 
 fn sees_all(ctx: &Context, session: &Session) -> bool {
