@@ -29,7 +29,6 @@ pub(crate) mod promotion;
 pub(crate) mod quotas;
 pub(crate) mod raft_status;
 mod ring;
-pub(crate) mod routes;
 pub(crate) mod segments;
 pub(crate) mod settings;
 pub(crate) mod share_offsets;
@@ -70,7 +69,6 @@ use crate::write::Writer;
 
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
-pub(crate) use routes::other_brokers;
 
 /// What a handler returns: [`ready`], [`PENDING`] or a refusal.
 pub(crate) type Outcome = Result<Option<Reply>, Reason>;

@@ -10,6 +10,7 @@ pub(crate) mod next_records;
 mod partition_ends;
 pub(crate) mod positions;
 pub(crate) mod produce;
+pub(crate) mod routes;
 pub(crate) mod scan;
 mod seek;
 pub(crate) mod skipped_records;

@@ -16,8 +16,7 @@ use crate::admin::raft_status::PartialReply;
 use crate::admin::topics::{Growth, Setup};
 use crate::admin::{
     self, Outcome, PENDING, accept_loss, acls, backup, cluster, flags, group_key, inspect, leader, page,
-    policies, quotas, ready, resolve_topic, routes, settings, tier, topics, trash, upgrade, user_lists,
-    users,
+    policies, quotas, ready, resolve_topic, settings, tier, topics, trash, upgrade, user_lists, users,
 };
 use crate::api::event::RequestId;
 use crate::api::request::Request;
@@ -26,7 +25,7 @@ use crate::auth;
 use crate::diagnosis::{clients, group_progress, overview, share_status};
 use crate::groups::{self, SkipTask};
 use crate::native::lookup::{Address, Lookup};
-use crate::native::{consume, produce, scan};
+use crate::native::{consume, produce, routes, scan};
 use crate::runtime::tags::admin::Deletion;
 use crate::runtime::tags::groups::KafkaQuery;
 
@@ -42,7 +41,7 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
             produce::new_producer(ctx, &node.writer, id, topic);
             PENDING
         }
-        R::Routes { topic } => routes::describe(ctx, &node.writer, &topic),
+        R::Routes { topic } => ready(Payload::Routes(routes::describe(ctx, &node.writer, &topic)?)),
         R::DescribeLayout { topic } => {
             scan::describe_layout(ctx, id, topic.as_ref());
             PENDING

@@ -140,7 +140,7 @@ impl Node {
     /// The client addresses of the nodes that follow this one in id order, for clients to fail over to.
     /// Unreachable nodes are included, because this node may be the one that is cut off.
     pub fn other_brokers(&self) -> Vec<Bytes> {
-        admin::other_brokers(&self.ctx)
+        crate::native::routes::other_brokers(&self.ctx)
     }
 
     /// Whether the upgrade that brings share groups is finalized, as far as this node knows.

@@ -5,9 +5,8 @@
 use bytes::Bytes;
 use types::{NodeId, RangeId, limits};
 use wire::response::{Hello, Route, Routes};
-use wire::{Payload, Reason, Str};
+use wire::{Reason, Str};
 
-use super::{Outcome, ready, resolve_topic, text};
 use crate::context::Context;
 use crate::write::{PrimaryLocation, Writer};
 
@@ -19,18 +18,18 @@ pub(crate) fn other_brokers(ctx: &Context) -> Vec<Bytes> {
     let after = cluster.nodes().filter(|(id, _)| *id > local);
     let others = after.chain(cluster.nodes().filter(|(id, _)| *id < local));
     let addresses = others.filter_map(|(_, node)| node.client.as_ref()).take(Hello::BROKERS_MAX);
-    addresses.map(|address| text(address.as_str())).collect()
+    addresses.map(|address| Bytes::copy_from_slice(address.as_str().as_bytes())).collect()
 }
 
-pub(crate) fn describe(ctx: &mut Context, writer: &Writer, topic: &Str) -> Outcome {
-    let topic = resolve_topic(&ctx.meta, topic)?;
-    let vnode = ctx.meta.state_for(topic);
-    let entry = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;
+pub(crate) fn describe(ctx: &Context, writer: &Writer, name: &Str) -> Result<Routes, Reason> {
+    let id = name.as_ref().and_then(|name| ctx.meta.topic(name)).ok_or(Reason::NoSuchTopic)?;
+    let topic = ctx.meta.resolve(id).map_err(|_| Reason::NoSuchTopic)?;
+    let entry = topic.row();
     let mut routes =
         Routes { keyspace_bits: entry.keyspace.bits(), key_hash: entry.key_hash.id(), ..Routes::default() };
     let mut nodes: Vec<NodeId> = Vec::new();
     let end = entry.keyspace.routed_size(entry.key_hash);
-    for (range, entry) in vnode.active_ranges_of(topic).take(limits::ROUTES_MAX) {
+    for (range, entry) in topic.vnode().active_ranges_of(id).take(limits::ROUTES_MAX) {
         let broker = broker_of(ctx, writer, range).map(|(node, address)| {
             nodes.iter().position(|other| *other == node).unwrap_or_else(|| {
                 nodes.push(node);
@@ -46,12 +45,12 @@ pub(crate) fn describe(ctx: &mut Context, writer: &Writer, topic: &Str) -> Outco
     if entry.is_fixed() && routes.routes.last().is_some_and(|last| last.key_end < end) {
         routes.routes.push(Route { key_end: end, broker: None });
     }
-    ready(Payload::Routes(routes))
+    Ok(routes)
 }
 
 /// The primary of a range and its client address, or `None` if the client should use this node.
 fn broker_of(ctx: &Context, writer: &Writer, range: RangeId) -> Option<(NodeId, Bytes)> {
     let PrimaryLocation::Remote(node) = writer.primary_of(ctx, range) else { return None };
     let address = ctx.meta.cluster().node(node)?.client.as_ref()?;
-    ctx.rt.liveness.is_up(node).then(|| (node, text(address.as_str())))
+    ctx.rt.liveness.is_up(node).then(|| (node, Bytes::copy_from_slice(address.as_str().as_bytes())))
 }
