@@ -4,7 +4,7 @@ use metadata::vnode::Command;
 use types::{AcceptedLoss, TopicId};
 use wire::{Reason, Str};
 
-use super::{Outcome, resolve_topic, topics};
+use super::{Outcome, propose, resolve_topic};
 use crate::api::event::RequestId;
 use crate::context::Context;
 use crate::maintenance::compaction::loss_token;
@@ -27,7 +27,7 @@ pub(crate) fn serve(ctx: &mut Context, id: RequestId, topic: &Str, loss: Accepte
     if !is_possible {
         return Err(Reason::NoSuchLoss);
     }
-    topics::propose(ctx, id, &Command::AcceptLoss { topic, loss }, TopicChange::Configure)
+    propose(ctx, id, &Command::AcceptLoss { topic, loss }, TopicChange::Configure)
 }
 
 /// Accepting the loss of a later round than this would give up only objects that are not written yet.

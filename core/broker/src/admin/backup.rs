@@ -21,7 +21,7 @@ use wire::request::SettingChanges;
 use wire::{Payload, Reason, Str};
 
 use super::capacity::Capacity;
-use super::{Outcome, PENDING, finish, ready, text, topics};
+use super::{Outcome, PENDING, finish, propose, ready, text, topics};
 use crate::api::config::OrphanPolicy;
 use crate::api::event::RequestId;
 use crate::api::policy;
@@ -143,7 +143,7 @@ pub(crate) fn serve(
         Request::PauseCompaction { range } => {
             ctx.meta.state_for(range.topic).range(range).ok_or(Reason::NoSuchRange)?;
             let step = metadata::vnode::CompactionStep::Pause;
-            topics::propose(ctx, id, &Command::Compact { range, step }, TopicChange::Configure)
+            propose(ctx, id, &Command::Compact { range, step }, TopicChange::Configure)
         }
         Request::PreviewExpiry { export, policy, settings } => {
             let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
@@ -287,7 +287,7 @@ fn stage_producers(ctx: &mut Context, id: RequestId, name: &[u8], part: PartId, 
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
     ProducerPage::from_bytes(page.clone()).map_err(|_| Reason::MalformedRequest)?;
     check_restorable(ctx, part.topic)?;
-    topics::propose(ctx, id, &Command::StageProducers { name, part, page }, TopicChange::Configure)
+    propose(ctx, id, &Command::StageProducers { name, part, page }, TopicChange::Configure)
 }
 
 fn publish(

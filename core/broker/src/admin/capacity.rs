@@ -19,7 +19,7 @@ use wire::Reason;
 use super::census::Barriers;
 use super::census::topics::Summarize;
 use super::job::{Job, NODE_TIMEOUT};
-use super::{Admin, Outcome, PENDING, finish, topics};
+use super::{Admin, Outcome, PENDING, finish, propose};
 use crate::api::event::RequestId;
 use crate::api::session::{Role, Session};
 use crate::auth;
@@ -116,7 +116,7 @@ impl Capacity {
 
     fn submit(&mut self, ctx: &mut Context, request: Queued) -> Outcome {
         let Err(refusal) = self.admit(ctx, &request) else {
-            return topics::propose(ctx, request.id, &request.command, request.change);
+            return propose(ctx, request.id, &request.command, request.change);
         };
         let is_topics = refusal == Refusal::TopicLimit;
         ctx.rt.refuse_entry(if is_topics { Table::Topics } else { Table::Ranges }, &request.user);

@@ -20,7 +20,7 @@ use super::census::Barriers;
 use super::promotion::FindPromoted;
 use super::share_offsets::import::ImportedStarts;
 use super::topics::{self, Setup};
-use super::{Admin, Outcome, PENDING, acls, ready, text};
+use super::{Admin, Outcome, PENDING, acls, propose, ready, text};
 use crate::api::event::RequestId;
 use crate::api::kafka::import::{Op, Request};
 use crate::api::session::Session;
@@ -143,7 +143,7 @@ impl Admin {
             }
             Op::Step(Step::Report { report, settings }) => {
                 let command = report_command(ctx, found?.0, report, &settings)?;
-                topics::propose(ctx, id, &command, TopicChange::Configure)
+                propose(ctx, id, &command, TopicChange::Configure)
             }
             Op::Step(Step::AddRules { rules, .. }) => {
                 found?;

@@ -43,6 +43,7 @@ pub(crate) mod users;
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Refusal, Reply as Applied};
+use metadata::vnode;
 use types::{GroupName, NodeId, TopicId};
 use wire::response::FlagEnabled;
 use wire::{Payload, Reason, Str};
@@ -62,7 +63,7 @@ use crate::metadata::{Catalog, cluster_error_reason};
 use crate::observations::Observations;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
-    AdminCall, AdminClusterProposal, AdminIo, AdminProposal, AdminTimer, ClusterChange,
+    AdminCall, AdminClusterProposal, AdminIo, AdminProposal, AdminTimer, ClusterChange, TopicChange,
 };
 use crate::runtime::{CallResult, ClusterResult, InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
@@ -207,6 +208,12 @@ pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, 
         (_, Ok(_)) => ready(Payload::Empty),
     };
     finish(ctx, id, outcome);
+}
+
+/// Proposes to the vnode that owns the command's topic. [`topics::on_proposal`] replies.
+fn propose(ctx: &mut Context, id: RequestId, command: &vnode::Command, change: TopicChange) -> Outcome {
+    ctx.propose(command, AdminProposal(id, change));
+    PENDING
 }
 
 fn propose_cluster(ctx: &mut Context, id: RequestId, command: &Command, change: ClusterChange) -> Outcome {

@@ -17,7 +17,7 @@ use types::limits;
 use types::settings::{self, Binding, Definition, Scope, Source, Sourced};
 use wire::{Payload, Reason, Str};
 
-use super::{Outcome, PENDING, finish, propose_cluster, ready, resolve_topic, topics};
+use super::{Outcome, PENDING, finish, propose, propose_cluster, ready, resolve_topic};
 use crate::api::event::RequestId;
 use crate::api::policy::{self, ListedPolicy, TopicPolicy};
 use crate::api::reply::Reply;
@@ -98,7 +98,7 @@ pub(crate) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -
     if let Some(name) = &policy {
         bindable_policy(&ctx.meta, name)?;
     }
-    topics::propose(ctx, id, &vnode::Command::BindTopicPolicy { topic, policy }, TopicChange::Configure)
+    propose(ctx, id, &vnode::Command::BindTopicPolicy { topic, policy }, TopicChange::Configure)
 }
 
 pub(crate) fn get(meta: &Catalog, topic: &Str) -> Outcome {

@@ -13,7 +13,7 @@ use types::{Codec, GroupName, NodeId, TopicId};
 use wire::request::{ConfigScope, SettingChanges};
 use wire::{Payload, Reason, Str};
 
-use super::{Outcome, policies, propose_cluster, ready, resolve_topic, topics};
+use super::{Outcome, policies, propose, propose_cluster, ready, resolve_topic};
 use crate::api::event::RequestId;
 use crate::api::session::Session;
 use crate::api::settings::ReportedSetting;
@@ -140,7 +140,7 @@ pub(crate) fn configure(
             return ready(Payload::Empty);
         }
         let command = Command::Configure { topic, changes, basis: None };
-        return topics::propose(ctx, id, &command, TopicChange::Configure);
+        return propose(ctx, id, &command, TopicChange::Configure);
     }
     let scope = checked_scope(&ctx.meta, scope, &changes)?;
     if dry_run {
@@ -190,7 +190,7 @@ pub(super) fn configure_if(
     }
     let basis = Some(row.limits_digest());
     change_row(&ctx.meta, &mut row, &changes)?;
-    topics::propose(ctx, id, &Command::Configure { topic, changes, basis }, TopicChange::Configure)
+    propose(ctx, id, &Command::Configure { topic, changes, basis }, TopicChange::Configure)
 }
 
 /// Applies `changes` to a copy of a topic's row, or says why the topic cannot have them.

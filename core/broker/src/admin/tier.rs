@@ -3,7 +3,7 @@
 use wire::tier::Request;
 use wire::{Payload, Reason};
 
-use super::{Deps, Outcome, PENDING, resolve_topic, topics};
+use super::{Deps, Outcome, PENDING, propose, resolve_topic};
 use crate::api::event::RequestId;
 use crate::api::session::Session;
 use crate::runtime::tags::admin::TopicChange;
@@ -15,12 +15,7 @@ pub(crate) fn serve(deps: &mut Deps<'_>, id: RequestId, session: Session, reques
     if let Request::Recall { topic } = request {
         // The mark outlasts any leader. Repair then rebuilds the replicas, and `tier` detaches the uploads.
         let topic = resolve_topic(&deps.ctx.meta, &topic)?;
-        return topics::propose(
-            deps.ctx,
-            id,
-            &metadata::vnode::Command::Recall { topic },
-            TopicChange::Recall,
-        );
+        return propose(deps.ctx, id, &metadata::vnode::Command::Recall { topic }, TopicChange::Recall);
     }
     if deps.tier.state.steps >= STEPS_MAX {
         return Err(Reason::Overloaded);

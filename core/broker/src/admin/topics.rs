@@ -10,7 +10,7 @@ use types::{NodeId, RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
 use super::capacity::Capacity;
-use super::{Admin, Outcome, PENDING, ready, resolve_topic, settings, text};
+use super::{Admin, Outcome, propose, ready, resolve_topic, settings, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::kafka;
@@ -228,11 +228,6 @@ pub(crate) fn merge_ranges(ctx: &mut Context, id: RequestId, topic: &Str, ranges
     let topic = resolve_topic(&ctx.meta, topic)?;
     let [a, b] = ranges.map(|seq| RangeId { topic, seq: RangeSeq(seq) });
     propose(ctx, id, &Command::MergeRanges { a, b }, TopicChange::Merge([a, b]))
-}
-
-pub(super) fn propose(ctx: &mut Context, id: RequestId, command: &Command, change: TopicChange) -> Outcome {
-    ctx.propose(command, AdminProposal(id, change));
-    PENDING
 }
 
 pub(super) fn on_proposal(

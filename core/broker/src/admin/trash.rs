@@ -8,7 +8,7 @@ use wire::{Payload, Reason, Str};
 
 use super::census::Question;
 use super::job::{Job, NODE_TIMEOUT};
-use super::{Admin, Outcome, PENDING, finish, page, ready, text, topics};
+use super::{Admin, Outcome, PENDING, finish, page, propose, ready, text};
 use crate::api::event::RequestId;
 use crate::api::needs::Access;
 use crate::api::session::{Role, Session};
@@ -175,5 +175,5 @@ pub(crate) fn purge(ctx: &mut Context, id: RequestId, name: &Str, topic: TopicId
     row.trashed_at().ok_or(Reason::NoSuchTopic)?;
     let step = TrashStep::Purge { undone: row.deletions.undone };
     let change = TopicChange::Purge(row.name.clone(), topic);
-    topics::propose(ctx, id, &Command::Trash { topic, step }, change)
+    propose(ctx, id, &Command::Trash { topic, step }, change)
 }

@@ -8,7 +8,7 @@ use types::{Codec, NodeId, RangeId, RangeSeq, TopicName, VnodeId};
 use wire::Reason;
 
 use crate::admin::census::Question;
-use crate::admin::{Outcome, ready, text, topics};
+use crate::admin::{Outcome, propose, ready, text};
 use crate::api::event::RequestId;
 use crate::api::kafka::admin::Reply;
 use crate::api::kafka::assignments::{Assigned, Change, Obstacle};
@@ -50,7 +50,7 @@ pub(super) fn place(
     if changes.is_empty() {
         return ready(Reply::Obstacles(obstacles));
     }
-    topics::propose(ctx, id, &Command::Assign { topic, changes }, TopicChange::Assign(obstacles))
+    propose(ctx, id, &Command::Assign { topic, changes }, TopicChange::Assign(obstacles))
 }
 
 fn reassign(
