@@ -77,10 +77,6 @@ struct Peer {
 }
 
 impl Peer {
-    fn is_heard(&self) -> bool {
-        self.closed_at.is_none() && self.silent_ticks < STALL_TICKS
-    }
-
     fn is_excluded(&self) -> bool {
         self.heartbeat.withdrawn || self.silent_ticks >= STALL_TICKS
     }
@@ -94,7 +90,8 @@ impl Peer {
         }
         let is_excluded = self.is_excluded();
         let is_up = self.closed_at.is_none() && !is_excluded && !local.withdrawn;
-        let is_voting_only = self.is_heard() && !is_up && votes(&self.heartbeat) && votes(local);
+        let is_heard = self.closed_at.is_none() && self.silent_ticks < STALL_TICKS;
+        let is_voting_only = is_heard && !is_up && votes(&self.heartbeat) && votes(local);
         ctx.raft.set_voting_only(&mut ctx.rt, node, is_voting_only);
         set_slow(ctx, node, is_up && self.speed.is_some_and(|speed| speed.is_slow));
         let was_up = std::mem::replace(&mut self.is_up, is_up);
@@ -188,12 +185,6 @@ impl Health {
     /// Whether this node takes part in its Raft groups, which it may do while withdrawn.
     pub(crate) fn keeps_vote(&self) -> bool {
         votes(&self.local)
-    }
-
-    /// Whether the peer has withdrawn, but still takes part in its Raft groups.
-    pub(crate) fn only_votes(&self, node: NodeId) -> bool {
-        let heard = self.peers.get(&node).filter(|peer| peer.is_heard());
-        heard.is_some_and(|peer| peer.heartbeat.withdrawn && votes(&peer.heartbeat))
     }
 
     /// Whether a disk job on `volume` is stuck.

@@ -180,7 +180,9 @@ impl View<'_> {
             let fault = self.health.fault_of(*node).or((!self.is_up(*node)).then_some("unreachable"))?;
             Some(format!("{} ({fault})", self.node_name(*node)))
         };
-        let missing = voters.iter().filter(|node| !self.health.only_votes(**node));
+        // These still vote, although they or this node have withdrawn.
+        let voting_only = self.ctx.raft.voting_only_peers();
+        let missing = voters.iter().filter(|node| !voting_only.contains(*node));
         let missing: Vec<String> = missing.filter_map(describe).collect();
         if missing.is_empty() || 2 * missing.len() < voters.len() {
             return None;

@@ -160,6 +160,18 @@ fn voters_whose_log_volumes_fail_keep_their_votes() {
 }
 
 #[test]
+fn withdrawn_node_does_not_take_healthy_voters_for_missing() {
+    let mut cluster = Cluster::with_nodes(4);
+    let voters = voters_of(&cluster, FIRST_VNODE);
+    let sick = (0..4).find(|node| !voters.contains(node)).unwrap();
+    set_log_volume_failed(&mut cluster.nodes[sick], true);
+    cluster.wait_until("the node has withdrawn", |cluster| cluster.nodes[sick].node.is_withdrawn());
+    cluster.advance(Duration::from_secs(2));
+    let explanation = cluster.explain(sick, super::explain::explain_node(sick));
+    assert_eq!(crate::tests::lag::facts(&explanation, "no_quorum"), [""; 0]);
+}
+
+#[test]
 fn withdrawn_voter_passes_on_the_entries_that_the_healthy_one_lacks() {
     let mut cluster = Cluster::with_nodes(4);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
