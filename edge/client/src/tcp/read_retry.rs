@@ -52,52 +52,7 @@ impl ReadRetry {
     }
 }
 
-/// Fetches, routes and backups are left out, because consumers, producers and backups pace their own retries.
+/// Scans and routes are left out, because consumers and producers pace their own retries.
 pub(super) fn applies_to(key: ApiKey) -> bool {
-    matches!(
-        key,
-        ApiKey::ClusterStatus
-            | ApiKey::ClusterTime
-            | ApiKey::DescribeGroup
-            | ApiKey::DescribeKafkaGroup
-            | ApiKey::DescribeLayout
-            | ApiKey::DescribeRing
-            | ApiKey::DescribeSetup
-            | ApiKey::DescribeShareGroup
-            | ApiKey::DescribeTopic
-            | ApiKey::DescribeUsers
-            | ApiKey::Explain
-            | ApiKey::FetchOffset
-            | ApiKey::FetchRecord
-            | ApiKey::GetPolicy
-            | ApiKey::NodeNames
-            | ApiKey::GroupLag
-            | ApiKey::GroupProgress
-            | ApiKey::ListAcls
-            | ApiKey::ListFlags
-            | ApiKey::ListGroupStates
-            | ApiKey::ListGroups
-            | ApiKey::ListPartitions
-            | ApiKey::ListPolicies
-            | ApiKey::ListRules
-            | ApiKey::CheckAccess
-            | ApiKey::ListSegments
-            | ApiKey::ListTopics
-            | ApiKey::ListTransactions
-            | ApiKey::ListTrash
-            | ApiKey::ListUsers
-            | ApiKey::ListUsersPage
-            | ApiKey::ListUsersV2
-            | ApiKey::NextRecords
-            | ApiKey::PreviewPolicy
-            | ApiKey::PreviewConfigure
-            | ApiKey::DescribeConfig
-            | ApiKey::ListQuotas
-            | ApiKey::ListClients
-            | ApiKey::PreviewRetention
-            | ApiKey::SeekRecord
-            | ApiKey::SeekTime
-            | ApiKey::TierStatus
-            | ApiKey::UpgradeStatus
-    )
+    key.only_reads() && !matches!(key, ApiKey::FetchSpan | ApiKey::Routes | ApiKey::DescribeWithheld)
 }
