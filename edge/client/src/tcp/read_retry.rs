@@ -54,5 +54,5 @@ impl ReadRetry {
 
 /// Scans and routes are left out, because consumers and producers pace their own retries.
 pub(super) fn applies_to(key: ApiKey) -> bool {
-    key.only_reads() && !matches!(key, ApiKey::FetchSpan | ApiKey::Routes | ApiKey::DescribeWithheld)
+    key.only_reads() && !matches!(key, ApiKey::FetchSpan | ApiKey::Routes)
 }

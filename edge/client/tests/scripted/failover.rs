@@ -95,6 +95,22 @@ async fn only_read_only_calls_are_repeated_on_another_broker() {
 }
 
 #[tokio::test]
+async fn the_question_about_withheld_records_is_repeated_on_another_broker() {
+    let dying = FakeBroker::scripted(|request| match request {
+        Request::DescribeWithheld { .. } => ScriptAction::Close,
+        _ => ScriptAction::Serve,
+    });
+    let other = FakeBroker::scripted(|request| match request {
+        Request::DescribeWithheld { .. } => ScriptAction::Refuse(Reason::NoSuchTopic),
+        _ => ScriptAction::Serve,
+    });
+    let options =
+        Options { fallback_addresses: vec![other.address.clone()], ..Options::new(&dying.address, "u", "p") };
+    let client = Client::connect_with(options).await.unwrap();
+    assert_eq!(client.withheld("t").await.unwrap_err().reason(), Some(Reason::NoSuchTopic));
+}
+
+#[tokio::test]
 async fn a_lasting_outage_delays_only_the_first_read_only_call() {
     let fake = FakeBroker::scripted(|request| match request {
         Request::ListTopics { .. } => ScriptAction::Refuse(Reason::NoQuorum),
