@@ -228,7 +228,17 @@ impl Change {
                         .with("policy", to_bounded_string(settings.as_bytes())),
                 )
             }
-            _ => None,
+            Request::Produce(_)
+            | Request::Fetch(_)
+            | Request::Subscribe(_)
+            | Request::OpenStream(_)
+            | Request::AckStream { .. }
+            | Request::RewindStream { .. }
+            | Request::CloseStream { .. }
+            | Request::CheckAdmin
+            | Request::CheckProduce { .. }
+            | Request::CheckDeleteGroup { .. }
+            | Request::Overview(_) => None,
         }
     }
 
@@ -274,7 +284,15 @@ impl Change {
                 let below = to_bounded_string(offsets.collect::<Vec<_>>().join(" ").as_bytes());
                 Some(Self::new(Kind::RecordsDeleted, topic.as_str().as_bytes()).with("below", below))
             }
-            _ => None,
+            KafkaRequest::Admin(_)
+            | KafkaRequest::Scram(scram::Request::Describe(_))
+            | KafkaRequest::Groups(_)
+            | KafkaRequest::Offsets(_)
+            | KafkaRequest::Share(_)
+            | KafkaRequest::ShareOffsets(_)
+            | KafkaRequest::Transactions(_)
+            | KafkaRequest::Produce(_)
+            | KafkaRequest::Fetch(_) => None,
         }
     }
 
@@ -332,10 +350,10 @@ impl Change {
         Some(change.with("group", to_bounded_string(row.group.as_bytes())))
     }
 
-    /// Reads, dry runs, commits and the creation of a group are not audited.
+    /// Has no catch-all arm, so that a new operation does not compile until it is decided here.
+    #[warn(clippy::wildcard_enum_match_arm)]
     fn from_wire(request: &wire::Request) -> Option<Self> {
         use wire::Request as Wire;
-        use wire::backup::Request as Step;
         let or_none = |name: &Str| to_bounded_string(name.as_deref().unwrap_or(b"none"));
         Some(match request {
             Wire::CreateTopic { topic, keyspace_bits } => {
@@ -461,16 +479,131 @@ impl Change {
             Wire::EnableFlag { flag, dry_run: false } => Self::named(Kind::FlagEnabled, flag),
             Wire::Tier(step) => Self::of_tier(step),
             Wire::FinalizeUpgrade => Self::new(Kind::UpgradeFinalized, b""),
-            Wire::Backup(Step::PasswordHashes) => Self::new(Kind::PasswordHashesExported, b""),
-            Wire::Backup(Step::Export { topic }) => Self::new(Kind::TopicExported, topic),
-            Wire::Backup(Step::Publish { topic, .. }) => Self::new(Kind::TopicRestored, topic),
-            Wire::Backup(Step::ConfigureGroup { group, settings, dead_letter_user }) => {
+            Wire::Backup(step) => return Self::of_backup(step),
+            // Dry runs, and empty lists of settings.
+            Wire::AlterTopic { .. }
+            | Wire::Configure { .. }
+            | Wire::ResetGroup(_)
+            | Wire::ResetPartition { .. }
+            | Wire::CreateFixedTopic { dry_run: true, .. }
+            | Wire::AddPartitions { dry_run: true, .. }
+            | Wire::SetQuota { dry_run: true, .. }
+            | Wire::ChangeNode { dry_run: true, .. }
+            | Wire::Reshard { dry_run: true, .. }
+            | Wire::EnableFlag { dry_run: true, .. }
+            | Wire::Rebalance { dry_run: true } => return None,
+            // What producers and consumers send. A consumer may try to create its group each time that it starts.
+            Wire::Produce(_)
+            | Wire::Fetch(_)
+            | Wire::Commit(_)
+            | Wire::Subscribe(_)
+            | Wire::StreamAck(_)
+            | Wire::LeaveGroup { .. }
+            | Wire::ProduceBatch(_)
+            | Wire::FetchBatches(_)
+            | Wire::NewProducer { .. }
+            | Wire::ProduceIdempotent(_)
+            | Wire::ProducePartition { .. }
+            | Wire::FetchCompressed(_)
+            | Wire::OpenStream(_)
+            | Wire::AckStream { .. }
+            | Wire::CloseStream { .. }
+            | Wire::CreateGroup(_)
+            | Wire::RewindStream { .. }
+            | Wire::ImportAppend(_) => return None,
+            // The connection records logins.
+            Wire::Auth { .. }
+            | Wire::MtlsAuth
+            | Wire::TokenAuth { .. }
+            | Wire::ResumeSession { .. }
+            | Wire::Hello { .. } => return None,
+            // These are audited as the requests that the driver makes of them.
+            Wire::CreateUser { .. }
+            | Wire::CreateUserWithRole { .. }
+            | Wire::ImportUser { .. }
+            | Wire::ChangePassword { .. }
+            | Wire::ChangeOwnPassword { .. }
+            | Wire::DefinePolicy { .. }
+            | Wire::Import { .. } => return None,
+            // Reads.
+            Wire::ListUsers
+            | Wire::ListAcls { .. }
+            | Wire::ListUsersV2
+            | Wire::GetPolicy { .. }
+            | Wire::ListPolicies
+            | Wire::ListTopics { .. }
+            | Wire::DescribeTopic { .. }
+            | Wire::SeekTime { .. }
+            | Wire::ListGroups { .. }
+            | Wire::DescribeGroup { .. }
+            | Wire::ListUsersPage { .. }
+            | Wire::ClusterStatus { .. }
+            | Wire::DescribeRing { .. }
+            | Wire::ListSegments { .. }
+            | Wire::Explain(_)
+            | Wire::ListFlags
+            | Wire::Routes { .. }
+            | Wire::GroupLag { .. }
+            | Wire::ListRules { .. }
+            | Wire::CheckAccess(_)
+            | Wire::DescribeUsers { .. }
+            | Wire::UpgradeStatus { .. }
+            | Wire::DescribeLayout { .. }
+            | Wire::FetchSpan(_)
+            | Wire::ClusterTime
+            | Wire::NodeNames
+            | Wire::PreviewRetention(_)
+            | Wire::PreviewPolicy { .. }
+            | Wire::DescribeConfig { .. }
+            | Wire::PreviewConfigure { .. }
+            | Wire::ListQuotas
+            | Wire::ListClients(_)
+            | Wire::DescribeSetup { .. }
+            | Wire::DescribeKafkaGroup { .. }
+            | Wire::FetchRecord { .. }
+            | Wire::SeekRecord { .. }
+            | Wire::ListPartitions { .. }
+            | Wire::FetchOffset { .. }
+            | Wire::NextRecords { .. }
+            | Wire::GroupProgress { .. }
+            | Wire::DescribeShareGroup { .. }
+            | Wire::ListGroupStates { .. }
+            | Wire::ListTransactions { .. }
+            | Wire::DescribeWithheld { .. }
+            | Wire::ListTrash { .. }
+            | Wire::TierStatus => return None,
+        })
+    }
+
+    #[warn(clippy::wildcard_enum_match_arm)]
+    fn of_backup(step: &wire::backup::Request) -> Option<Self> {
+        use wire::backup::Request as Step;
+        Some(match step {
+            Step::PasswordHashes => Self::new(Kind::PasswordHashesExported, b""),
+            Step::Export { topic } => Self::new(Kind::TopicExported, topic),
+            Step::Publish { topic, .. } => Self::new(Kind::TopicRestored, topic),
+            Step::ConfigureGroup { group, settings, dead_letter_user } => {
                 Self::new(Kind::ClusterConfigured, b"")
                     .with("group", text(&Some(group.clone())))
                     .with("settings", describe_changes(settings))
                     .with("dead_letter_user", text(&Some(dead_letter_user.clone())))
             }
-            _ => return None,
+            // Nobody sees what these store until its topic is published.
+            Step::Place { .. } | Step::Stage { .. } | Step::StageProducers { .. } => return None,
+            // A pause ends by itself.
+            Step::PauseCompaction { .. } | Step::PauseCommits { .. } | Step::ResumeCommits { .. } => {
+                return None;
+            }
+            // Reads.
+            Step::Topics
+            | Step::ReachableTopics { .. }
+            | Step::Read { .. }
+            | Step::ReadObject { .. }
+            | Step::GapEnd { .. }
+            | Step::Producers { .. }
+            | Step::PreviewExpiry { .. }
+            | Step::FindKafkaReader { .. }
+            | Step::CheckRoom { .. } => return None,
         })
     }
 
