@@ -6,6 +6,7 @@ mod client_port;
 pub mod cluster;
 pub mod consensus;
 pub mod disk;
+mod driver;
 pub mod harness;
 pub mod invariants;
 pub mod maintenance;

@@ -27,6 +27,7 @@ mod markdown;
 mod mutants;
 mod portability;
 mod publishing;
+mod simulated_driver;
 mod topic_lookups;
 mod tree;
 mod unrun_tests;

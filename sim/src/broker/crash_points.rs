@@ -20,7 +20,7 @@ impl World {
     /// Rolls and hand-overs take one fsync, so a crash at a random time rarely meets one.
     pub(super) fn sometimes_crash_if(&mut self, one_in: u64, condition: impl Fn(&broker::Node) -> bool) {
         if self.clock.now.is_multiple_of(one_in)
-            && self.process.as_ref().is_some_and(|it| condition(&it.node))
+            && self.machine.process.as_ref().is_some_and(|it| condition(&it.node))
         {
             self.clock.schedule_in(0, SimEvent::Crash(self.model.boot_id));
         }
@@ -28,7 +28,7 @@ impl World {
 
     /// Classifies the crash that is about to happen.
     pub(super) fn record_crash_point(&mut self) {
-        let Some(process) = self.process.as_ref().filter(|process| process.ready) else { return };
+        let Some(process) = self.machine.process.as_ref().filter(|process| process.ready) else { return };
         let started_ops = std::mem::take(&mut self.started_ops);
         let gauges = process.node.gauges();
         let model = &self.model;

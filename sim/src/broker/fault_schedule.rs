@@ -18,8 +18,6 @@ pub(super) struct FaultSchedule {
     pub(super) steps_left: Option<u32>,
     /// The call number after which clients slow down.
     pub(super) busy_until: usize,
-    /// Wall-clock skew in milliseconds.
-    pub(super) skew_ms: i64,
     /// The next range to be split or merged will temporarily fail to seal its segment.
     pub(super) block_next_seal: bool,
     /// The range whose seal was blocked.
@@ -36,14 +34,9 @@ impl FaultSchedule {
 impl World {
     /// Stops injecting faults. Errors caused earlier in this boot may still be reported.
     pub(super) fn clear_faults(&mut self) {
-        for disk in &mut self.disks {
-            disk.clear_injections();
+        self.machine.clear_disk_faults();
+        for disk in &mut self.machine.disks {
             disk.set_read_only(false);
-            let faults = disk.faults_mut();
-            faults.capacity_bytes = None;
-            faults.slow = Chance::NEVER;
-            (faults.read_error, faults.write_error, faults.sync_error, faults.namespace_error) =
-                Default::default();
         }
         self.fault_schedule.steps_left = None;
         self.fault_schedule.block_next_seal = false;
@@ -52,8 +45,7 @@ impl World {
     /// Chooses the faults for a new boot.
     pub(super) fn choose_faults(&mut self) {
         self.clear_faults();
-        self.fault_schedule =
-            FaultSchedule { skew_ms: self.fault_schedule.skew_ms, ..FaultSchedule::default() };
+        self.fault_schedule = FaultSchedule::default();
         if self.healing {
             return;
         }
@@ -69,15 +61,17 @@ impl World {
             }
             10 => {
                 self.fault_schedule.faulty[0] = true;
-                self.disks[0].faults_mut().capacity_bytes = Some(self.fault_rng.random_range(2000..40_000));
+                self.machine.disks[0].faults_mut().capacity_bytes =
+                    Some(self.fault_rng.random_range(2000..40_000));
             }
             _ => {
                 self.fault_schedule.faulty[1] = true;
-                self.disks[1].faults_mut().capacity_bytes = Some(self.fault_rng.random_range(4000..60_000));
+                self.machine.disks[1].faults_mut().capacity_bytes =
+                    Some(self.fault_rng.random_range(4000..60_000));
             }
         }
         if self.fault_rng.random_bool(0.3) {
-            self.fault_schedule.skew_ms = self.fault_rng.random_range(-3_600_000..3_600_000);
+            self.machine.skew_ms = self.fault_rng.random_range(-3_600_000..3_600_000);
         }
         let steps = match self.fault_rng.random_range(0..4) {
             0 => self.fault_rng.random_range(0..60),
@@ -96,7 +90,7 @@ impl World {
     fn slow_disk(&mut self) {
         let volume = self.fault_rng.random_range(0..2);
         let chance = Chance::one_in(self.fault_rng.random_range(3..40));
-        let faults = self.disks[volume].faults_mut();
+        let faults = self.machine.disks[volume].faults_mut();
         faults.slow = chance;
         faults.slow_max = Duration::from_millis(200);
     }
@@ -105,7 +99,7 @@ impl World {
         let volume = self.fault_rng.random_range(0..2);
         let chance = Chance::one_in([10, 30, 100, 300][self.fault_rng.random_range(0..4)]);
         self.fault_schedule.faulty[volume] = true;
-        let faults = self.disks[volume].faults_mut();
+        let faults = self.machine.disks[volume].faults_mut();
         match self.fault_rng.random_range(0..4) {
             0 => faults.read_error = chance,
             1 => faults.write_error = chance,
@@ -133,7 +127,7 @@ impl World {
         self.clock.log(|| {
             format!("volume {volume}: {class:?} fails with {kind:?} {times} times after {skip} steps")
         });
-        self.disks[volume].inject(Injection { class, path: None, skip, times, kind });
+        self.machine.disks[volume].inject(Injection { class, path: None, skip, times, kind });
     }
 
     /// If `block_next_seal` is set, makes sealing fail temporarily for one of these newly split or merged
@@ -148,7 +142,7 @@ impl World {
         let times = self.fault_rng.random_range(1..40);
         self.clock.log(|| format!("sealing {segment} will fail {times} times"));
         let path = Some(Path { dir: Some(dir), name });
-        self.disks[0].inject(Injection {
+        self.machine.disks[0].inject(Injection {
             class: StepClass::Namespace,
             path,
             skip: 0,

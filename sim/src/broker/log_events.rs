@@ -23,7 +23,9 @@ impl World {
         group: &bytes::Bytes,
         generation: u64,
     ) -> Result<(), Violation> {
-        let (Some(process), Ok(name)) = (&self.process, types::GroupName::new(group)) else { return Ok(()) };
+        let (Some(process), Ok(name)) = (&self.machine.process, types::GroupName::new(group)) else {
+            return Ok(());
+        };
         let topic = &mut self.model.topics[topic];
         topic.group(group).members.is_handing_over = process.node.is_handing_over(topic.id, name.clone());
         let (current, shares) = process.node.group_assignment(topic.id, name);
@@ -83,8 +85,8 @@ impl World {
                 ensure(self.fault_schedule.faulty[1], "INV-27", || {
                     format!("the metadata log stopped without an injected fault: {detail}")
                 })?;
-                if let Some(process) = &mut self.process {
-                    process.metadata_stopped = true;
+                if let Some(process) = &mut self.machine.process {
+                    process.state.metadata_stopped = true;
                 }
             }
             LogEvent::RegistrationConflict(mismatch) => {
@@ -202,8 +204,8 @@ impl World {
     }
 
     fn mark_out_of_service(&mut self) {
-        if let Some(process) = &mut self.process {
-            process.out_of_service = true;
+        if let Some(process) = &mut self.machine.process {
+            process.state.out_of_service = true;
         }
     }
 

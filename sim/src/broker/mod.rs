@@ -12,6 +12,7 @@
 //!   fault is one replica that cannot be sealed, which must fail no produce.
 //! - Not covered: passwords and connection limits (tested in the server), and corruption (the `store` world).
 
+mod action_order;
 mod audit;
 mod checker;
 mod client;

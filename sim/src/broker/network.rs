@@ -52,7 +52,7 @@ impl Conn {
 impl World {
     /// Connects a client if the node is ready.
     pub(super) fn connect(&mut self, client: usize) -> Result<(), Violation> {
-        if !self.process.as_ref().is_some_and(|process| process.ready && !process.stopped) {
+        if !self.machine.process.as_ref().is_some_and(|process| process.ready && !process.stopped) {
             return Ok(());
         }
         let id = ConnId(self.conn_next);

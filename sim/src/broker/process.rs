@@ -1,62 +1,53 @@
-//! The process lifecycle: boots the node, feeds it events, performs its actions and crashes it.
+//! Boots and crashes the node, and passes what it does to the clients and the model.
+
+use std::sync::Arc;
 
 use broker::test_hooks::TestHooks;
-use broker::{Action, Actions, Event, LogEvent, Node, Priority, Reply, Volume};
+use broker::{
+    Actions, Event, Fetched, LogEvent, Node, Priority, Reply, RequestId, StopReason, TraceEvent, Volume,
+};
 use rand::Rng;
-use storage::disk::{Completion, Disk};
-use types::cursor::Cursor;
-use types::{Instant, WallTime, limits};
-use wire::{Payload, Reason};
+use storage::disk::DiskJob;
+use types::{NodeId, WallTime, limits};
+use wire::Reason;
 
+use super::action_order::causes_first;
 use super::audit::AuditTrigger;
 use super::model::BootId;
 use super::world::{SimEvent, World};
 use crate::disk::SimDisk;
+use crate::driver::{self, DriverEvent, Host, ProcessEvent};
+use crate::harness::Clock;
 use crate::invariants::{Violation, delivery, ensure, resources};
 
 /// Allowance for disk jobs not caused by a request: opens, zero fills, end checkpoints, and two jobs for each
 /// of up to 64 concurrent replica removals.
 const BACKGROUND_JOBS_MAX: usize = 100 + 2 * 64;
 
-/// A running process.
-#[derive(Debug)]
-pub(super) struct Process {
-    pub(super) node: Node,
-    /// Offset of the node's monotonic clock from virtual time, chosen at random on each boot.
-    clock_offset: u64,
-    pub(super) ready: bool,
+pub(super) type Machine = driver::Machine<(), ProcessState>;
+pub(super) type Process = driver::Process<ProcessState>;
+
+/// What the world keeps about a running process.
+#[derive(Debug, Default)]
+pub(super) struct ProcessState {
     /// Startup disk jobs still outstanding when the node became ready.
     start_jobs: usize,
-    /// The node stopped with a fatal error.
-    pub(super) stopped: bool,
     /// The metadata log failed, which requires a restart.
     pub(super) metadata_stopped: bool,
     /// A replica or directory is unusable until the next boot, because a `copy.meta` was unreadable at
     /// startup or a directory fsync failed.
     pub(super) out_of_service: bool,
-    wake_at: Option<u64>,
-    /// Whether each disk has a step in the queue.
-    busy: [bool; 2],
-    /// Number of disk completions not yet delivered to the node.
-    completions: usize,
-    /// Number of unfinished tasks that readers wait for.
-    read_tasks: usize,
-    /// Events were handled since the last flush.
-    batching: bool,
 }
 
 impl Process {
     pub(super) fn needs_restart(&self) -> bool {
-        self.stopped || self.metadata_stopped || self.out_of_service
+        self.stopped || self.state.metadata_stopped || self.state.out_of_service
     }
 }
 
-/// Wall-clock time at the start of a run, in Unix milliseconds.
-const WALL_MS: u64 = 1_700_000_000_000;
-
 impl World {
     pub(super) fn start_process(&mut self) -> Result<(), Violation> {
-        if self.process.is_some() {
+        if self.machine.process.is_some() {
             return Ok(());
         }
         self.choose_faults();
@@ -65,20 +56,8 @@ impl World {
         config.store.seed = self.fault_rng.random();
         config.raft_log.seed = self.fault_rng.random();
         self.clock.log(|| format!("== boot {}", self.model.boot_id));
-        self.process = Some(Process {
-            node: Node::new(config),
-            clock_offset: self.fault_rng.random_range(0..1 << 40),
-            ready: false,
-            start_jobs: 0,
-            stopped: false,
-            metadata_stopped: false,
-            out_of_service: false,
-            wake_at: None,
-            busy: [false; 2],
-            completions: 0,
-            read_tasks: 0,
-            batching: false,
-        });
+        let clock_offset = self.fault_rng.random_range(0..1 << 40);
+        self.machine.boot(Node::new(config), clock_offset, ProcessState::default());
         self.step(Event::Start)
     }
 
@@ -87,7 +66,7 @@ impl World {
         if self.healing || self.model.boot_id != boot_id {
             return;
         }
-        let Some(process) = &self.process else { return };
+        let Some(process) = &self.machine.process else { return };
         // The last process may survive into the heal phase, where it must recover without a restart.
         if self.boots_left == 1
             && process.ready
@@ -106,15 +85,8 @@ impl World {
         self.clock.log(|| {
             format!("== {} in boot {}", if power_loss { "POWER LOSS" } else { "KILL" }, self.model.boot_id)
         });
-        for disk in &mut self.disks {
-            if power_loss {
-                disk.crash();
-            } else {
-                disk.kill();
-            }
-        }
         self.record_crash_point();
-        self.process = None;
+        self.machine.crash(power_loss);
         self.mark_in_flight_unknown();
         self.in_flight.clear();
         self.dropped.clear();
@@ -130,214 +102,79 @@ impl World {
 
     /// Feeds one event to the node and performs the resulting actions.
     pub(super) fn step(&mut self, event: Event) -> Result<(), Violation> {
-        let wall = self.wall_ms();
-        self.model.wall_max = self.model.wall_max.max(wall);
-        let Some(process) = &mut self.process else { return Ok(()) };
-        let now = Instant(process.clock_offset + self.clock.now);
-        let mut actions = Actions::new();
-        process.node.step(now, Event::WallClock(WallTime(wall)), &mut actions);
-        process.node.step(now, event, &mut actions);
-        let batching = std::mem::replace(&mut process.batching, true);
-        for action in causes_first(actions) {
-            self.perform(action)?;
-        }
-        self.audit_changes()?;
+        let Some(process) = &mut self.machine.process else { return Ok(()) };
+        let was_batching = std::mem::replace(&mut process.is_batching, true);
+        driver::step(self, self.node_id, event)?;
         if self.rng.random_bool(0.6) {
-            return self.flush();
-        }
-        // Leave the batch open for more events.
-        if !batching {
+            driver::flush(self, self.node_id)?;
+        } else if !was_batching {
+            // Leave the batch open for more events.
             let delay = self.rng.random_range(0..30);
-            self.clock.schedule_in(delay, SimEvent::Flush(self.model.boot_id));
+            driver::flush_in(self, self.node_id, delay);
         }
-        self.check_idle()
-    }
-
-    /// Ends the event batch if `boot_id` is still the current boot.
-    pub(super) fn flush_if_current(&mut self, boot_id: BootId) -> Result<(), Violation> {
-        if self.model.boot_id == boot_id { self.flush() } else { Ok(()) }
-    }
-
-    fn flush(&mut self) -> Result<(), Violation> {
-        let Some(process) = &mut self.process else { return Ok(()) };
-        process.batching = false;
-        let mut actions = Actions::new();
-        process.node.flush(&mut actions);
-        for action in causes_first(actions) {
-            self.perform(action)?;
-        }
-        self.audit_changes()?;
         self.check_idle()
     }
 
     /// The node's wall-clock time in milliseconds.
     pub(super) fn wall_ms(&self) -> u64 {
-        (WALL_MS + self.clock.now / 1000).saturating_add_signed(self.fault_schedule.skew_ms)
+        self.machine.wall(self.clock.now).0
     }
 
-    fn perform(&mut self, action: Action) -> Result<(), Violation> {
-        let Some(process) = &mut self.process else { return Ok(()) };
-        match action {
-            Action::Reply { id, reply } if Self::is_login(id) => return self.on_login_reply(id, reply),
-            Action::Reply { id, reply } if Self::is_audit(id) => self.audit.reply = Some(reply),
-            Action::Reply { id, reply } => return self.on_reply(id, reply),
-            Action::Disk(volume, job) => {
-                let volume = index(volume);
-                self.disks[volume].submit(job);
-                // Startup inspects every replica, so its jobs are exempt from the bound.
-                let ready = process.ready;
-                let start_jobs = process.start_jobs;
-                if !process.busy[volume] {
-                    process.busy[volume] = true;
-                    self.clock.schedule_in(0, SimEvent::DiskStep(volume, self.model.boot_id));
-                }
-                if ready {
-                    let requests = self.in_flight.len() + self.dropped.len() + self.model.streams.len();
-                    let ranges: u64 = self.model.topics.iter().map(|topic| topic.ranges.len()).sum();
-                    let jobs_max = start_jobs + BACKGROUND_JOBS_MAX + 4 * (requests + ranges as usize);
-                    resources::jobs(self.disks[volume].outstanding(), jobs_max)?;
-                }
-            }
-            Action::Compute { task, priority } => {
-                // Each task has its own delay, so they finish in any order. One page may need many.
-                let is_read = priority == Priority::Read;
-                process.read_tasks += usize::from(is_read);
-                let micros = 1 << self.rng.random_range(0..if is_read { 12 } else { 19 });
-                self.clock.schedule_in(micros, SimEvent::Compute(self.model.boot_id, task, priority));
-            }
-            Action::WakeAt(at) => {
-                let at = at.0.saturating_sub(process.clock_offset).max(self.clock.now);
-                process.wake_at = Some(at);
-                self.clock.schedule_at(at, SimEvent::Wake(self.model.boot_id, at));
-            }
-            Action::Ready => {
-                process.ready = true;
-                process.start_jobs = self.disks.iter().map(SimDisk::outstanding).sum();
-                self.clock.log(|| "   ready".to_owned());
-                self.model.on_ready();
-                self.audit.trigger = Some(AuditTrigger::Start);
-            }
-            Action::Send { .. }
-            | Action::SendRequest { .. }
-            | Action::SendResponse { .. }
-            | Action::SetPeers(_) => {
-                return Err(Violation::new("REPLY", "a single node tried to contact a peer"));
-            }
-            Action::HandoffComplete => {
-                return Err(Violation::new("REPLY", "the node left without a shutdown request"));
-            }
-            Action::Object { .. } => unreachable!("this world has no location"),
-            Action::Suspended | Action::RaiseFormat(_) => {
-                return Err(Violation::new("REPLY", "the node suspended service without an upgrade"));
-            }
-            Action::Stop(stop) => {
-                process.stopped = true;
-                self.clock.log(|| format!("   STOP {stop}"));
-                ensure(self.fault_schedule.has_faults(), "START", || {
-                    format!("the node stopped without an injected fault: {stop}")
-                })?;
-                self.clock.schedule_in(1000, SimEvent::Crash(self.model.boot_id));
-            }
-            Action::Log(log_event) => self.on_log_event(&log_event)?,
-            Action::UserSeeded { user } => self.on_user_seeded(user)?,
-            Action::Push { stream, fetched } => self.on_push(stream, fetched)?,
-            Action::StreamEnded { stream, reason } => self.on_stream_ended(stream, reason)?,
-            Action::SetQuotas(_)
-            | Action::LimitConnections(_)
-            | Action::SessionRenewed { .. }
-            | Action::SessionsRevoked { .. } => {
-                return Err(Violation::new("REPLY", format!("unexpected action {action:?}")));
-            }
-        }
-        Ok(())
-    }
-
-    /// Runs one disk step. A scheduled crash occurs between the step and the delivery of its completion.
-    pub(super) fn disk_step(&mut self, volume: usize, boot_id: BootId) -> Result<(), Violation> {
-        let Some(process) = self.process.as_mut().filter(|_| self.model.boot_id == boot_id) else {
-            return Ok(());
+    /// Lets the driver handle its event, and then injects the faults that may follow such an event.
+    pub(super) fn on_driver_event(&mut self, event: DriverEvent) -> Result<(), Violation> {
+        let DriverEvent::Process(process_id, kind) = &event else {
+            unreachable!("a single node has no links")
         };
-        let elapsed = self.disks[volume].step();
-        let elapsed = elapsed.map(|elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
-        let mut completed = Vec::new();
-        while let Some(completion) = self.disks[volume].pop_completion() {
-            completed.push(completion);
+        if driver::runs_at(self, *process_id).is_none() {
+            return Ok(());
         }
-        process.busy[volume] = elapsed.is_some();
-        process.completions += completed.len();
-        let elapsed = elapsed.unwrap_or(0);
-        for completion in completed {
-            self.clock.schedule_in(elapsed, SimEvent::DiskDone(volume, boot_id, completion));
-        }
-        if self.process.as_ref().is_some_and(|process| process.busy[volume]) {
-            self.clock.schedule_in(elapsed, SimEvent::DiskStep(volume, boot_id));
-        }
-        for line in self.disks[volume].take_trace() {
-            self.clock.log(|| format!("      {volume}: {line}"));
+        let follow_up: fn(&mut Self) -> Result<(), Violation> = match kind {
+            ProcessEvent::Flush => Self::after_flush,
+            ProcessEvent::DiskStep(_) => Self::after_disk_step,
+            ProcessEvent::DiskDone(..) => Self::after_disk_completion,
+            ProcessEvent::Wake(_) | ProcessEvent::Compute(..) => return driver::handle(self, event),
+        };
+        driver::handle(self, event)?;
+        follow_up(self)
+    }
+
+    fn after_flush(&mut self) -> Result<(), Violation> {
+        self.sometimes_crash_if(151, |node| node.gauges().rolling_segments > 0);
+        self.check_idle()
+    }
+
+    /// A scheduled crash occurs between a step and the delivery of its completion.
+    fn after_disk_step(&mut self) -> Result<(), Violation> {
+        for (volume, disk) in self.machine.disks.iter_mut().enumerate() {
+            for line in disk.take_trace() {
+                self.clock.log(|| format!("      {volume}: {line}"));
+            }
         }
         if let Some(remaining) = &mut self.fault_schedule.steps_left {
             *remaining = remaining.saturating_sub(1);
             if *remaining == 0 {
-                self.crash_if_current(boot_id);
+                self.crash_if_current(self.model.boot_id);
             }
         }
         // The last completion may have been delivered before the disk was found idle.
         self.check_idle()
     }
 
-    pub(super) fn on_disk_completion(
-        &mut self,
-        volume: usize,
-        boot_id: BootId,
-        completion: Completion,
-    ) -> Result<(), Violation> {
-        let Some(process) = self.process.as_mut().filter(|_| self.model.boot_id == boot_id) else {
-            return Ok(());
-        };
-        process.completions -= 1;
-        let volume = if volume == 0 { Volume::Log } else { Volume::Raft };
-        self.step(Event::Disk(volume, completion))?;
-        // Spurious timer events must be harmless.
+    /// Spurious timer events must be harmless.
+    fn after_disk_completion(&mut self) -> Result<(), Violation> {
         if self.rng.random_bool(0.01) { self.step(Event::Timer) } else { Ok(()) }
-    }
-
-    pub(super) fn compute(
-        &mut self,
-        boot_id: BootId,
-        task: broker::Task,
-        priority: Priority,
-    ) -> Result<(), Violation> {
-        let Some(process) = &mut self.process else { return Ok(()) };
-        if self.model.boot_id != boot_id {
-            return Ok(());
-        }
-        process.read_tasks -= usize::from(priority == Priority::Read);
-        self.step(Event::Computed(task.run()))
-    }
-
-    /// Fires the node's timer unless it has been superseded.
-    pub(super) fn wake(&mut self, boot_id: BootId, at: u64) -> Result<(), Violation> {
-        let current = self.process.as_ref().is_some_and(|process| process.wake_at == Some(at));
-        if self.model.boot_id != boot_id || !current {
-            return Ok(());
-        }
-        self.step(Event::Timer)
     }
 
     /// Checks that only a bounded number of long polls are pending while the disks are idle.
     fn check_idle(&self) -> Result<(), Violation> {
-        let Some(process) = &self.process else { return Ok(()) };
-        let is_idle = process.completions == 0
-            && process.read_tasks == 0
-            && !process.batching
-            && self.disks.iter().all(|disk| disk.outstanding() == 0);
-        if !is_idle || process.stopped || !process.ready {
+        let Some(process) = &self.machine.process else { return Ok(()) };
+        if self.machine.awaits_io() || process.is_batching || process.stopped || !process.ready {
             return Ok(());
         }
         if let (Some(at), Some(interval)) = (process.node.next_flush(), self.config.store.interval) {
             // The node never sets a timer less than 1 ms ahead.
-            let has_timer = process.wake_at.is_some_and(|wake| process.clock_offset + wake <= at.0 + 1000);
-            let within_interval = at <= Instant(process.clock_offset + self.clock.now).plus(interval.period);
+            let has_timer = process.wake_at.is_some_and(|wake| process.instant(wake).0 <= at.0 + 1000);
+            let within_interval = at <= process.instant(self.clock.now).plus(interval.period);
             return ensure(has_timer && within_interval, "INV-5", || {
                 "appends are waiting longer than the flush interval".to_owned()
             });
@@ -357,67 +194,99 @@ impl World {
     }
 }
 
-fn index(volume: Volume) -> usize {
-    match volume {
-        Volume::Log => 0,
-        Volume::Raft => 1,
-    }
-}
+impl Host for World {
+    type Event = SimEvent;
+    type NodeState = ();
+    type ProcessState = ProcessState;
 
-/// The model learns of a topic's creation or deletion from its log event, which the node emits just after it
-/// has woken the topic's consumers. Moves that event in front of what they were sent.
-fn causes_first(mut actions: Actions) -> Actions {
-    let is_effect = |action: &&Action| match action {
-        Action::Reply { reply, .. } => {
-            matches!(reply, Reply::Fetched(_) | Reply::Failed(Reason::InvalidCursor | Reason::NoSuchTopic))
-        }
-        Action::Log(event) => matches!(event, LogEvent::GroupRebalanced { .. }),
-        _ => matches!(
-            action,
-            Action::StreamEnded { .. } | Action::Push { .. } | Action::Disk(..) | Action::Compute { .. }
-        ),
-    };
-    for at in 0..actions.len() {
-        if let Action::Log(LogEvent::TopicCreated { .. } | LogEvent::TopicDeleted { .. }) = actions[at] {
-            // A removal is acknowledged before it is logged.
-            let is_removal = matches!(actions[at], Action::Log(LogEvent::TopicDeleted { .. }));
-            let is_ack = |action: &Action| {
-                is_removal && matches!(action, Action::Reply { reply, .. } if *reply == Reply::DONE)
-            };
-            let effects = actions[..at].iter().rev().take_while(|it| is_effect(it) || is_ack(it)).count();
-            // The model learns a new topic's keyspace from the reply that follows.
-            let len = match actions[at..] {
-                [Action::Log(LogEvent::TopicCreated { .. }), Action::Reply { .. }, ..] => 2,
-                _ => 1,
-            };
-            actions[at - effects..at + len].rotate_right(len);
+    const DISK_MICROS_MIN: u64 = 0;
+
+    fn event_queue(&mut self) -> &mut Clock<SimEvent> {
+        &mut self.clock
+    }
+
+    fn machine(&mut self, _id: NodeId) -> Option<&mut Machine> {
+        Some(&mut self.machine)
+    }
+
+    fn step_node(&mut self, _id: NodeId, event: Event) -> Result<(), Violation> {
+        self.step(event)
+    }
+
+    fn task_micros(&mut self, priority: Priority) -> u64 {
+        // One page may need many tasks.
+        1 << self.rng.random_range(0..if priority == Priority::Read { 12 } else { 19 })
+    }
+
+    fn replied(
+        &mut self,
+        _id: NodeId,
+        request: RequestId,
+        reply: Reply,
+        _traces: &[TraceEvent],
+    ) -> Result<(), Violation> {
+        if Self::is_login(request) {
+            self.on_login_reply(request, reply)
+        } else if Self::is_audit(request) {
+            self.audit.reply = Some(reply);
+            Ok(())
+        } else {
+            self.on_reply(request, reply)
         }
     }
-    new_ranges_first(&mut actions);
-    actions
-}
 
-/// The model learns of a split or merge from its reply, which likewise follows the pages of the consumers
-/// that it woke. Moves the pages whose cursors name a new range behind that reply.
-fn new_ranges_first(actions: &mut [Action]) {
-    for at in 1..actions.len() {
-        let [Action::Log(LogEvent::RangeReplaced { range }), Action::Reply { reply, .. }] =
-            &actions[at - 1..=at]
-        else {
-            continue;
+    fn read_wall_clock(&mut self, _id: NodeId, own: WallTime) -> (WallTime, Option<Event>) {
+        self.model.wall_max = self.model.wall_max.max(own.0);
+        (own, None)
+    }
+
+    fn before_actions(&mut self, _id: NodeId, actions: &mut Actions) -> Result<(), Violation> {
+        causes_first(actions);
+        Ok(())
+    }
+
+    fn after_actions(&mut self, _id: NodeId) -> Result<(), Violation> {
+        self.audit_changes()
+    }
+
+    fn before_disk_job(&mut self, volume: Volume, _job: &DiskJob) -> Result<(), Violation> {
+        // Startup inspects every replica, so its jobs are exempt from the bound.
+        let Some(process) = self.machine.process.as_ref().filter(|process| process.ready) else {
+            return Ok(());
         };
-        let Reply::Ok(Payload::Split { left: first, .. } | Payload::Merged(first)) = reply else { continue };
-        let topic = range.topic;
-        let first = *first;
-        let names_new_range = |cursor: &bytes::Bytes| {
-            Cursor::decode(cursor).is_ok_and(|cursor| {
-                cursor.topic == topic && cursor.positions.iter().any(|position| position.range.0 >= first)
-            })
-        };
-        actions[..=at].sort_by_key(|action| match action {
-            Action::Reply { reply: Reply::Fetched(page), .. } => names_new_range(&page.cursor),
-            Action::Push { fetched, .. } => names_new_range(&fetched.cursor),
-            _ => false,
-        });
+        let requests = self.in_flight.len() + self.dropped.len() + self.model.streams.len();
+        let ranges: u64 = self.model.topics.iter().map(|topic| topic.ranges.len()).sum();
+        let jobs_max = process.state.start_jobs + BACKGROUND_JOBS_MAX + 4 * (requests + ranges as usize);
+        resources::jobs(self.machine.disks[volume as usize].outstanding() + 1, jobs_max)
+    }
+
+    fn became_ready(&mut self, _id: NodeId) -> Result<(), Violation> {
+        if let Some(process) = &mut self.machine.process {
+            process.state.start_jobs = self.machine.disks.iter().map(SimDisk::outstanding).sum();
+        }
+        self.model.on_ready();
+        self.audit.trigger = Some(AuditTrigger::Start);
+        Ok(())
+    }
+
+    fn stopped(&mut self, id: NodeId, reason: &StopReason) -> Result<(), Violation> {
+        self.clock.schedule_in(1000, SimEvent::Crash(self.model.boot_id));
+        driver::check_stop(id, reason, self.fault_schedule.has_faults())
+    }
+
+    fn logged(&mut self, _id: NodeId, event: LogEvent) -> Result<(), Violation> {
+        self.on_log_event(&event)
+    }
+
+    fn seeded_user(&mut self, user: Arc<str>) -> Result<(), Violation> {
+        self.on_user_seeded(user)
+    }
+
+    fn pushed(&mut self, stream: RequestId, fetched: Fetched) -> Result<(), Violation> {
+        self.on_push(stream, fetched)
+    }
+
+    fn ended_stream(&mut self, stream: RequestId, reason: Reason) -> Result<(), Violation> {
+        self.on_stream_ended(stream, reason)
     }
 }

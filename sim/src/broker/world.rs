@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use storage::disk::Completion;
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, limits};
 
@@ -20,9 +19,10 @@ use super::fault_schedule::FaultSchedule;
 use super::logins::{self, Logins};
 use super::model::{BootId, CallId, Model};
 use super::network::{Conn, ConnId};
-use super::process::Process;
+use super::process::Machine;
 use super::workload::{Call, TOPICS};
 use crate::disk::{DirEntryLoss, Faults, SimDisk};
+use crate::driver::DriverEvent;
 use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::Violation;
 
@@ -33,16 +33,7 @@ pub(super) enum SimEvent {
     Start,
     /// The process crashes, if this boot is still current.
     Crash(BootId),
-    /// A disk runs one step.
-    DiskStep(usize, BootId),
-    /// A job's completion reaches the node.
-    DiskDone(usize, BootId, Completion),
-    /// A task of the node finishes.
-    Compute(BootId, broker::Task, broker::Priority),
-    /// The current event batch ends.
-    Flush(BootId),
-    /// The node's timer fires.
-    Wake(BootId, u64),
+    Driver(DriverEvent),
     /// Bytes reach the server.
     ToServer(ConnId, Bytes),
     /// The server dispatches buffered requests.
@@ -61,6 +52,12 @@ pub(super) enum SimEvent {
     Noop,
 }
 
+impl From<DriverEvent> for SimEvent {
+    fn from(event: DriverEvent) -> Self {
+        Self::Driver(event)
+    }
+}
+
 /// The simulated world.
 pub(super) struct World {
     pub(super) clock: Clock<SimEvent>,
@@ -68,8 +65,8 @@ pub(super) struct World {
     pub(super) rng: SmallRng,
     /// Drives faults. It is separate so that workload changes do not change the faults of a seed.
     pub(super) fault_rng: SmallRng,
-    pub(super) disks: [SimDisk; 2],
-    pub(super) process: Option<Process>,
+    pub(super) node_id: NodeId,
+    pub(super) machine: Machine,
     pub(super) fault_schedule: FaultSchedule,
     pub(super) clients: Vec<Client>,
     pub(super) conns: SortedMap<ConnId, Conn>,
@@ -101,7 +98,7 @@ impl Simulation for World {
     }
 
     fn report(&self) -> Report {
-        self.clock.report(self.summary.counters(), &self.disks)
+        self.clock.report(self.summary.counters(), &self.machine.disks)
     }
 }
 
@@ -113,12 +110,12 @@ impl World {
         if fault_rng.random_bool(0.3) {
             faults.dir_entry_loss = DirEntryLoss::Prefix;
         }
-        let mut disks = [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)]
-            .map(|disk| disk.with_ordering_for_seed(seed));
+        let mut machine = Machine::new(seed, seed, &faults, ());
         if options.verbose {
-            disks.iter_mut().for_each(SimDisk::record_trace);
+            machine.disks.iter_mut().for_each(SimDisk::record_trace);
         }
-        let config = config(seed, &mut rng);
+        let node_id = NodeId(u128::from(seed) + 1);
+        let config = config(node_id, seed, &mut rng);
         let clients = (0..rng.random_range(2..8)).map(|number| Client::new(number, &mut rng)).collect();
         let active_ranges_max = [1, 2, 4, 8, 16][rng.random_range(0..5)];
         Self {
@@ -129,8 +126,8 @@ impl World {
             boots_left: fault_rng.random_range(1..7),
             rng,
             fault_rng,
-            disks,
-            process: None,
+            node_id,
+            machine,
             fault_schedule: FaultSchedule::default(),
             clients,
             conns: SortedMap::new(),
@@ -165,16 +162,7 @@ impl World {
         match event {
             SimEvent::Start => self.start_process()?,
             SimEvent::Crash(boot_id) => self.crash_if_current(boot_id),
-            SimEvent::DiskStep(volume, boot_id) => self.disk_step(volume, boot_id)?,
-            SimEvent::DiskDone(volume, boot_id, completion) => {
-                self.on_disk_completion(volume, boot_id, completion)?
-            }
-            SimEvent::Compute(boot_id, task, priority) => self.compute(boot_id, task, priority)?,
-            SimEvent::Flush(boot_id) => {
-                self.flush_if_current(boot_id)?;
-                self.sometimes_crash_if(151, |node| node.gauges().rolling_segments > 0);
-            }
-            SimEvent::Wake(boot_id, at) => self.wake(boot_id, at)?,
+            SimEvent::Driver(event) => self.on_driver_event(event)?,
             SimEvent::ToServer(conn, bytes) => self.on_server_bytes(conn, &bytes),
             SimEvent::PollServer(conn) => self.poll_server(conn)?,
             SimEvent::ClientClosed(conn) => self.on_client_closed(conn)?,
@@ -189,8 +177,8 @@ impl World {
 }
 
 /// Picks limits so small that segments roll, queues overflow and files close constantly.
-fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
-    let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
+fn config(node_id: NodeId, seed: u64, rng: &mut SmallRng) -> broker::Config {
+    let mut config = broker::Config::new(node_id, 0);
     config.segment_bytes = [200, 600, 2000, 10_000][rng.random_range(0..4)];
     config.prepare_segments = seed % 4 == 1;
     config.frame_bytes_max = [limits::FRAME_BYTES_MIN, 2500, 20_000][rng.random_range(0..3)];

@@ -127,7 +127,7 @@ impl World {
             // Most events change no Raft group. Only the checks of a leader also depend on the time.
             groups.retain(|group| {
                 let status = GroupStatus::of(&process.node, *group);
-                process.checked.insert(*group, status) != Some(status) || status.is_leader
+                process.state.checked.insert(*group, status) != Some(status) || status.is_leader
             });
         }
         for group in groups {
@@ -153,7 +153,7 @@ impl World {
         let Some(applied) = self.applied(id, group) else { return Ok(()) };
         let is_partial = group != CLUSTER_GROUP && self.check_view(id, group)?;
         let process = self.process(id);
-        let before = process.last_applied.insert(group, applied);
+        let before = process.state.last_applied.insert(group, applied);
         if before == Some(applied) || applied == RaftIndex::ZERO {
             return Ok(());
         }
@@ -214,7 +214,7 @@ impl World {
         let boot_id = self.nodes[&id].boot_id;
         let process = self.process(id);
         let Some(replica) = process.node.raft_replica(group) else {
-            process.led_groups.remove(&group);
+            process.state.led_groups.remove(&group);
             return Ok(());
         };
         let number = replica.replica();
@@ -222,9 +222,9 @@ impl World {
         let is_leader = replica.role() == Role::Leader;
         let is_ready = replica.is_ready();
         let became_leader = if is_leader {
-            process.led_groups.insert(group)
+            process.state.led_groups.insert(group)
         } else {
-            process.led_groups.remove(&group);
+            process.state.led_groups.remove(&group);
             false
         };
         let now = self.clock.now;
@@ -251,11 +251,9 @@ impl World {
 
     /// Checks that a node is up to date when it becomes ready.
     pub(super) fn on_ready(&mut self, id: NodeId) -> Result<(), Violation> {
-        self.clock.log(|| format!("node {id} is ready"));
-        self.process(id).ready = true;
         // Observe the entries applied in this step first.
         self.check_node(id)?;
-        self.process(id).unloaded = self.groups_of(id);
+        self.process(id).state.unloaded = self.groups_of(id);
         self.check_loaded_groups(id)
     }
 
@@ -265,7 +263,7 @@ impl World {
             return Ok(());
         };
         let is_loaded = |group: &mut VnodeId| *group == CLUSTER_GROUP || process.node.has_loaded(*group);
-        let loaded: Vec<VnodeId> = process.unloaded.extract_if(.., is_loaded).collect();
+        let loaded: Vec<VnodeId> = process.state.unloaded.extract_if(.., is_loaded).collect();
         if loaded.is_empty() {
             return Ok(());
         }
@@ -274,7 +272,7 @@ impl World {
             let applied = self.applied(id, group).unwrap_or_default();
             let process = &self.nodes[&id].process;
             let Some(process) = process else { return Ok(()) };
-            let acked = process.acked_at_start.get(&group).copied().unwrap_or_default();
+            let acked = process.state.acked_at_start.get(&group).copied().unwrap_or_default();
             ensure(applied >= acked, "READY", || {
                 format!(
                     "node {id} is ready with {group} at {applied}, but {acked} was acknowledged before \
@@ -290,7 +288,7 @@ impl World {
             let is_leader = process.node.raft_replica(group).is_some_and(raft::Group::is_ready);
             let leader_seen_at =
                 self.consistency.groups.get(&group).map_or(0, |history| history.leader_seen_at);
-            ensure(is_leader || leader_seen_at >= process.started_at, "READY", || {
+            ensure(is_leader || leader_seen_at >= process.state.started_at, "READY", || {
                 format!("node {id} is ready, but {group} has had no leader since it booted")
             })?;
         }

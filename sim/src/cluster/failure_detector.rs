@@ -59,8 +59,13 @@ impl World {
     fn ping_peers(&mut self, id: NodeId) -> Result<(), Violation> {
         let node = &self.nodes[&id];
         let Some(process) = &node.process else { return Ok(()) };
-        let mut others: Vec<NodeId> =
-            process.peers.iter().chain(&node.seeds).chain(process.peer_views.keys()).copied().collect();
+        let mut others: Vec<NodeId> = process
+            .peers
+            .iter()
+            .chain(&node.state.seeds)
+            .chain(process.state.peer_views.keys())
+            .copied()
+            .collect();
         others.sort_unstable();
         others.dedup();
         for other in others {
@@ -76,7 +81,7 @@ impl World {
         let is_lost = self.network.links.straggler_delay > 0 && self.fault_rng.random_bool(0.3);
         let responds = !is_lost && self.responds(id, other);
         let now = self.clock.now;
-        let before = self.process(id).peer_views.get(&other).copied();
+        let before = self.process(id).state.peer_views.get(&other).copied();
         let after = if responds {
             let incarnation = self.current_incarnation(other, before);
             PeerView { incarnation, status: Status::Alive, last_ack_at: now, suspected_at: 0 }
@@ -92,7 +97,7 @@ impl World {
                 Status::Alive | Status::Suspect | Status::Down => before,
             }
         };
-        self.process(id).peer_views.insert(other, after);
+        self.process(id).state.peer_views.insert(other, after);
         let report = |view: PeerView| (view.incarnation, view.status);
         if before.map(report) == Some(report(after)) {
             return Ok(());
@@ -125,10 +130,10 @@ impl World {
     fn current_incarnation(&mut self, other: NodeId, before: Option<PeerView>) -> Incarnation {
         let node = self.node(other);
         let first = first_incarnation(node.boot_id);
-        node.incarnation = node.incarnation.max(first);
+        node.state.incarnation = node.state.incarnation.max(first);
         if let Some(PeerView { incarnation, status: Status::Down, .. }) = before {
-            node.incarnation = node.incarnation.max(Incarnation(incarnation.0 + 1));
+            node.state.incarnation = node.state.incarnation.max(Incarnation(incarnation.0 + 1));
         }
-        node.incarnation
+        node.state.incarnation
     }
 }

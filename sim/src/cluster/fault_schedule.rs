@@ -93,7 +93,7 @@ impl World {
     /// Picks a node, choosing among Raft leaders half of the time because faults matter most there.
     fn pick_victim(&mut self) -> NodeId {
         let is_leader = |node: &super::node::Node| {
-            node.process.as_ref().is_some_and(|process| !process.led_groups.is_empty())
+            node.process.as_ref().is_some_and(|process| !process.state.led_groups.is_empty())
         };
         let leaders: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| is_leader(node)).map(|(id, _)| *id).collect();
@@ -114,7 +114,7 @@ impl World {
     /// Starts a graceful shutdown, in which the node hands over leadership.
     pub(super) fn start_shutdown(&mut self, id: NodeId) -> Result<(), Violation> {
         let boot_id = self.nodes[&id].boot_id;
-        if self.healing || std::mem::replace(&mut self.process(id).is_leaving, true) {
+        if self.healing || std::mem::replace(&mut self.process(id).state.is_leaving, true) {
             return Ok(());
         }
         self.clock.log(|| format!("node {id} begins a graceful shutdown"));

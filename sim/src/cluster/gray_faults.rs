@@ -79,7 +79,7 @@ impl World {
             let node = self.node(id);
             let Some(process) = &mut node.process else { break };
             let space = node.disks[volume as usize].space();
-            if std::mem::replace(&mut process.reported_space[volume as usize], space) != space {
+            if std::mem::replace(&mut process.state.reported_space[volume as usize], space) != space {
                 self.step(id, Event::VolumeMeasured(volume, space.unwrap_or(ROOMY_VOLUME)))?;
             }
         }

@@ -26,7 +26,8 @@ impl World {
         self.finish_upgrade();
         for id in self.ids() {
             // Let pauses run out. A process resumed early would see new events before its deferred ones.
-            let needs_restart = self.nodes[&id].process.as_ref().is_some_and(|process| process.needs_restart);
+            let needs_restart =
+                self.nodes[&id].process.as_ref().is_some_and(|process| process.state.needs_restart);
             // Restart nodes that had disk faults, because a past disk error may surface later.
             let boot_id = self.nodes[&id].boot_id;
             if needs_restart || self.operator.faulty.get(&id) == Some(&boot_id) {
@@ -95,7 +96,7 @@ impl World {
             .iter()
             .find(|(_, node)| {
                 !node.process.as_ref().is_some_and(|process| {
-                    process.ready && process.unloaded.is_empty() && !process.is_leaving
+                    process.ready && process.state.unloaded.is_empty() && !process.state.is_leaving
                 })
             })
             .map(|(id, _)| *id)

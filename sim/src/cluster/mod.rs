@@ -7,6 +7,7 @@
 //! After the heal phase, every Raft group must have its intended members, all nodes must agree, each
 //! acknowledged change must have been applied exactly once, and no request may be pending.
 //!
+//! - [`reactions`] connects the nodes, which [`crate::driver`] runs, to the clients and checkers.
 //! - [`ring`] adds and removes vnodes during the run.
 //! - [`network`] simulates peer connections, [`fault_schedule`] injects faults, and [`operator`] changes the
 //!   set of nodes.
@@ -26,9 +27,9 @@ mod network;
 mod node;
 mod operator;
 mod partial_views;
-pub(crate) mod peer_link;
 mod policies;
 mod probes;
+mod reactions;
 pub mod records;
 mod ring;
 pub mod scenarios;

@@ -5,12 +5,13 @@
 
 use bytes::{Buf, Bytes};
 use rand::Rng;
-use types::NodeId;
 use types::collections::SortedMap;
+use types::{Instant, NodeId};
 
 use super::gray_faults::PathFault;
-use super::peer_link::LinkId;
 use super::world::{SimEvent, World};
+use crate::driver::DriverEvent;
+use crate::driver::peer_link::{self, End, LinkId};
 use crate::invariants::Violation;
 use crate::raft::links::Links;
 
@@ -142,7 +143,7 @@ impl World {
         let wants = |a: NodeId, b: NodeId| {
             let node = &self.nodes[&a];
             let requested = node.process.as_ref().is_some_and(|process| process.peers.contains(&b));
-            requested || node.seeds.contains(&b)
+            requested || node.state.seeds.contains(&b)
         };
         wants(a, b) || wants(b, a)
     }
@@ -153,6 +154,17 @@ impl World {
         self.network.connections.insert(pair(dialer, acceptor), connection);
         self.open_link(acceptor, dialer, number, false);
         self.open_link(dialer, acceptor, number, true);
+    }
+
+    /// Starts the handshake of a new connection, which replaces any earlier one.
+    fn open_link(&mut self, node: NodeId, peer: NodeId, number: u64, is_dialer: bool) {
+        peer_link::close_to(self, node, peer);
+        let id = LinkId { node, peer, number };
+        let mut end = End::new(id, is_dialer, self.fault_rng.random(), Instant(self.clock.now));
+        let peer_boot_id = self.nodes[&peer].boot_id;
+        let is_relayed = self.is_relayed(node, peer);
+        end.test_path(self.process(node), peer_boot_id, is_relayed);
+        peer_link::open(self, end);
     }
 
     pub(super) fn is_connection_open(&self, a: NodeId, b: NodeId, number: u64) -> bool {
@@ -242,8 +254,8 @@ impl World {
             }
             connection.last_arrival.insert((node, stream), at);
             let receiver = LinkId { node: peer, peer: node, number };
-            self.clock
-                .schedule_at(at, SimEvent::Deliver(receiver, frames.split_to(FRAME_HEADER_BYTES + len)));
+            let frame = frames.split_to(FRAME_HEADER_BYTES + len);
+            self.clock.schedule_at(at, DriverEvent::Deliver(receiver, frame).into());
         }
     }
 }

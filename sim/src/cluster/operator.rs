@@ -150,7 +150,7 @@ impl World {
         self.nodes.remove(&id);
         let replacement = replacement.or_else(|| self.nodes.keys().next().copied());
         for (other, node) in &mut self.nodes {
-            for seed in &mut node.seeds {
+            for seed in &mut node.state.seeds {
                 if let Some(replacement) =
                     replacement.filter(|replacement| replacement != other && *seed == id)
                 {
@@ -169,7 +169,7 @@ impl World {
         }
         self.clock.log(|| format!("node {id} is wiped"));
         let replacement = self.add_node();
-        self.node(replacement).seeds = ids.iter().copied().filter(|other| *other != id).collect();
+        self.node(replacement).state.seeds = ids.iter().copied().filter(|other| *other != id).collect();
         self.destroy_node(id, Some(replacement));
         self.operator.wiped.insert(id);
         self.summary.wiped += 1;

@@ -111,7 +111,7 @@ impl World {
         let stayed_reachable = |node: &NodeId| {
             // No sample sees a process that restarts at once, but its connections to the leader are gone.
             let process = self.nodes.get(node).and_then(|node| node.process.as_ref());
-            let started_at = process.map(|process| process.started_at);
+            let started_at = process.map(|process| process.state.started_at);
             let unreachable_at = self.voters.unreachable_at.get(&(group, *node)).copied();
             unreachable_at.max(started_at).is_none_or(|at| at + CHANGE_LATENCY < now)
         };

@@ -5,7 +5,6 @@ use std::time::Duration;
 use peer::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use storage::disk::Completion;
 use types::NodeId;
 use types::collections::SortedMap;
 
@@ -17,7 +16,6 @@ use super::model::Model;
 use super::network::Network;
 use super::node::Node;
 use super::operator::Operator;
-use super::peer_link::LinkId;
 use super::policies::Administrators;
 use super::probes::Probes;
 use super::records::Records;
@@ -25,35 +23,24 @@ use super::records::tiering::{Tiering, store};
 use super::ring::RingChecker;
 use super::upgrade::Upgrade;
 use super::voters::VoterChecker;
+use crate::driver::peer_link::{self, LinkId};
+use crate::driver::{self, DriverEvent, ProcessId};
 use crate::harness::shrink::FaultKind;
 use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::Violation;
 
-/// One process of a node, as (node id, boot id).
-pub(super) type ProcessId = (NodeId, u64);
-
 /// A scheduled event. Events for a process that has since ended are dropped.
 #[derive(Debug)]
 pub(super) enum SimEvent {
+    Driver(DriverEvent),
     Boot(NodeId),
     /// The operator clears a node's disk faults and may restart it.
     Restart(ProcessId),
     /// A full or slow disk recovers without a restart.
     ClearDiskFaults(ProcessId),
     EndSlowFsyncs(NodeId),
-    Wake(ProcessId, u64),
-    /// The current event batch ends.
-    Flush(ProcessId),
-    DiskStep(ProcessId, usize),
-    DiskDone(ProcessId, usize, Completion),
-    Compute(ProcessId, broker::Task),
     Dial,
     Disconnected(LinkId),
-    /// A frame arrives.
-    Deliver(LinkId, bytes::Bytes),
-    LinkTimer(LinkId),
-    /// A core takes the events of its links.
-    PeerEvents(NodeId),
     /// A peer's message that was held back or repeated.
     Late(ProcessId, Box<broker::Event>),
     /// The metadata workload sends a request.
@@ -92,6 +79,12 @@ pub(super) enum SimEvent {
     ChangeFaults,
     /// Links flap this many more times.
     Flap(u32),
+}
+
+impl From<DriverEvent> for SimEvent {
+    fn from(event: DriverEvent) -> Self {
+        Self::Driver(event)
+    }
 }
 
 /// The simulated world.
@@ -266,18 +259,14 @@ impl World {
         self.trigger_armed_fault(&event);
         // Defer the events of a paused process, preserving their order.
         if let Some(process_id) = target_process(&event) {
-            match self.nodes.get(&process_id.0) {
-                Some(node) if node.boot_id == process_id.1 && node.process.is_some() => {
-                    if self.clock.now < node.paused_until {
-                        let at = node.paused_until;
-                        self.clock.schedule_at(at, event);
-                        return Ok(());
-                    }
-                }
-                Some(_) | None => return Ok(()),
+            let Some(at) = driver::runs_at(self, process_id) else { return Ok(()) };
+            if at > self.clock.now {
+                self.clock.schedule_at(at, event);
+                return Ok(());
             }
         }
         match event {
+            SimEvent::Driver(event) => driver::handle(self, event),
             SimEvent::Boot(id) if self.network.held_down.contains(&id) => Ok(()),
             SimEvent::Boot(id) => self.boot(id),
             SimEvent::Restart((id, _)) => self.restart(id),
@@ -289,21 +278,11 @@ impl World {
                 self.end_slow_fsyncs(id);
                 Ok(())
             }
-            SimEvent::Wake((id, _), at) => self.wake(id, at),
-            SimEvent::Flush((id, _)) => self.flush(id),
-            SimEvent::DiskStep((id, _), volume) => self.disk_step(id, volume),
-            SimEvent::DiskDone((id, _), volume, completion) => {
-                self.on_disk_completion(id, volume, completion)
-            }
-            SimEvent::Compute((id, _), task) => self.step(id, broker::Event::Computed(task.run())),
             SimEvent::Dial => self.dial(),
             SimEvent::Disconnected(link) => {
-                self.close_link(link);
+                peer_link::close(self, link);
                 Ok(())
             }
-            SimEvent::Deliver(link, frame) => self.on_frame(link, &frame),
-            SimEvent::LinkTimer(link) => self.on_link_timer(link),
-            SimEvent::PeerEvents(id) => self.deliver_peer_events(id),
             SimEvent::Late((id, _), event) => {
                 self.clock.log(|| format!("node {id} receives late: {event:?}"));
                 self.step(id, *event)
@@ -352,11 +331,6 @@ fn target_process(event: &SimEvent) -> Option<ProcessId> {
     match event {
         SimEvent::Restart(process_id)
         | SimEvent::ClearDiskFaults(process_id)
-        | SimEvent::Wake(process_id, _)
-        | SimEvent::Flush(process_id)
-        | SimEvent::DiskStep(process_id, _)
-        | SimEvent::DiskDone(process_id, ..)
-        | SimEvent::Compute(process_id, _)
         | SimEvent::Late(process_id, _)
         | SimEvent::StoreReply(process_id, _)
         | SimEvent::Pause(process_id)

@@ -16,6 +16,7 @@ pub(crate) struct Clock<E = ()> {
     /// Ordered by time and then by insertion.
     queue: SortedMap<(u64, u64), Box<E>>,
     scheduled: u64,
+    scheduled_max: u64,
     events_this_instant: u32,
     trace: u64,
     verbose: bool,
@@ -23,7 +24,20 @@ pub(crate) struct Clock<E = ()> {
 
 impl<E> Clock<E> {
     pub(crate) fn new(Options { verbose, .. }: Options) -> Self {
-        Self { now: 1, queue: SortedMap::new(), scheduled: 0, events_this_instant: 0, trace: 0, verbose }
+        Self {
+            now: 1,
+            queue: SortedMap::new(),
+            scheduled: 0,
+            scheduled_max: EVENTS_MAX,
+            events_this_instant: 0,
+            trace: 0,
+            verbose,
+        }
+    }
+
+    /// For a run whose events grow with its size, and which bounds its virtual time instead.
+    pub(crate) fn without_total_limit(self) -> Self {
+        Self { scheduled_max: u64::MAX, ..self }
     }
 
     pub(crate) fn schedule_in(&mut self, micros: u64, event: E) {
@@ -41,7 +55,7 @@ impl<E> Clock<E> {
         self.events_this_instant = if at == self.now { self.events_this_instant + 1 } else { 0 };
         self.now = at;
         ensure(
-            self.events_this_instant < EVENTS_PER_INSTANT_MAX && self.scheduled < EVENTS_MAX,
+            self.events_this_instant < EVENTS_PER_INSTANT_MAX && self.scheduled < self.scheduled_max,
             "LIVELOCK",
             || format!("{} events, {} of them at one instant", self.scheduled, self.events_this_instant),
         )?;

@@ -10,6 +10,7 @@
 //! - Not covered: range splits (the `broker` world) and replicas on other nodes.
 
 mod checker;
+mod reactions;
 mod retention;
 mod workload;
 mod world;

@@ -1,61 +1,45 @@
-//! The clock, disks and process of the `maintenance` world. All of the node's actions pass through the
-//! checker.
+//! The phases and faults of the `maintenance` world. Its script sends requests and lets the node run in between.
 
 use std::time::Duration;
 
-use broker::api::maintenance_config::LogEvent as MaintenanceEvent;
 use broker::test_hooks::TestHooks;
-use broker::{
-    Action, Actions, ConnectionId, Event, LogEvent, Node, Permissions, Reply, Request, RequestId, SeedUser,
-    Volume,
-};
+use broker::{Actions, ConnectionId, Event, Node, Permissions, Reply, Request, RequestId, SeedUser};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use storage::disk::Disk;
 use storage::segment::layout;
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
+use types::{NodeId, SegmentId, VnodeId};
 
 use super::Summary;
 use super::checker::{Checker, limits_of};
 use super::retention::read_by_all;
 use super::workload::Readers;
-use crate::disk::{Chance, DirEntryLoss, EntryKind, Faults, Injection, Layer, SimDisk, StepClass};
+use crate::disk::{Chance, DirEntryLoss, EntryKind, Faults, Injection, Layer, StepClass};
+use crate::driver::{self, DriverEvent, Host, Machine, ProcessEvent};
 use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::{Violation, ensure};
 
 /// The user that sends all requests.
 const USER: &str = "admin";
 /// The one vnode.
-const VNODE: VnodeId = VnodeId(0);
-/// Step limit for detecting livelock.
-const STEPS_MAX: u64 = 400_000;
-/// Wall-clock time at the start of a run, in Unix milliseconds.
-const WALL_MS: u64 = 1_700_000_000_000;
+pub(super) const VNODE: VnodeId = VnodeId(0);
 
 pub(super) struct World {
-    pub(super) clock: Clock,
+    pub(super) clock: Clock<DriverEvent>,
     pub(super) rng: SmallRng,
-    /// Wall-clock skew in milliseconds.
-    pub(super) skew_ms: i64,
-    pub(super) disks: [SimDisk; 2],
+    node_id: NodeId,
+    pub(super) machine: Machine<(), ()>,
     pub(super) config: broker::Config,
-    node: Option<Node>,
-    clock_offset: u64,
-    pub(super) ready: bool,
-    stopped: bool,
-    wake_at: Option<u64>,
     /// Applied indexes of the vnode and the cluster Raft group at the last check.
-    applied: (u64, u64),
+    pub(super) applied: (u64, u64),
     request_count: u64,
-    replies: SortedMap<RequestId, Reply>,
+    pub(super) replies: SortedMap<RequestId, Reply>,
     pub(super) checker: Checker,
     pub(super) readers: Readers,
     /// Offsets that the node reported as skipped since the last fetch was sent.
     pub(super) reported_skips: u64,
     /// Faults were injected during this boot.
     pub(super) faulty: bool,
-    steps: u64,
     pub(super) summary: Summary,
 }
 
@@ -66,7 +50,7 @@ impl Simulation for World {
     }
 
     fn report(&self) -> Report {
-        self.clock.report(self.summary.counters(), &self.disks)
+        self.clock.report(self.summary.counters(), &self.machine.disks)
     }
 }
 
@@ -77,19 +61,13 @@ impl World {
         if rng.random_bool(0.3) {
             faults.dir_entry_loss = DirEntryLoss::Prefix;
         }
-        let disks = [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)]
-            .map(|disk| disk.with_ordering_for_seed(seed));
+        let node_id = NodeId(u128::from(seed) + 1);
         Self {
             clock: Clock::new(options),
-            config: config(seed, &mut rng),
+            config: config(node_id, seed, &mut rng),
             rng,
-            skew_ms: 0,
-            disks,
-            node: None,
-            clock_offset: 0,
-            ready: false,
-            stopped: false,
-            wake_at: None,
+            node_id,
+            machine: Machine::new(seed, seed, &faults, ()),
             applied: (0, 0),
             request_count: 0,
             replies: SortedMap::new(),
@@ -97,7 +75,6 @@ impl World {
             readers: Readers::default(),
             reported_skips: 0,
             faulty: false,
-            steps: 0,
             summary: Summary::default(),
         }
     }
@@ -118,13 +95,13 @@ impl World {
                     self.advance(Duration::from_millis(millis))?;
                 }
                 if self.rng.random_bool(0.03) {
-                    self.skew_ms = self.rng.random_range(-20_000..20_000);
+                    self.machine.skew_ms = self.rng.random_range(-20_000..20_000);
                 }
-                if self.stopped {
+                if self.machine.process.as_ref().is_some_and(|process| process.stopped) {
                     break;
                 }
             }
-            self.crash();
+            self.crash()?;
         }
         Ok(())
     }
@@ -135,14 +112,16 @@ impl World {
         self.clock.log(|| "== HEAL".to_owned());
         self.clear_faults();
         self.start()?;
-        ensure(self.ready, "START", || "the node is not ready although its disks are healthy".to_owned())?;
+        ensure(self.ready_node().is_some(), "START", || {
+            "the node is not ready although its disks are healthy".to_owned()
+        })?;
         // After a backward clock step, segments only begin to age once the clock passes their seal times.
         self.advance(Duration::from_millis(self.checker.wall_max.saturating_sub(self.wall_ms())))?;
         // Outlast every retention age and periodic task, including a scrub of all replicas.
         let replicas = self.checker.listed.len() as u32 + 1;
         self.advance(Duration::from_secs(60) + self.config.scrub.interval.unwrap_or_default() * replicas)?;
         self.read_everything()?;
-        let Some(node) = &self.node else { return Ok(()) };
+        let Some(node) = self.ready_node() else { return Ok(()) };
         let damaged: SortedSet<SegmentId> = node.damaged().collect();
         let orphans = node.count_orphan_replicas();
         crate::invariants::deletion::no_orphans(orphans)?;
@@ -157,7 +136,7 @@ impl World {
 
     /// Checks that retention and scrubbing have caught up.
     fn check_liveness(&mut self, damaged: &SortedSet<SegmentId>) -> Result<(), Violation> {
-        let Some(node) = &self.node else { return Ok(()) };
+        let Some(node) = self.ready_node() else { return Ok(()) };
         let Some(vnode) = node.vnode_metadata(VNODE) else { return Ok(()) };
         for (topic, _) in vnode.topics() {
             let Some(limits) = limits_of(&self.config, node.cluster_metadata(), vnode, topic) else {
@@ -190,34 +169,28 @@ impl World {
         config.seed = self.rng.random();
         config.store.seed = self.rng.random();
         config.raft_log.seed = self.rng.random();
-        self.clock_offset = self.rng.random_range(0..1 << 40);
-        self.node = Some(Node::new(config));
-        (self.ready, self.stopped, self.wake_at) = (false, false, None);
+        let clock_offset = self.rng.random_range(0..1 << 40);
+        self.machine.boot(Node::new(config), clock_offset, ());
         self.clock.log(|| format!("== boot {}", self.summary.boots));
         self.step(Event::Start)?;
         self.run_until_idle()
     }
 
-    fn crash(&mut self) {
+    fn crash(&mut self) -> Result<(), Violation> {
         let power_loss = self.rng.random_bool(0.6);
         self.clock.log(|| (if power_loss { "== POWER LOSS" } else { "== KILL" }).to_owned());
-        for disk in &mut self.disks {
-            if power_loss {
-                disk.crash();
-            } else {
-                disk.kill();
-            }
-        }
-        self.node = None;
+        self.machine.crash(power_loss);
         self.replies.clear();
         self.checker.on_crash();
         self.readers.on_crash();
         self.clear_faults();
         self.summary.boots += 1;
-        self.clock.now += self.rng.random_range(0..2_000_000);
+        let downtime = Duration::from_micros(self.rng.random_range(0..2_000_000));
+        self.advance(downtime)?;
         if self.rng.random_bool(0.4) {
             self.corrupt_replica();
         }
+        Ok(())
     }
 
     /// Silently flips a bit in a sealed replica.
@@ -235,7 +208,7 @@ impl World {
             .iter()
             .map(|(id, segment)| (id.to_string(), segment.sealed_bytes()))
             .collect();
-        let names: Vec<String> = self.disks[0].list(Layer::Cached).into_keys().collect();
+        let names: Vec<String> = self.machine.disks[0].list(Layer::Cached).into_keys().collect();
         let logs = names.iter().filter(|name| name.ends_with(".log"));
         let logs: Vec<&String> =
             logs.filter(|name| name.split_once('/').is_some_and(|(dir, _)| sealed.contains(dir))).collect();
@@ -246,7 +219,7 @@ impl World {
         let Some((dir, _)) = name.split_once('/') else { return };
         let at = self.rng.random_range(0..bytes_of[dir]);
         // A frame's replica-local trailer may hold anything, so only checked bytes count as corruption.
-        if self.disks[0].corrupt(&name, at, &[1 << self.rng.random_range(0..8)])
+        if self.machine.disks[0].corrupt(&name, at, &[1 << self.rng.random_range(0..8)])
             && let Some(segment) = layout::parse_dir(dir)
         {
             self.clock.log(|| format!("   corrupting {name} at {at}"));
@@ -262,12 +235,12 @@ impl World {
         let volume = self.rng.random_range(0..2);
         let chance = Chance::one_in([10, 40, 200][self.rng.random_range(0..3)]);
         match self.rng.random_range(0..6) {
-            0 => self.disks[volume].faults_mut().read_error = chance,
-            1 => self.disks[volume].faults_mut().write_error = chance,
-            2 => self.disks[volume].faults_mut().sync_error = chance,
-            3 => self.disks[volume].faults_mut().namespace_error = chance,
+            0 => self.machine.disks[volume].faults_mut().read_error = chance,
+            1 => self.machine.disks[volume].faults_mut().write_error = chance,
+            2 => self.machine.disks[volume].faults_mut().sync_error = chance,
+            3 => self.machine.disks[volume].faults_mut().namespace_error = chance,
             4 => {
-                let faults = self.disks[1].faults_mut();
+                let faults = self.machine.disks[1].faults_mut();
                 (faults.slow, faults.slow_max) = (Chance::one_in(3), Duration::from_secs(3));
             }
             _ => {
@@ -275,30 +248,26 @@ impl World {
                     [StepClass::Sync, StepClass::Namespace, StepClass::Write][self.rng.random_range(0..3)];
                 let skip = self.rng.random_range(0..60);
                 let kind = storage::disk::ErrorKind::Io;
-                self.disks[volume].inject(Injection { class, path: None, skip, times: 5, kind });
+                self.machine.disks[volume].inject(Injection { class, path: None, skip, times: 5, kind });
             }
         }
     }
 
     fn clear_faults(&mut self) {
         self.faulty = false;
-        for disk in &mut self.disks {
-            disk.clear_injections();
-            let dir_entry_loss = disk.faults_mut().dir_entry_loss;
-            *disk.faults_mut() = Faults { dir_entry_loss, ..Faults::none() };
-        }
+        self.machine.clear_disk_faults();
     }
 
     /// The node's wall-clock time in milliseconds.
     pub(super) fn wall_ms(&self) -> u64 {
-        (WALL_MS + self.clock.now / 1000).saturating_add_signed(self.skew_ms)
+        self.machine.wall(self.clock.now).0
     }
 
     /// Sends a request. The reply may arrive later or never.
     pub(super) fn send(&mut self, request: Request) -> Result<RequestId, Violation> {
         self.request_count += 1;
         let id = RequestId { connection: ConnectionId(1), number: self.request_count };
-        let session = self.node.as_ref().map(|node| node.session(USER));
+        let session = self.machine.process.as_ref().map(|process| process.node.session(USER));
         let Some(session) = session else { return Ok(id) };
         self.step(Event::Request { id, session, request })?;
         Ok(id)
@@ -310,185 +279,55 @@ impl World {
 
     /// Makes a metadata proposal directly on the node, bypassing the client API.
     pub(super) fn change(&mut self, change: impl FnOnce(&mut Node, &mut Actions)) -> Result<(), Violation> {
-        let mut actions = Actions::new();
-        if let Some(node) = self.node.as_mut().filter(|_| self.ready) {
-            change(node, &mut actions);
+        if let Some(process) = self.machine.process.as_mut().filter(|process| process.ready) {
+            let mut actions = Actions::new();
+            change(&mut process.node, &mut actions);
+            driver::perform_all(self, self.node_id, actions)?;
         }
-        self.perform(actions)?;
         self.step(Event::Timer)
     }
 
     pub(super) fn with_vnode_state<T>(&self, read: impl FnOnce(&metadata::vnode::Vnode) -> T) -> Option<T> {
-        self.node.as_ref().filter(|_| self.ready)?.vnode_metadata(VNODE).map(read)
+        self.ready_node()?.vnode_metadata(VNODE).map(read)
+    }
+
+    pub(super) fn ready_node(&self) -> Option<&Node> {
+        self.machine.process.as_ref().filter(|process| process.ready).map(|process| &process.node)
     }
 
     fn step(&mut self, event: Event) -> Result<(), Violation> {
-        self.steps += 1;
-        ensure(self.steps < STEPS_MAX, "LIVELOCK", || "step limit exceeded".to_owned())?;
-        let wall = self.wall_ms();
-        self.checker.wall_max = self.checker.wall_max.max(wall);
-        let Some(node) = self.node.as_mut().filter(|_| !self.stopped) else { return Ok(()) };
-        let now = Instant(self.clock_offset + self.clock.now);
-        let mut actions = Actions::new();
-        node.step(now, Event::WallClock(WallTime(wall)), &mut actions);
-        self.check_and_perform(&mut actions)?;
-        let Some(node) = self.node.as_mut() else { return Ok(()) };
-        node.step(now, event, &mut actions);
-        self.check_and_perform(&mut actions)?;
-        let Some(node) = self.node.as_mut() else { return Ok(()) };
-        node.flush(&mut actions);
-        self.check_and_perform(&mut actions)
-    }
-
-    /// Checks the metadata if it changed, then checks and performs the node's actions.
-    fn check_and_perform(&mut self, actions: &mut Actions) -> Result<(), Violation> {
-        let became_ready = actions.iter().any(|action| matches!(action, Action::Ready));
-        self.ready |= became_ready;
-        if let Some(node) = self.node.as_ref().filter(|_| self.ready)
-            && let Some(vnode) = node.vnode_metadata(VNODE)
-        {
-            let config = &self.config;
-            let cluster = node.cluster_metadata();
-            let applied = (vnode.applied().0, cluster.applied().0);
-            if became_ready || std::mem::replace(&mut self.applied, applied) != applied {
-                self.checker.on_metadata_change(vnode, self.clock.now, |topic| {
-                    limits_of(config, cluster, vnode, topic)
-                })?;
-            }
-        }
-        if became_ready {
-            let on_disk = self.directories();
-            self.checker.on_startup_scan(&on_disk, self.clock.now);
-        }
-        self.perform(std::mem::take(actions))
-    }
-
-    fn perform(&mut self, actions: Actions) -> Result<(), Violation> {
-        let mut tasks = Vec::new();
-        for action in actions {
-            match action {
-                Action::Disk(Volume::Log, job) => {
-                    if let Some(node) = self.node.as_ref().filter(|_| self.ready) {
-                        let expiring: SortedSet<SegmentId> = node.expiring().collect();
-                        self.checker.check_job(&job, |segment| expiring.contains(&segment))?;
-                    }
-                    self.disks[0].submit(job);
-                }
-                Action::Disk(Volume::Raft, job) => self.disks[1].submit(job),
-                Action::Reply { id, reply } => drop(self.replies.insert(id, reply)),
-                Action::Compute { task, .. } => tasks.push(task),
-                Action::WakeAt(at) => {
-                    self.wake_at = Some(at.0.saturating_sub(self.clock_offset).max(self.clock.now))
-                }
-                Action::Log(log_event) => self.on_log_event(&log_event)?,
-                Action::Stop(stop) => {
-                    self.stopped = true;
-                    self.clock.log(|| format!("   STOP {stop}"));
-                    ensure(self.faulty, "START", || {
-                        format!("the node stopped without an injected fault: {stop}")
-                    })?;
-                }
-                Action::Ready | Action::SetQuotas(_) | Action::UserSeeded { .. } => {}
-                other => return Err(Violation::new("REPLY", format!("unexpected action {other:?}"))),
-            }
-        }
-        // Tasks may finish in any order.
-        for task in tasks.into_iter().rev() {
-            self.step(Event::Computed(task.run()))?;
-        }
-        Ok(())
-    }
-
-    fn on_log_event(&mut self, log_event: &LogEvent) -> Result<(), Violation> {
-        self.clock.log(|| format!("   {log_event:?}"));
-        match log_event {
-            LogEvent::Maintenance(MaintenanceEvent::OrphanRemoved { segment }) => {
-                self.summary.orphans += 1;
-                self.checker.check_orphan_removal(*segment, self.clock.now, &self.config.orphan_sweep)?;
-            }
-            LogEvent::SegmentOpened { segment, .. } => {
-                self.checker.created.insert(*segment);
-            }
-            LogEvent::Maintenance(MaintenanceEvent::SegmentExpired { .. }) => self.summary.expired += 1,
-            LogEvent::Maintenance(MaintenanceEvent::Skipped { offsets, .. }) => {
-                self.reported_skips += offsets
-            }
-            LogEvent::Maintenance(MaintenanceEvent::Scrubbed { .. }) => self.summary.verified += 1,
-            LogEvent::Maintenance(MaintenanceEvent::ReplicaDamaged { segment, detail, .. }) => {
-                let is_corrupt = self.checker.corrupt.contains(segment);
-                ensure(is_corrupt || self.faulty, "INV-27", || {
-                    format!("{segment} is reported damaged without an injected fault: {detail}")
-                })?;
-                self.checker.reported.insert(*segment);
-            }
-            LogEvent::Store(storage::store::LogEvent::Quarantined { segment, .. }) => {
-                self.checker.reported.insert(*segment);
-            }
-            _ => {}
-        }
-        Ok(())
+        self.step_node(self.node_id, event)
     }
 
     pub(super) fn directories(&self) -> SortedSet<SegmentId> {
-        let dirs =
-            self.disks[0].list(Layer::Cached).into_iter().filter(|(_, entry)| *entry == EntryKind::Dir);
+        let dirs = self.machine.disks[0]
+            .list(Layer::Cached)
+            .into_iter()
+            .filter(|(_, entry)| *entry == EntryKind::Dir);
         dirs.filter_map(|(name, _)| layout::parse_dir(&name)).collect()
     }
 
-    /// Runs up to `steps` disk steps, stopping early if both disks are idle.
-    pub(super) fn run_disks(&mut self, steps: u32) -> Result<(), Violation> {
-        for _ in 0..steps {
-            let first = usize::from(self.rng.random_bool(0.5));
-            let elapsed = self.disks[first].step().or_else(|| self.disks[1 - first].step());
-            let Some(elapsed) = elapsed else { return Ok(()) };
-            self.clock.now += u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-            self.complete()?;
+    /// Runs events for up to `steps` disk steps, stopping early if the node waits for no job or task.
+    pub(super) fn run_disks(&mut self, mut steps: u32) -> Result<(), Violation> {
+        while steps > 0 && self.machine.is_busy() {
+            let event = self.clock.next_event()?.expect("every job and task has an event");
+            steps -= u32::from(matches!(event, DriverEvent::Process(_, ProcessEvent::DiskStep(_))));
+            driver::handle(self, event)?;
         }
         Ok(())
     }
 
-    fn complete(&mut self) -> Result<(), Violation> {
-        for (volume, disk) in [Volume::Log, Volume::Raft].into_iter().zip(0..2) {
-            while let Some(completion) = self.disks[disk].pop_completion() {
-                self.step(Event::Disk(volume, completion))?;
-            }
-        }
-        self.tick()
+    fn run_until_idle(&mut self) -> Result<(), Violation> {
+        self.run_disks(u32::MAX)
     }
 
-    /// Fires the node's timer if it is due.
-    fn tick(&mut self) -> Result<(), Violation> {
-        while let Some(at) = self.wake_at.filter(|at| *at <= self.clock.now) {
-            self.wake_at = None;
-            self.clock.now = self.clock.now.max(at);
-            self.step(Event::Timer)?;
-        }
-        Ok(())
-    }
-
-    /// Runs the disks until no job is outstanding.
-    pub(super) fn run_until_idle(&mut self) -> Result<(), Violation> {
-        while self.disks.iter().any(|disk| disk.outstanding() > 0) {
-            self.run_disks(1)?;
-        }
-        Ok(())
-    }
-
-    /// Advances virtual time, running disk jobs and timers.
+    /// Advances virtual time, and then finishes the jobs and tasks that are outstanding.
     pub(super) fn advance(&mut self, time: Duration) -> Result<(), Violation> {
         let until = self.clock.now + u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        loop {
-            self.run_until_idle()?;
-            match self.wake_at {
-                Some(at) if at <= until && !self.stopped => {
-                    self.clock.now = self.clock.now.max(at);
-                    self.tick()?;
-                }
-                Some(_) | None => break,
-            }
+        while let Some(event) = self.clock.next_until(until)? {
+            driver::handle(self, event)?;
         }
-        self.clock.now = self.clock.now.max(until);
-        Ok(())
+        self.run_until_idle()
     }
 }
 
@@ -497,8 +336,8 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// Picks settings under which rolls, retention, orphan collection and scrubbing run constantly.
-fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
-    let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
+fn config(node_id: NodeId, seed: u64, rng: &mut SmallRng) -> broker::Config {
+    let mut config = broker::Config::new(node_id, 0);
     config.segment_bytes = [100, 300, 1000][rng.random_range(0..3)];
     config.prepare_segments = seed % 4 == 1;
     config.segment_age = rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(1..8)));

@@ -1,60 +1,91 @@
-//! Drives many real nodes and their peer links without faults, and counts what they send.
+//! Many real nodes in a full mesh without faults, and a count of what they send.
 //!
-//! Time advances in steps of one millisecond. A frame or a disk job takes one step, and a node handles each
-//! step's events as one batch.
+//! Frames and the results of tasks arrive at the next full millisecond, and a node handles the events of each
+//! millisecond as one batch.
 
 use broker::cluster_clock::{ClusterClock, PROBE_INTERVAL};
 use broker::test_hooks::TestHooks;
 use broker::{
-    Action, Actions, BootstrapMode, Config, ConnectionId, Event, Node, PeerEvent, Permissions, Reply,
-    Request, RequestId, SeedUser, Volume,
+    BootstrapMode, Config, ConnectionId, Event, Node, PeerEvent, Permissions, Priority, Reply, Request,
+    RequestId, SeedUser, TraceEvent, Volume,
 };
 use bytes::{Buf, Bytes};
 use peer::Message;
-use storage::disk::Disk;
+use storage::disk::DiskJob;
 use storage::store::MemoryStore;
-use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, WallTime};
+use types::collections::SortedMap;
+use types::{Instant, NodeId};
 
-use crate::cluster::peer_link::{End, LinkId};
-use crate::disk::{Faults, SimDisk};
+use crate::disk::Faults;
+use crate::driver::peer_link::{self, End, LinkId};
+use crate::driver::{self, DriverEvent, Host, Machine};
+use crate::harness::{Clock, Options};
+use crate::invariants::{Violation, ensure};
 
 const USER: &str = "admin";
-const WALL_MS: u64 = 1_700_000_000_000;
-const LINK_TICK_MS: u64 = 10;
 const WAIT_MS_MAX: u64 = 300_000;
 
+pub(super) type Process = driver::Process<Traffic>;
+
 /// The running nodes. Their ids count from 1.
-#[derive(Default)]
 pub(super) struct Cluster {
-    pub(super) processes: SortedMap<NodeId, Process>,
-    pub(super) now_ms: u64,
+    clock: Clock<SimEvent>,
+    machines: SortedMap<NodeId, Machine<(), Traffic>>,
     requests: u64,
+    replies: SortedMap<RequestId, Reply>,
 }
 
-/// A node, and what the server runs beside it.
-pub(super) struct Process {
-    pub(super) node: Node,
-    pub(super) is_ready: bool,
-    /// Messages sent, by kind.
+/// What a node has sent.
+#[derive(Default)]
+pub(super) struct Traffic {
+    /// Messages by kind.
     pub(super) messages: SortedMap<String, u64>,
     pub(super) sent_bytes: u64,
-    raft_disk: SimDisk,
-    events: Vec<Event>,
-    replies: SortedMap<RequestId, Reply>,
-    links: SortedMap<NodeId, End>,
-    /// The links that may have input or output.
-    busy_links: SortedSet<NodeId>,
-    wake_at: Option<Instant>,
-    probe_at: Instant,
+}
+
+pub(super) enum SimEvent {
+    Driver(DriverEvent),
+    /// A node asks its peers for their time, as its server would.
+    ProbeClocks(NodeId),
+}
+
+impl From<DriverEvent> for SimEvent {
+    fn from(event: DriverEvent) -> Self {
+        Self::Driver(event)
+    }
 }
 
 impl Cluster {
+    pub(super) fn new() -> Self {
+        Self {
+            clock: Clock::new(Options::default()).without_total_limit(),
+            machines: SortedMap::new(),
+            requests: 0,
+            replies: SortedMap::new(),
+        }
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.clock.now / 1000
+    }
+
+    pub(super) fn processes(&self) -> impl Iterator<Item = (NodeId, &Process)> {
+        self.machines.iter().filter_map(|(id, machine)| Some((*id, machine.process.as_ref()?)))
+    }
+
+    pub(super) fn processes_mut(&mut self) -> impl Iterator<Item = &mut Process> {
+        self.machines.values_mut().filter_map(|machine| machine.process.as_mut())
+    }
+
+    /// Removes a node without closing its connections.
+    pub(super) fn kill(&mut self, id: NodeId) {
+        self.machines.remove(&id);
+    }
+
     /// Starts a node and connects it to all others.
     pub(super) fn add_node(&mut self, configure: impl Fn(&mut Config)) {
-        let number = self.processes.len() as u64 + 1;
+        let number = self.machines.len() as u64 + 1;
         let id = NodeId(number.into());
-        let now = Instant(self.now_ms * 1000);
         let mut config = Config::new(id, u128::from(number) << 64 | u128::from(number));
         config.identity.name = format!("n{number}").into();
         config.identity.peer = format!("n{number}:4043").into();
@@ -65,47 +96,36 @@ impl Cluster {
         if number > 1 {
             config.bootstrap = BootstrapMode::Join;
         }
-        let open = |node: NodeId, peer: NodeId, is_dialer: bool| {
-            let nonce = std::array::from_fn(|_| u8::from(is_dialer));
-            End::new(LinkId { node, peer, number: peer.0 as u64 }, is_dialer, nonce, now)
-        };
-        for (other, process) in &mut self.processes {
-            process.links.insert(id, open(*other, id, false));
+        let others: Vec<NodeId> = self.machines.keys().copied().collect();
+        let mut machine = Machine::new(number, 0, &Faults::none(), ());
+        machine.boot(Node::with_store(config, Box::<MemoryStore>::default()), 0, Traffic::default());
+        self.machines.insert(id, machine);
+        self.step_node(id, Event::Start).expect("the node starts");
+        let now = Instant(self.clock.now);
+        for other in others {
+            // Numbers go into the ids of calls, which must not repeat on a node.
+            let number = number << 16 | other.0 as u64;
+            peer_link::open(self, End::new(LinkId { node: other, peer: id, number }, false, [0; 32], now));
+            peer_link::open(self, End::new(LinkId { node: id, peer: other, number }, true, [1; 32], now));
         }
-        let process = Process {
-            node: Node::with_store(config, Box::<MemoryStore>::default()),
-            is_ready: false,
-            messages: SortedMap::new(),
-            sent_bytes: 0,
-            raft_disk: SimDisk::new(number, Faults::none()),
-            events: vec![Event::Start],
-            replies: SortedMap::new(),
-            links: self.processes.keys().map(|other| (*other, open(id, *other, true))).collect(),
-            busy_links: self.processes.keys().copied().collect(),
-            wake_at: None,
-            probe_at: now,
-        };
-        self.processes.insert(id, process);
+        self.clock.schedule_in(0, SimEvent::ProbeClocks(id));
     }
 
     pub(super) fn run_until(&mut self, end_ms: u64) {
-        while self.now_ms < end_ms {
-            self.now_ms += 1;
-            let mut sent = Vec::new();
-            self.processes.values_mut().for_each(|process| process.step(self.now_ms, &mut sent));
-            for (LinkId { node, peer, .. }, frames) in sent {
-                if let Some(end) = self.processes.get_mut(&peer).and_then(|process| process.link(node)) {
-                    end.link.incoming().extend_from_slice(&frames);
-                }
+        let end = self.clock.now.max(end_ms * 1000);
+        while let Some(event) = self.clock.next_until(end).expect("time advances") {
+            match event {
+                SimEvent::Driver(event) => driver::handle(self, event).expect("no invariant is violated"),
+                SimEvent::ProbeClocks(id) => self.probe_clocks(id),
             }
         }
     }
 
     pub(super) fn wait_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
-        let deadline = self.now_ms + WAIT_MS_MAX;
+        let deadline = self.now_ms() + WAIT_MS_MAX;
         while !condition(self) {
-            assert!(self.now_ms < deadline, "timed out waiting until {what}");
-            self.run_until(self.now_ms + 10);
+            assert!(self.now_ms() < deadline, "timed out waiting until {what}");
+            self.run_until(self.now_ms() + 10);
         }
     }
 
@@ -115,128 +135,124 @@ impl Cluster {
         spread_ms: u64,
         requests: impl ExactSizeIterator<Item = (NodeId, Request)>,
     ) -> Vec<Reply> {
-        let start = self.now_ms;
+        let start = self.now_ms();
         let count = requests.len() as u64;
         let mut pending = Vec::new();
         for (at, (node, request)) in (0..).zip(requests) {
             self.run_until(start + spread_ms * at / count);
             self.requests += 1;
             let id = RequestId { connection: ConnectionId(at), number: self.requests };
-            let process = self.processes.get_mut(&node).expect("the node runs");
-            process.events.push(Event::Request { id, session: process.node.session(USER), request });
-            pending.push((node, id));
+            let session = driver::process(self, node).node.session(USER);
+            self.step_node(node, Event::Request { id, session, request }).expect("no invariant is violated");
+            pending.push(id);
         }
         self.wait_until("every request has a reply", |cluster| {
-            pending.iter().all(|(node, id)| cluster.processes[node].replies.contains_key(id))
+            pending.iter().all(|id| cluster.replies.contains_key(id))
         });
-        pending.iter().filter_map(|(node, id)| self.processes.get_mut(node)?.replies.remove(id)).collect()
+        pending.iter().filter_map(|id| self.replies.remove(id)).collect()
+    }
+
+    fn probe_clocks(&mut self, id: NodeId) {
+        if !self.machines.contains_key(&id) {
+            return;
+        }
+        let now = Instant(self.clock.now);
+        let peers: Vec<NodeId> = driver::process(self, id).connections.keys().copied().collect();
+        for peer in peers {
+            self.send_clock_message(id, peer, Message::ClockProbe(now));
+        }
+        self.clock.schedule_at(now.plus(PROBE_INTERVAL).0, SimEvent::ProbeClocks(id));
+    }
+
+    fn send_clock_message(&mut self, from: NodeId, to: NodeId, message: Message) {
+        self.count_message(from, &message);
+        peer_link::send_message(self, from, to, &message);
+    }
+
+    fn count_message(&mut self, from: NodeId, message: &Message) {
+        *driver::process(self, from).state.messages.entry(format!("{:?}", message.kind())).or_default() += 1;
+    }
+
+    fn micros_to_next_millisecond(&self) -> u64 {
+        1000 - self.clock.now % 1000
     }
 }
 
-impl Process {
-    fn step(&mut self, now_ms: u64, sent: &mut Vec<(LinkId, Bytes)>) {
-        let now = Instant(now_ms * 1000);
-        if now_ms.is_multiple_of(LINK_TICK_MS) {
-            self.run_link_timers(now);
-        }
-        self.busy_links.clone().into_iter().for_each(|peer| self.receive(peer, now));
-        self.events.extend(self.wake_at.take_if(|at| *at <= now).map(|_| Event::Timer));
-        if !self.events.is_empty() {
-            let mut actions = Actions::new();
-            self.node.step(now, Event::WallClock(WallTime(WALL_MS + now_ms)), &mut actions);
-            self.events.drain(..).for_each(|event| self.node.step(now, event, &mut actions));
-            self.node.flush(&mut actions);
-            actions.into_iter().for_each(|action| self.perform(action, now));
-            while let Some(completion) = self.raft_disk.wait() {
-                self.events.push(Event::Disk(Volume::Raft, completion));
-            }
-        }
-        for peer in std::mem::take(&mut self.busy_links) {
-            while let Some(End { id, link, .. }) = self.links.get_mut(&peer)
-                && let out = link.outgoing()
-                && !out.is_empty()
-            {
-                let frames = out.copy_to_bytes(out.remaining());
-                self.sent_bytes += frames.len() as u64;
-                *self.messages.entry("Ping, Pong, Credit".to_owned()).or_default() += link_frames(&frames);
-                sent.push((*id, frames));
-            }
-        }
+impl Host for Cluster {
+    type Event = SimEvent;
+    type NodeState = ();
+    type ProcessState = Traffic;
+
+    const HAS_PEERS: bool = true;
+    const CHANGES_QUOTAS: bool = true;
+
+    fn event_queue(&mut self) -> &mut Clock<SimEvent> {
+        &mut self.clock
     }
 
-    fn run_link_timers(&mut self, now: Instant) {
-        // First, because a link that times out below takes no more messages.
-        if self.probe_at <= now {
-            self.probe_at = now.plus(PROBE_INTERVAL);
-            for to in Vec::from_iter(self.links.keys().copied()) {
-                self.perform(Action::Send { to, message: Message::ClockProbe(now) }, now);
-            }
-        }
-        for (peer, end) in self.links.iter_mut().filter(|(_, end)| end.link.next_wake() <= now) {
-            // A failed link repeats its error when it is polled.
-            _ = end.link.tick(now);
-            self.busy_links.insert(*peer);
-        }
+    fn machine(&mut self, id: NodeId) -> Option<&mut Machine<(), Traffic>> {
+        self.machines.get_mut(&id)
     }
 
-    fn receive(&mut self, peer: NodeId, now: Instant) {
-        while let Some(end) = self.links.get_mut(&peer)
-            && let Some(next) = end.next_event(now).transpose()
-        {
-            let Ok((event, permit)) = next else {
-                self.links.remove(&peer);
-                return self.events.push(Event::Peer(peer, PeerEvent::Down));
-            };
-            permit.iter().for_each(|permit| end.link.release(permit));
-            match event {
-                PeerEvent::Message(Message::ClockProbe(at)) => {
-                    let message = Message::ClockSample(ClusterClock::default().sample(now, at));
-                    self.perform(Action::Send { to: peer, message }, now);
-                }
-                PeerEvent::Message(Message::ClockSample(_)) => {}
-                event => self.events.push(Event::Peer(peer, event)),
-            }
+    fn step_node(&mut self, id: NodeId, event: Event) -> Result<(), Violation> {
+        if !driver::process(self, id).is_batching {
+            driver::process(self, id).is_batching = true;
+            // Just after everything that arrives at a full millisecond.
+            let delay = self.micros_to_next_millisecond() % 1000 + 1;
+            driver::flush_in(self, id, delay);
         }
+        driver::step(self, id, event)
     }
 
-    fn perform(&mut self, action: Action, now: Instant) {
-        match action {
-            Action::Reply { id, reply } => _ = self.replies.insert(id, reply),
-            Action::Disk(Volume::Raft, job) => self.raft_disk.submit(job),
-            Action::WakeAt(at) => self.wake_at = Some(at),
-            Action::Ready => self.is_ready = true,
-            Action::Compute { task, .. } => self.events.push(Event::Computed(task.run())),
-            Action::Send { to, message } => {
-                if let Some(end) = self.count_on_link(to, &message) {
-                    end.link.send(&message).expect("the message fits");
-                }
-            }
-            Action::SendRequest { to, rpc, message, timeout, .. } => match self.count_on_link(to, &message) {
-                Some(end) => {
-                    let call = end.link.call(&message, now, now.plus(timeout));
-                    end.rpcs.insert(call.expect("the request fits"), rpc);
-                }
-                None => self.events.push(Event::Peer(to, PeerEvent::RpcFailed { rpc })),
-            },
-            Action::SendResponse { to, call, message } => {
-                if let Some(end) = self.count_on_link(to, &message) {
-                    end.link.reply(peer::CallId(call.0 as u32), &message).expect("the reply fits");
-                }
-            }
-            Action::Log(_) | Action::SetPeers(_) | Action::SetQuotas(_) | Action::UserSeeded { .. } => {}
-            action => panic!("unexpected {action:?}"),
+    fn task_micros(&mut self, _priority: Priority) -> u64 {
+        self.micros_to_next_millisecond()
+    }
+
+    fn replied(
+        &mut self,
+        _id: NodeId,
+        request: RequestId,
+        reply: Reply,
+        _traces: &[TraceEvent],
+    ) -> Result<(), Violation> {
+        self.replies.insert(request, reply);
+        Ok(())
+    }
+
+    fn before_disk_job(&mut self, volume: Volume, job: &DiskJob) -> Result<(), Violation> {
+        ensure(volume == Volume::Raft, "REPLY", || {
+            format!("replicas are in memory, but a node issued {job:?}")
+        })
+    }
+
+    fn check_message(&mut self, from: NodeId, _to: NodeId, message: Message) -> Result<Message, Violation> {
+        self.count_message(from, &message);
+        Ok(message)
+    }
+
+    fn carry_frames(&mut self, sender: LinkId, frames: Bytes) {
+        let traffic = &mut driver::process(self, sender.node).state;
+        traffic.sent_bytes += frames.len() as u64;
+        let own_frames = link_frames(&frames);
+        if own_frames > 0 {
+            *traffic.messages.entry("Ping, Pong, Credit".to_owned()).or_default() += own_frames;
         }
+        let receiver = LinkId { node: sender.peer, peer: sender.node, number: sender.number };
+        let delay = self.micros_to_next_millisecond();
+        self.clock.schedule_in(delay, DriverEvent::Deliver(receiver, frames).into());
     }
 
-    /// Counts a message, and returns its link if that is up.
-    fn count_on_link(&mut self, to: NodeId, message: &Message) -> Option<&mut End> {
-        *self.messages.entry(format!("{:?}", message.kind())).or_default() += 1;
-        self.link(to).filter(|end| end.is_up)
-    }
-
-    fn link(&mut self, peer: NodeId) -> Option<&mut End> {
-        self.busy_links.insert(peer);
-        self.links.get_mut(&peer)
+    /// The server answers the probes of its peers' clocks by itself.
+    fn filter_peer_event(&mut self, id: NodeId, peer: NodeId, event: PeerEvent) -> Option<PeerEvent> {
+        match event {
+            PeerEvent::Message(Message::ClockProbe(probed_at)) => {
+                let sample = ClusterClock::default().sample(Instant(self.clock.now), probed_at);
+                self.send_clock_message(id, peer, Message::ClockSample(sample));
+                None
+            }
+            PeerEvent::Message(Message::ClockSample(_)) => None,
+            event => Some(event),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use broker::test_hooks::TestHooks;
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, VnodeId};
 
-use self::cluster::{Cluster, Process};
+use self::cluster::{Cluster, Process, Traffic};
 use self::workload::{VALUE_BYTES, Workload};
 
 /// How many times a node's work may grow from the smallest cluster to the largest.
@@ -89,14 +89,14 @@ pub fn measure(setup: Setup) -> Measurements {
         let bytes: usize = vnodes.map(|state| state.encode_snapshot().len()).sum();
         (bytes + node.cluster_metadata().encode_snapshot().len()) as u64
     });
-    let idle = rates(&mut cluster, |cluster| cluster.run_until(cluster.now_ms + IDLE_MS));
+    let idle = rates(&mut cluster, |cluster| cluster.run_until(cluster.now_ms() + IDLE_MS));
     workload.read_back(&mut cluster);
     Measurements { loaded, idle, metadata_bytes, failover_ms: kill_busiest_leader(&mut cluster) }
 }
 
 /// Starts the nodes, and waits until they have spread the vnodes among themselves.
 fn form(setup: Setup) -> Cluster {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::new();
     for _ in 0..setup.nodes {
         cluster.add_node(|config| {
             config.bootstrap = BootstrapMode::Create { vnodes: setup.nodes * VNODES_PER_NODE };
@@ -105,24 +105,25 @@ fn form(setup: Setup) -> Cluster {
             config.segment_bytes = setup.records_per_segment * VALUE_BYTES as u64;
         });
         // Nodes whose timers fire together would share more messages than real ones.
-        cluster.run_until(cluster.now_ms + 37);
+        cluster.run_until(cluster.now_ms() + 37);
     }
-    cluster.wait_until("every node is ready", |cluster| cluster.processes.values().all(|it| it.is_ready));
+    cluster
+        .wait_until("every node is ready", |cluster| cluster.processes().all(|(_, process)| process.ready));
     cluster.wait_until("the vnodes are spread", |cluster| {
-        cluster.processes.iter().all(|(id, Process { node, .. })| {
+        cluster.processes().all(|(id, Process { node, .. })| {
             let is_in_place = |(vnode, members): (&VnodeId, &Vec<NodeId>)| match node.raft_replica(*vnode) {
                 Some(group) => {
-                    members.contains(id)
+                    members.contains(&id)
                         && group.members().voters().count() == 3
-                        && group.is_ready() == (members[0] == *id)
+                        && group.is_ready() == (members[0] == id)
                 }
-                None => !members.contains(id),
+                None => !members.contains(&id),
             };
-            let hosted = placements(node).filter(|(_, members)| members.contains(id)).count();
+            let hosted = placements(node).filter(|(_, members)| members.contains(&id)).count();
             hosted <= 3 * VNODES_PER_NODE as usize + 1 && placements(node).all(is_in_place)
         })
     });
-    cluster.run_until(cluster.now_ms + IDLE_MS);
+    cluster.run_until(cluster.now_ms() + IDLE_MS);
     cluster
 }
 
@@ -131,48 +132,49 @@ fn placements(node: &broker::Node) -> impl Iterator<Item = (&VnodeId, &Vec<NodeI
 }
 
 fn rates(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster)) -> Rates {
-    for process in cluster.processes.values_mut() {
+    for process in cluster.processes_mut() {
         process.node.take_applied_count();
-        (process.messages, process.sent_bytes) = (SortedMap::new(), 0);
+        process.state = Traffic::default();
     }
-    let start_ms = cluster.now_ms;
+    let start_ms = cluster.now_ms();
     run(cluster);
-    let seconds = (cluster.now_ms - start_ms) as f64 / 1000.0;
+    let seconds = (cluster.now_ms() - start_ms) as f64 / 1000.0;
     let mut kinds = SortedMap::<String, f64>::new();
-    for (kind, count) in cluster.processes.values().flat_map(|process| &process.messages) {
-        *kinds.entry(kind.clone()).or_default() += *count as f64 / seconds / cluster.processes.len() as f64;
+    let nodes = cluster.processes().count() as f64;
+    for (kind, count) in cluster.processes().flat_map(|(_, process)| &process.state.messages) {
+        *kinds.entry(kind.clone()).or_default() += *count as f64 / seconds / nodes;
     }
     Rates {
         commands: per_node(cluster, seconds, |process| process.node.take_applied_count()),
-        messages: per_node(cluster, seconds, |process| process.messages.values().sum()),
-        sent_bytes: per_node(cluster, seconds, |process| process.sent_bytes),
+        messages: per_node(cluster, seconds, |process| process.state.messages.values().sum()),
+        sent_bytes: per_node(cluster, seconds, |process| process.state.sent_bytes),
         kinds,
     }
 }
 
 fn per_node(cluster: &mut Cluster, divisor: f64, figure: impl Fn(&mut Process) -> u64) -> PerNode {
-    let all: Vec<f64> = cluster.processes.values_mut().map(|it| figure(it) as f64 / divisor).collect();
+    let all: Vec<f64> = cluster.processes_mut().map(|process| figure(process) as f64 / divisor).collect();
     PerNode { mean: all.iter().sum::<f64>() / all.len() as f64, max: all.into_iter().fold(0.0, f64::max) }
 }
 
 /// Returns the milliseconds until every vnode has a leader again. No other leader may change.
 fn kill_busiest_leader(cluster: &mut Cluster) -> u64 {
     let before = leaders(cluster);
-    let start_ms = cluster.now_ms;
+    let start_ms = cluster.now_ms();
     let led_by = |node: &NodeId| before.iter().filter(|(_, leader)| leader == node).count();
-    let victim = cluster.processes.keys().copied().max_by_key(led_by).expect("there are nodes");
-    cluster.processes.remove(&victim);
+    let victim = cluster.processes().map(|(id, _)| id).max_by_key(led_by).expect("there are nodes");
+    cluster.kill(victim);
     cluster.wait_until("every vnode has a leader again", |cluster| leaders(cluster).len() == before.len());
     assert_eq!(before.difference(&leaders(cluster)).count(), led_by(&victim), "a live leader was replaced");
-    cluster.now_ms - start_ms
+    cluster.now_ms() - start_ms
 }
 
 fn leaders(cluster: &Cluster) -> SortedSet<(VnodeId, NodeId)> {
     let mut leaders = SortedSet::new();
-    for (id, Process { node, .. }) in &cluster.processes {
+    for (id, Process { node, .. }) in cluster.processes() {
         let led = placements(node)
             .filter(|(vnode, _)| node.raft_replica(**vnode).is_some_and(raft::Group::is_ready));
-        leaders.extend(led.map(|(vnode, _)| (*vnode, *id)));
+        leaders.extend(led.map(|(vnode, _)| (*vnode, id)));
     }
     leaders
 }

@@ -58,7 +58,7 @@ impl Workload {
     }
 
     pub(super) fn run_round(&mut self, cluster: &mut Cluster) {
-        let end = cluster.now_ms + ROUND_MS;
+        let end = cluster.now_ms() + ROUND_MS;
         self.produce(cluster);
         let fetches = self.topics.iter().map(|topic| {
             let member = Some("member".into());

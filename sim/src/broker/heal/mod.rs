@@ -35,15 +35,15 @@ impl World {
         self.clear_faults();
         // The node must recover from transient disk errors by itself. It gets a restart only after a fatal
         // error or if it has no users.
-        let needs_restart = self
-            .process
-            .as_ref()
-            .is_some_and(|process| process.needs_restart() || (process.ready && !self.audit.has_session()));
+        let needs_restart =
+            self.machine.process.as_ref().is_some_and(|process| {
+                process.needs_restart() || (process.ready && !self.audit.has_session())
+            });
         if needs_restart {
             self.crash();
         }
         self.wait_until("the node to be ready", |world| {
-            world.process.as_ref().is_some_and(|process| process.ready)
+            world.machine.process.as_ref().is_some_and(|process| process.ready)
         })?;
         // Long polls on one connection run sequentially.
         let pending_max = self.conns.values().map(|conn| conn.undelivered).max().unwrap_or(0) as u64;
@@ -59,13 +59,13 @@ impl World {
         self.clients.push(verifier);
         for (name, topic) in TOPICS.iter().enumerate() {
             let healed = self.heal_topic(client, name);
-            let needs_restart = self.process.as_ref().is_some_and(Process::needs_restart);
+            let needs_restart = self.machine.process.as_ref().is_some_and(Process::needs_restart);
             let failed = matches!(&healed, Err(violation) if violation.invariant == "LIVENESS");
             if matches!(&healed, Ok(false)) || (failed && needs_restart) {
                 // The node reported an error that requires a restart, so the next boot must succeed.
                 self.crash();
                 self.wait_until("the node to be ready", |world| {
-                    world.process.as_ref().is_some_and(|process| process.ready)
+                    world.machine.process.as_ref().is_some_and(|process| process.ready)
                 })?;
                 let healed = self.heal_topic(client, name)?;
                 ensure(healed, "LIVENESS", || format!("{topic} rejects writes after a restart"))?;
@@ -85,7 +85,7 @@ impl World {
             self.close_client(id)?;
         }
         self.advance(SESSION_EXPIRY)?;
-        let Some(process) = &self.process else { return Ok(()) };
+        let Some(process) = &self.machine.process else { return Ok(()) };
         let gauges = process.node.gauges();
         let topics = self.model.names.iter().filter(|name| name.current.is_some()).count();
         let is_released = [gauges.produces_in_flight, gauges.groups] == [(0, 0); 2]
@@ -124,7 +124,7 @@ impl World {
                 }
             }
             self.read_all(client, name, None)?;
-        } else if self.process.as_ref().is_some_and(Process::needs_restart) {
+        } else if self.machine.process.as_ref().is_some_and(Process::needs_restart) {
             // A segment that cannot be sealed during this boot has no known end yet.
             return Ok(false);
         }
@@ -143,7 +143,7 @@ impl World {
             let call = produce::send_with(self, client, conn, Some(name), std::slice::from_ref(&key));
             match self.await_response(conn, call)? {
                 Response::Ok(_) => return Ok(true),
-                Response::Error(_) if self.process.as_ref().is_some_and(Process::needs_restart) => {
+                Response::Error(_) if self.machine.process.as_ref().is_some_and(Process::needs_restart) => {
                     return Ok(false);
                 }
                 // The node retries the failed operation after a backoff.

@@ -19,7 +19,7 @@ impl World {
     /// crashes.
     pub(super) fn check_no_orphans(&mut self) -> Result<(), Violation> {
         // A process that needs a restart leaves its removals to the next boot.
-        if !self.process.as_ref().is_some_and(Process::needs_restart) {
+        if !self.machine.process.as_ref().is_some_and(Process::needs_restart) {
             if self.orphan_count() > 0 {
                 self.advance(RETRY_TIMEOUT)?;
             }
@@ -27,14 +27,15 @@ impl World {
         }
         self.crash();
         self.wait_until("the node to be ready", |world| {
-            world.process.as_ref().is_some_and(|process| process.ready)
+            world.machine.process.as_ref().is_some_and(|process| process.ready)
         })?;
         self.advance(SWEEP_TIMEOUT)?;
         deletion::no_orphans(self.orphan_count())?;
-        let replicas = self.process.as_ref().map_or(0, |process| process.node.gauges().store.replicas);
+        let replicas =
+            self.machine.process.as_ref().map_or(0, |process| process.node.gauges().store.replicas);
         let is_replica =
             |name: &str, entry: EntryKind| entry == EntryKind::Dir && layout::parse_dir(name).is_some();
-        let names = self.disks[0].list(Layer::Cached);
+        let names = self.machine.disks[0].list(Layer::Cached);
         deletion::no_stray_directories(
             names.iter().filter(|(name, entry)| is_replica(name, **entry)).count(),
             replicas,
@@ -42,6 +43,6 @@ impl World {
     }
 
     fn orphan_count(&self) -> usize {
-        self.process.as_ref().map_or(0, |process| process.node.count_orphan_replicas())
+        self.machine.process.as_ref().map_or(0, |process| process.node.count_orphan_replicas())
     }
 }

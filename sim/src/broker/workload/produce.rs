@@ -210,7 +210,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
 
 /// Whether the request's client has closed, or may have given up on it or on one before it, behind a slow disk.
 fn may_be_abandoned(world: &World, id: CallId, op: &Produce) -> bool {
-    let Some(process) = &world.process else { return false };
+    let Some(process) = &world.machine.process else { return false };
     let refused = process.node.gauges().abandoned;
     let has_waited = Instant(world.clock.now).since(op.received_at) > CLOSED_WAIT_MAX;
     let has_closed = !world.client_is_open(world.calls[id].conn);

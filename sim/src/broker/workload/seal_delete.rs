@@ -45,6 +45,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                     let topic = &world.model.topics[index];
                     topic.deleting
                         && world
+                            .machine
                             .process
                             .as_ref()
                             .is_some_and(|it| it.node.lookup_topic_name(topic.id).is_none())

@@ -277,7 +277,7 @@ impl World {
                 self.clock.log(|| {
                     format!(
                         "durable state on {} of {segment}: {:?}",
-                        node.name,
+                        node.state.name,
                         image.as_ref().map(|image| (image.extent, image.is_damaged))
                     )
                 });

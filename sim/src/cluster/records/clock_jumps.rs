@@ -17,8 +17,8 @@ use rand::{Rng, SeedableRng};
 use types::collections::SortedMap;
 use types::{Instant, NodeId, SegmentId, WallTime};
 
-use crate::cluster::node::WALL_MS;
 use crate::cluster::world::World;
+use crate::driver::{WALL_MS, peer_link};
 use crate::harness::shrink::FaultKind;
 use crate::invariants::{Violation, ensure};
 
@@ -80,7 +80,9 @@ impl World {
         }
         let time = own.clock.read(now, WallTime(true_time.saturating_add_signed(own.error_ms))).time;
         let status = own.clock.take_status().map(Event::Clock);
-        probed.into_iter().for_each(|to| self.send_message(id, to, Message::ClockProbe(now)));
+        for to in probed {
+            peer_link::send_message(self, id, to, &Message::ClockProbe(now));
+        }
         Some((time, status))
     }
 
@@ -90,12 +92,12 @@ impl World {
         let Some(own) = self.node_clock(id) else { return event };
         match event {
             Event::Peer(from, PeerEvent::Up) => {
-                self.send_message(id, from, Message::ClockProbe(now));
+                peer_link::send_message(self, id, from, &Message::ClockProbe(now));
                 return event;
             }
             Event::Peer(from, PeerEvent::Message(Message::ClockProbe(probed_at))) => {
                 let sample = own.clock.sample(now, probed_at);
-                self.send_message(id, from, Message::ClockSample(sample));
+                peer_link::send_message(self, id, from, &Message::ClockSample(sample));
             }
             Event::Peer(from, PeerEvent::Message(Message::ClockSample(sample))) => {
                 own.clock.on_sample(now, from, sample);

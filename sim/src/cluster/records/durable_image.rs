@@ -68,7 +68,7 @@ fn digest(disk: &SimDisk, dir: &str) -> u64 {
 /// Returns a node's durable replicas, omitting those without a usable `copy.meta`.
 pub(super) fn replicas(node: &Node) -> Result<SortedMap<SegmentId, Rc<ReplicaImage>>, Violation> {
     let disk = &node.disks[0];
-    let mut cache = node.replica_cache.0.borrow_mut();
+    let mut cache = node.state.replica_cache.0.borrow_mut();
     cache.retain(|dir, entry| entry.digest == digest(disk, dir));
     let mut all = recover(disk, disk.durable_snapshot(|name| !cache.contains_key(name)), &mut cache)?;
     all.extend(cache.values().map(|entry| (entry.segment, entry.image.clone())));
@@ -78,7 +78,7 @@ pub(super) fn replicas(node: &Node) -> Result<SortedMap<SegmentId, Rc<ReplicaIma
 /// Returns one durable replica without recovering the others.
 pub(super) fn replica(node: &Node, segment: SegmentId) -> Result<Option<Rc<ReplicaImage>>, Violation> {
     let disk = &node.disks[0];
-    let mut cache = node.replica_cache.0.borrow_mut();
+    let mut cache = node.state.replica_cache.0.borrow_mut();
     let dir = layout::dir(segment);
     if let Some(entry) = cache.get(dir.as_str()).filter(|entry| entry.digest == digest(disk, dir.as_str())) {
         return Ok(Some(entry.image.clone()));

@@ -22,6 +22,7 @@ use crate::cluster::client::Op;
 use crate::cluster::node::Node;
 use crate::cluster::world::{SimEvent, World};
 use crate::disk::{Injection, StepClass};
+use crate::driver::{DriverEvent, ProcessEvent};
 use crate::harness::{Options, Outcome, Report, Simulation};
 use crate::invariants::{Violation, ensure};
 
@@ -172,12 +173,11 @@ impl World {
     pub(in crate::cluster) fn trigger_armed_fault(&mut self, event: &SimEvent) {
         let Some(armed) = &mut self.records.armed_fault else { return };
         let id = match *event {
-            SimEvent::Deliver(link, _) => link.node,
-            SimEvent::DiskStep((id, boot_id), _) | SimEvent::DiskDone((id, boot_id), ..)
-                if self.nodes[&id].boot_id == boot_id =>
-            {
-                id
-            }
+            SimEvent::Driver(DriverEvent::Deliver(link, _)) => link.node,
+            SimEvent::Driver(DriverEvent::Process(
+                (id, boot_id),
+                ProcessEvent::DiskStep(_) | ProcessEvent::DiskDone(..),
+            )) if self.nodes[&id].boot_id == boot_id => id,
             _ => return,
         };
         if self.nodes[&id].process.is_none() {

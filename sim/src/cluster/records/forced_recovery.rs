@@ -86,7 +86,7 @@ impl World {
             return self.heal();
         }
         self.summary.wiped += lost.len() as u64;
-        let names = lost.iter().map(|id| self.nodes[id].name.clone()).collect();
+        let names = lost.iter().map(|id| self.nodes[id].state.name.clone()).collect();
         let keeps_quorum = |world: &mut Self, group| {
             let voters = world.shuffled_voters(group);
             2 * voters.iter().filter(|id| lost.contains(id)).count() < voters.len()

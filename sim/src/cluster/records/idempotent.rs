@@ -154,7 +154,7 @@ impl World {
         driver.brokers.truncate(1);
         let mut indexes = Vec::new();
         for address in routes.brokers.iter().filter(|_| self.records.idempotent.refresh_chance > 0.0) {
-            let found = self.nodes.iter().find(|(_, node)| *address == format!("{}:4040", node.name));
+            let found = self.nodes.iter().find(|(_, node)| *address == format!("{}:4040", node.state.name));
             indexes.push(found.map_or(BOOTSTRAP, |_| driver.brokers.len()));
             driver.brokers.extend(found.map(|(id, _)| *id));
         }

@@ -389,7 +389,7 @@ impl World {
         Responder {
             node: id,
             boot_id: node.boot_id,
-            started_at: node.process.as_ref().map_or(0, |process| process.started_at),
+            started_at: node.process.as_ref().map_or(0, |process| process.state.started_at),
             now: self.clock.now,
             is_healed: self.records.is_draining,
         }

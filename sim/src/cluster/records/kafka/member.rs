@@ -153,7 +153,8 @@ impl World {
     fn find_coordinator(&mut self, index: usize, node: NodeId) -> Checked {
         let request = FindCoordinatorRequest::default().with_key(self.consumer(index).group_id().0);
         self.ask((Client::Consumer(index), node), 3, request, move |world, response| {
-            let found = world.nodes.iter().find(|(_, node)| node.name == *response.host).map(|(id, _)| *id);
+            let found =
+                world.nodes.iter().find(|(_, node)| node.state.name == *response.host).map(|(id, _)| *id);
             world.consumer(index).member.coordinator = found;
             world.consumer(index).accepts(response.error_code).map(drop)
         })

@@ -20,7 +20,8 @@ use types::{ControlPlaneId, Instant, NodeId, limits};
 use super::{Checked, unexpected};
 use crate::cluster::node::ADMIN;
 use crate::cluster::records::TIMEOUT;
-use crate::cluster::world::{ProcessId, SimEvent, World};
+use crate::cluster::world::{SimEvent, World};
+use crate::driver::ProcessId;
 use crate::invariants::{Violation, ensure};
 
 /// Above the ids of all native connections.
@@ -290,7 +291,7 @@ impl World {
         let node = &self.nodes[&id];
         node.process.as_ref().is_some_and(|process| {
             let quorum_at =
-                self.records.kafka.quorum_at.get(&(id, node.boot_id)).unwrap_or(&process.started_at);
+                self.records.kafka.quorum_at.get(&(id, node.boot_id)).unwrap_or(&process.state.started_at);
             process.ready
                 && process.node.kafka_problem(Duration::from_micros(self.clock.now - quorum_at)).is_none()
         })

@@ -10,11 +10,11 @@ use wire::{Payload, Request, tier};
 
 use super::{Checked, SECOND};
 use crate::cluster::client::Op;
-use crate::cluster::node::WALL_MS;
 use crate::cluster::records::consume::Reader;
 use crate::cluster::records::scenarios::three_node_world;
 use crate::cluster::records::{bytes, topic_name};
 use crate::cluster::world::World;
+use crate::driver::WALL_MS;
 use crate::harness::{Options, Outcome, Simulation};
 use crate::invariants::{Violation, ensure};
 

@@ -7,7 +7,8 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::{Checked, SECOND};
-use crate::cluster::world::{ProcessId, SimEvent, World};
+use crate::cluster::world::{SimEvent, World};
+use crate::driver::ProcessId;
 use crate::harness::shrink::FaultKind;
 
 /// The store's current condition.

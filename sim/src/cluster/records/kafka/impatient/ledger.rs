@@ -10,10 +10,10 @@ use types::record::Record;
 use super::super::{Checked, FIXED_TOPIC};
 use super::{Answer, Producer, Protocol};
 use crate::cluster::model::Outcome;
-use crate::cluster::node::WALL_MS;
 use crate::cluster::records::model::value_of;
 use crate::cluster::records::topic_name;
 use crate::cluster::world::World;
+use crate::driver::WALL_MS;
 use crate::invariants::abandoned::{Position, Write};
 
 impl World {

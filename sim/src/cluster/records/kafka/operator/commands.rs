@@ -635,7 +635,7 @@ impl World {
     }
 
     fn move_group(&mut self, to: Target, request: fn(ResetGroup) -> Wire) -> Checked {
-        let at_ms = self.pick(&[0, crate::cluster::node::WALL_MS + self.clock.now / 2000, u64::MAX]);
+        let at_ms = self.pick(&[0, crate::driver::WALL_MS + self.clock.now / 2000, u64::MAX]);
         self.call_then(
             to.client,
             to.node,

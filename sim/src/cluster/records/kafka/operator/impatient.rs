@@ -12,9 +12,9 @@ use types::record::Record;
 use super::model::Visibility;
 use super::{Checked, is_open, state};
 use crate::cluster::model::Outcome;
-use crate::cluster::node::WALL_MS;
 use crate::cluster::records::bytes;
 use crate::cluster::world::World;
+use crate::driver::WALL_MS;
 use crate::invariants::abandoned::Position;
 use crate::invariants::ensure;
 

@@ -15,8 +15,8 @@ use types::{NodeId, RangeId, RangeSeq};
 
 use super::writers::produce_request;
 use super::{AUDITOR, Checked, Client, SECOND, is_open, state};
-use crate::cluster::node::WALL_MS;
 use crate::cluster::world::World;
+use crate::driver::WALL_MS;
 use crate::invariants::{Violation, ensure};
 
 /// The failure detector takes up to 7 s, and the failovers follow.

@@ -20,9 +20,9 @@ use super::super::transactions::{TRANSACTION, transactional_id};
 use super::super::{name_of, unexpected};
 use super::model::{Model, Place, Visibility};
 use super::{Checked, Client, SECOND, WRITERS, is_open, state, version_1};
-use crate::cluster::node::WALL_MS;
 use crate::cluster::records::{bytes, topic_name};
 use crate::cluster::world::World;
+use crate::driver::WALL_MS;
 
 pub(super) const FIRST_IDEMPOTENT: usize = 5;
 pub(super) const FIRST_TRANSACTIONAL: usize = 11;

@@ -225,7 +225,8 @@ impl World {
         let key = if kind == GROUP { group_id(id).0 } else { transactional_id(id).0 };
         let request = FindCoordinatorRequest::default().with_key(key).with_key_type(kind as i8);
         self.ask(socket, 3, request, move |world, response| {
-            let found = world.nodes.iter().find(|(_, node)| node.name == *response.host).map(|(id, _)| *id);
+            let found =
+                world.nodes.iter().find(|(_, node)| node.state.name == *response.host).map(|(id, _)| *id);
             match ErrorCode::try_from_code(response.error_code) {
                 None | Some(ErrorCode::CoordinatorNotAvailable) => {
                     found.map_or(Ok(()), |node| then(world, node))

@@ -22,7 +22,8 @@ use super::{IDS, PARTITIONS, Transactions};
 use crate::cluster::node::ADMIN;
 use crate::cluster::records::consume::decode_records;
 use crate::cluster::records::{bytes, topic_name};
-use crate::cluster::world::{ProcessId, World};
+use crate::cluster::world::World;
+use crate::driver::ProcessId;
 use crate::invariants::transactions::{History, RecordId, Seen};
 use crate::invariants::{Violation, ensure};
 

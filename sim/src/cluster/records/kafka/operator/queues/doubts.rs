@@ -51,7 +51,9 @@ impl World {
         let stored = state(self).model.topics[id.topic].stored.as_ref()?;
         let Leader { process, term, vnode } = self.inspect_leader(stored.group)?;
         let topic = vnode.resolve(stored.id).and_then(Live::for_kafka).ok()?;
-        if process.is_leaving || process.node.counts_as_dead(node) || vnode.migration_of(stored.id).is_some()
+        if process.state.is_leaving
+            || process.node.counts_as_dead(node)
+            || vnode.migration_of(stored.id).is_some()
         {
             return None;
         }
