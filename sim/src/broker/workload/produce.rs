@@ -28,6 +28,8 @@ pub(in super::super) struct Produce {
     routes: SortedMap<u64, u64>,
     /// When the request reached the node, in virtual time.
     received_at: Instant,
+    /// When the node replied with an error.
+    failed_at: Option<Instant>,
 }
 
 pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, name: Option<usize>) {
@@ -85,7 +87,8 @@ pub(in super::super) fn send_with(
     } else {
         Request::Produce(request)
     };
-    let op = Produce { count, batch: None, routes: SortedMap::new(), received_at: Instant(0) };
+    let op =
+        Produce { count, batch: None, routes: SortedMap::new(), received_at: Instant(0), failed_at: None };
     world.send(client, conn, name, request, Op::Produce(op))
 }
 
@@ -177,6 +180,9 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
             Ok(())
         }
         Reply::Failed(reason) => {
+            if let Op::Produce(op) = &mut world.calls[id].op {
+                op.failed_at = Some(Instant(world.clock.now));
+            }
             // Deleting a topic deletes all its records.
             if let Some(batch) = op.batch.filter(|_| !deleted && *reason != Reason::NoSuchTopic) {
                 topic.log.on_refused(batch, *reason, boot_id, wall)?;
@@ -214,7 +220,25 @@ fn may_be_abandoned(world: &World, id: CallId, op: &Produce) -> bool {
     let refused = process.node.gauges().abandoned;
     let has_waited = Instant(world.clock.now).since(op.received_at) > CLOSED_WAIT_MAX;
     let has_closed = !world.client_is_open(world.calls[id].conn);
-    (has_closed && refused.closed > 0) || (has_waited && refused.expired > 0) || refused.pipelined > 0
+    (has_closed && refused.closed > 0)
+        || (has_waited && refused.expired > 0)
+        || (refused.pipelined > 0 && is_behind_overdue_produce(world, id, op))
+}
+
+/// Whether another produce of the same connection and topic may have expired while the node had this one. Only that
+/// refuses the batches behind it, because this world never pauses its node.
+fn is_behind_overdue_produce(world: &World, id: CallId, op: &Produce) -> bool {
+    let call = &world.calls[id];
+    world.calls.iter().enumerate().any(|(other_id, other)| {
+        let Op::Produce(other_op) = &other.op else { return false };
+        if other_id == id || other.conn != call.conn || other.topic != call.topic {
+            return false;
+        }
+        let is_in_flight = world.in_flight.values().any(|pending| *pending == other_id);
+        let waited_until = if is_in_flight { Some(Instant(world.clock.now)) } else { other_op.failed_at };
+        waited_until
+            .is_some_and(|end| end >= op.received_at && end.since(other_op.received_at) > CLOSED_WAIT_MAX)
+    })
 }
 
 /// Whether the topic has a replica that cannot be sealed. Its segment's seal does not wait for it.
