@@ -11,6 +11,7 @@ pub mod harness;
 pub mod invariants;
 pub mod maintenance;
 pub mod membership;
+mod node_config;
 pub mod raft;
 pub mod raft_log;
 pub mod scale;

@@ -19,9 +19,7 @@ pub mod payload;
 
 pub use api::action::{Action, Actions, LogEvent, RegistrationConflict, SealCause, StopReason};
 pub use api::build::Build;
-pub use api::config::{
-    BootstrapMode, Config, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
-};
+pub use api::config::{BootstrapMode, Config, NodeIdentity, OrphanPolicy, Rebalance, SeedUser, Timing};
 pub use api::dispatch::Dispatch;
 pub use api::event::{CallId, ConnectionId, Event, PeerEvent, RequestId, RpcId, Volume, VolumeSpace};
 pub use api::health_log::HealthLogEvent;

@@ -55,8 +55,6 @@ pub const STREAMS_PER_CONNECTION_MAX: usize = 256;
 /// Size of one push on a shared connection, unless a single record is larger. Each stream may have one push
 /// queued for the socket.
 pub const SHARED_PUSH_BYTES_MAX: usize = 1024 * 1024;
-/// Default session timeout: a member that is inactive for longer is removed from its consumer group.
-pub const MEMBER_SESSION_MS: u64 = 30_000;
 /// Interval between checks for expired members in the users' consumer quotas.
 pub const MEMBER_TICK_MS: u64 = 10_000;
 /// Consumer group members in one inter-node heartbeat.
@@ -257,8 +255,6 @@ pub const PRODUCERS_PER_RANGE_MAX: usize = 4096;
 pub const PRODUCER_REQUESTS_MAX: usize = 256;
 /// Committed batches tracked per Kafka producer: five in flight, through three changes of node.
 pub const KAFKA_PRODUCER_BATCHES_MAX: usize = 20;
-/// As in Kafka, because some of its clients retry without a deadline. A nearly full table shortens it.
-pub const KAFKA_PRODUCER_IDLE_MS: u64 = 24 * 3_600_000;
 /// Kafka producers that a node remembers, counted once per partition, at up to about 400 bytes each.
 pub const KAFKA_PRODUCERS_PER_NODE_MAX: usize = 2_000_000;
 /// A segment rolls once this many Kafka producers have written to it. Their rows then fit one Raft command.

@@ -471,54 +471,14 @@ fn start_core(
     };
     node.cluster = cluster_identity.control_plane;
     node.kafka = clients.kafka.node_config(&config.kafka);
-    node.kafka.defaults =
-        node.kafka.defaults.clone().with(types::settings::LOG_LEVEL, crate::telemetry::initial_level());
-    node.accepts_peers = config.cluster.peering_enabled;
+    config.apply_to(&mut node);
+    node.set(types::settings::LOG_LEVEL, crate::telemetry::initial_level());
+    node.initial_nodes = Some(config.cluster.initial_nodes);
     node.directories =
         [&config.storage.log_dir, &config.storage.raft_dir].map(|dir| dir.display().to_string());
     (node.build, node.format) = (data_dirs.build, data_dirs.format);
-    node.machine_version_pin = config.cluster.machine_version_pin;
-    node.vnode_replicas = config.cluster.vnode_replicas;
-    node.segment_replicas = config.cluster.segment_replicas;
-    node.placement = config.cluster.placement.clone();
-    (node.lease, node.rebalance) = (config.cluster.lease, config.cluster.rebalance);
-    node.replication_timeout = config.cluster.replicate_timeout;
-    node.follower_lag_max = config.cluster.follower_lag_max;
-    node.follower_lag_bytes_max = config.cluster.follower_lag_bytes_max;
-    node.repair_bytes_per_second = config.cluster.repair_bytes_per_second;
-    node.replace_after = config.cluster.replace_after;
-    node.snapshot_bytes = config.storage.snapshot_bytes;
-    node.raft_log.file_bytes = 4 * node.snapshot_bytes;
-    node.segment_bytes = config.storage.segment_bytes;
-    node.prepare_segments = config.storage.prepares_segments;
-    node.primary_balance_delay = Some(config.cluster.primary_balance_delay).filter(|it| !it.is_zero());
-    node.balance_replicas = config.storage.balance_replicas;
-    node.store.interval = config.storage.flush_interval;
-    node.records_in_flight_max = config.storage.in_flight_records_max;
-    node.budget.remote_cache_bytes = config.storage.maintenance.remote_cache_bytes;
     node.compaction.passes_max = crate::budget::Cpus::available().compaction_passes();
     config.memory.apply_to(&mut node);
-    node.budget.consume_rates = config.consume_rates.clone();
-    node.frame_bytes_max = config.connections.frame_bytes_max;
-    node.segment_age = Some(config.storage.segment_age);
-    node.orphans = config.storage.orphans;
-    let maintenance = config.storage.maintenance.clone();
-    (node.retention, node.orphan_sweep, node.scrub) =
-        (maintenance.retention, maintenance.orphan_sweep, maintenance.scrub);
-    node.compaction.bytes_per_second = maintenance.compaction_bytes_per_second;
-    node.auto_split = maintenance.auto_split;
-    node.lag = maintenance.lag;
-    node.tier = maintenance.tier;
-    node.group_session_timeout = maintenance.group_session_timeout;
-    node.group_hand_over_timeout = maintenance.group_hand_over_timeout.max(node.group_session_timeout);
-    node.acl_strict = config.identity.acl_strict;
-    node.group_acl_strict = config.identity.group_acl_strict;
-    node.certificates_have_two_names = config.identity.external.certificates_have_two_names();
-    node.permissions_age_max = config.identity.permissions_age_max;
-    let lockout = config.identity.lockout;
-    node.lockout.attempts_max = lockout.attempts_max;
-    node.lockout.duration_ms = u64::try_from(lockout.base.as_millis()).unwrap_or(u64::MAX);
-    node.lockout.progressive = lockout.progressive;
     let seeds = config.identity.defaults.clone().into_seed_users(auth.passwords, &config.storage.raft_dir);
     let SeedUsers { users, generated: generated_password } =
         seeds.map_err(|error| FatalError::General(format!("default users: {error}")))?;

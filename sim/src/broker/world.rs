@@ -178,7 +178,7 @@ impl World {
 
 /// Picks limits so small that segments roll, queues overflow and files close constantly.
 fn config(node_id: NodeId, seed: u64, rng: &mut SmallRng) -> broker::Config {
-    let mut config = broker::Config::new(node_id, 0);
+    let mut config = crate::node_config::base(node_id, 0);
     config.segment_bytes = [200, 600, 2000, 10_000][rng.random_range(0..4)];
     config.prepare_segments = seed % 4 == 1;
     config.frame_bytes_max = [limits::FRAME_BYTES_MIN, 2500, 20_000][rng.random_range(0..3)];

@@ -102,7 +102,7 @@ impl World {
             BootstrapMode::Join
         };
         let permissions = Permissions { admin: true, produce: true, consume: true };
-        let mut config = Config::new(id, seed);
+        let mut config = crate::node_config::base(id, seed);
         config.identity = NodeIdentity {
             name: node.state.name.as_str().into(),
             peer: format!("{}:4043", node.state.name).into(),
@@ -114,7 +114,7 @@ impl World {
         config.build = self.build_of(id);
         config.format = self.upgrade.format_of(id);
         config.bootstrap = formation;
-        config.vnode_replicas = setup.vnode_replicas;
+        config.set("vnode.replication.factor", setup.vnode_replicas);
         config.topic_idle = std::time::Duration::from_secs([1, 3, 60][(seed % 3) as usize]);
         config.replace_after = setup.replace_after;
         config.snapshot_entries = setup.snapshot_entries;

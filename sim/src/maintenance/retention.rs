@@ -17,13 +17,13 @@ pub(super) struct RetentionLimits {
 /// Resolves a topic's limits from its policy, its own settings and the cluster's.
 pub(super) fn effective_limits(config: &broker::Config, cluster: &Cluster, topic: &Topic) -> RetentionLimits {
     let live = cluster.live_settings();
-    let cluster_age = resolve(live.get(RETENTION_MS), config.retention.age_ms_max);
-    let cluster_bytes = resolve(live.get(RETENTION_RANGE_BYTES), config.retention.bytes_max);
+    let cluster_age = resolve(live.get(RETENTION_MS), config.settings().age_ms_max);
+    let cluster_bytes = resolve(live.get(RETENTION_RANGE_BYTES), config.settings().range_bytes_max);
     let defaults = (resolve(topic.settings.get(RETENTION_MS), cluster_age), cluster_bytes);
     let plain = |(age, bytes)| RetentionLimits { age, read_age: age, bytes };
     let Some(name) = &topic.policy else { return plain(defaults) };
     let Some(policy) = cluster.policy(name.as_str()) else {
-        return plain((config.retention.unresolved_age_ms_max, None));
+        return plain((config.settings().unresolved_age_ms_max, None));
     };
     let mut limits = plain((
         resolve(policy.get(RETENTION_MS), defaults.0),

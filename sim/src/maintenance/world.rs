@@ -337,7 +337,7 @@ fn millis(time: Duration) -> u64 {
 
 /// Picks settings under which rolls, retention, orphan collection and scrubbing run constantly.
 fn config(node_id: NodeId, seed: u64, rng: &mut SmallRng) -> broker::Config {
-    let mut config = broker::Config::new(node_id, 0);
+    let mut config = crate::node_config::base(node_id, 0);
     config.segment_bytes = [100, 300, 1000][rng.random_range(0..3)];
     config.prepare_segments = seed % 4 == 1;
     config.segment_age = rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(1..8)));
@@ -356,9 +356,12 @@ fn config(node_id: NodeId, seed: u64, rng: &mut SmallRng) -> broker::Config {
     config.store.journal_bytes = [0, 6000][rng.random_range(0..2)];
     config.raft_log.file_bytes = 16_384;
     config.retention.interval = Duration::from_millis([200, 1000, 4000][rng.random_range(0..3)]);
-    config.retention.age_ms_max = rng.random_bool(0.4).then(|| [0, 1000, 10_000][rng.random_range(0..3)]);
-    config.retention.bytes_max = rng.random_bool(0.4).then(|| [0, 300, 2000][rng.random_range(0..3)]);
-    config.retention.unresolved_age_ms_max = rng.random_bool(0.3).then_some(15_000);
+    config.set_limit("retention.ms", rng.random_bool(0.4).then(|| [0, 1000, 10_000][rng.random_range(0..3)]));
+    config.set_limit(
+        "retention.range.bytes",
+        rng.random_bool(0.4).then(|| [0, 300, 2000][rng.random_range(0..3)]),
+    );
+    config.set_limit("retention.undefined.policy.ms", rng.random_bool(0.3).then_some(15_000));
     config.retention.skips_max = [1, 10_000][rng.random_range(0..2)];
     config.orphan_sweep.interval = Duration::from_millis([300, 2000][rng.random_range(0..2)]);
     config.orphan_sweep.min_age = Duration::from_millis([0, 500, 5000][rng.random_range(0..3)]);

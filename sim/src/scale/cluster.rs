@@ -86,7 +86,7 @@ impl Cluster {
     pub(super) fn add_node(&mut self, configure: impl Fn(&mut Config)) {
         let number = self.machines.len() as u64 + 1;
         let id = NodeId(number.into());
-        let mut config = Config::new(id, u128::from(number) << 64 | u128::from(number));
+        let mut config = crate::node_config::base(id, u128::from(number) << 64 | u128::from(number));
         config.identity.name = format!("n{number}").into();
         config.identity.peer = format!("n{number}:4043").into();
         let permissions = Permissions { admin: true, produce: true, consume: true };

@@ -100,8 +100,8 @@ fn form(setup: Setup) -> Cluster {
     for _ in 0..setup.nodes {
         cluster.add_node(|config| {
             config.bootstrap = BootstrapMode::Create { vnodes: setup.nodes * VNODES_PER_NODE };
-            config.placement.initial_nodes = Some(setup.nodes as usize);
-            config.placement.max_skew = Some(1);
+            config.initial_nodes = Some(setup.nodes as usize);
+            config.set("vnode.max.skew", 1);
             config.segment_bytes = setup.records_per_segment * VALUE_BYTES as u64;
         });
         // Nodes whose timers fire together would share more messages than real ones.

@@ -37,6 +37,6 @@ fn upload_round_max(ctx: &Context, topic: TopicId) -> u128 {
     // Folded rows hide their uploads' rounds. Restored rows are the oldest, though, and the oldest is unfolded.
     let mut rows = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
     let is_ahead = rows.any(|(_, row)| row.remote.as_ref().is_some_and(|it| it.upload.round > next));
-    let ahead = RESTORE_HORIZON_MS.div_ceil(ctx.rt.config.tier.backup_interval.as_millis().max(1));
+    let ahead = RESTORE_HORIZON_MS.div_ceil(ctx.rt.config.settings().backup_interval.as_millis().max(1));
     u128::from(next) + if is_ahead { ahead } else { 0 }
 }

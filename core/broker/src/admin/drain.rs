@@ -214,7 +214,7 @@ pub(super) fn current_members(ctx: &Context, vnode: VnodeId) -> Option<Vec<NodeI
 
 /// The number of members that the node's largest Raft group keeps.
 fn raft_members_min(ctx: &Context, hosted: &NodeChanged) -> usize {
-    let of_vnodes = if hosted.vnode_count > 0 { ctx.rt.config.vnode_replicas } else { 0 };
+    let of_vnodes = if hosted.vnode_count > 0 { ctx.rt.config.settings().vnode_replicas } else { 0 };
     let of_cluster = if hosted.in_cluster_group { nodes::FAULT_TOLERANT_MIN } else { 0 };
     of_vnodes.max(of_cluster).min(ctx.meta.cluster().size())
 }

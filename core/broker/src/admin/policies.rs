@@ -38,7 +38,7 @@ pub(crate) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Poli
         return Err(Reason::InvalidPolicy);
     }
     let had_limits = ctx.meta.cluster().policy(parsed.as_str()).is_some()
-        || ctx.rt.config.retention.unresolved_age_ms_max.is_some();
+        || ctx.rt.config.settings().unresolved_age_ms_max.is_some();
     let change = if had_limits { ClusterChange::Limits } else { ClusterChange::Plain };
     propose_cluster(ctx, id, &Command::DefinePolicy { name, policy }, change)
 }

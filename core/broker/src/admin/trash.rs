@@ -91,7 +91,8 @@ impl Admin {
     ) -> Outcome {
         let Query { session, name, max, .. } = query;
         let (topics, more) = page::take(found.into_values(), max);
-        let period_ms = u64::try_from(ctx.rt.config.retention.trash.as_millis()).unwrap_or(u64::MAX);
+        let period_ms =
+            u64::try_from(ctx.rt.config.settings().trash_retention.as_millis()).unwrap_or(u64::MAX);
         let mut listed = TrashPage { topics, more, period_ms, full_nodes: Vec::new() };
         let may_delete =
             |name: &TopicName| auth::permits(ctx, &session, Access::DeleteTopic, name.as_str().as_bytes());

@@ -65,7 +65,11 @@ pub(crate) fn details(ctx: &Context, from: &Str, max: u32) -> Outcome {
     });
     let users = rest.by_ref().take(max).collect();
     let next = rest.next().and_then(|details| details.user.username);
-    ready(Payload::UserDetails(UserDetailsPage { users, next, acl_strict: ctx.rt.config.acl_strict }))
+    ready(Payload::UserDetails(UserDetailsPage {
+        users,
+        next,
+        acl_strict: ctx.rt.config.settings().acl_strict,
+    }))
 }
 
 pub(crate) fn grants(ctx: &Context, user: &Str) -> Outcome {

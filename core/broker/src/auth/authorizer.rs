@@ -175,12 +175,12 @@ impl Rights {
             rights.rules.denied.insert(table.matches(other_name, session.address, resource).denied);
         }
         rights.role = user.role;
-        if !ctx.rt.config.acl_strict {
+        if !ctx.rt.config.settings().acl_strict {
             rights.permissions = user.permissions;
         }
         rights.is_open = matches!(kind, ResourceType::Group | ResourceType::TransactionalId)
             && session.revision != Session::NO_ACCOUNT
-            && !ctx.rt.config.group_acl_strict
+            && !ctx.rt.config.settings().group_acl_strict
             && !rights.rules.is_named
             && !table.reserves(resource);
         rights

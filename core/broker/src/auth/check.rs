@@ -116,10 +116,10 @@ fn explain(ctx: &Context, session: &Session, operation: Operation, resource: Res
 fn why_a_rule_is_needed(ctx: &Context, resource: Resource<'_>) -> Option<String> {
     let config = &ctx.rt.config;
     match resource {
-        Resource::Topic(_) if config.acl_strict => {
+        Resource::Topic(_) if config.settings().acl_strict => {
             Some("MALACHI_ACL_STRICT turns the global produce and consume permissions off.".to_owned())
         }
-        Resource::Group(_) | Resource::TransactionalId(_) if config.group_acl_strict => {
+        Resource::Group(_) | Resource::TransactionalId(_) if config.settings().group_acl_strict => {
             Some("With MALACHI_GROUP_ACL_STRICT, no group or transactional id is open.".to_owned())
         }
         _ => {

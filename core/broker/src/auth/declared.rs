@@ -106,9 +106,9 @@ fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> bool {
     own.iter().all(|(name, _)| config.kafka.address.is_some() && is_kafka(name))
         && own.expires_records()
         && !own.asks_for_recall()
-        && is_within(settings::RETENTION_MS, config.retention.age_ms_max)
-        && is_within(settings::RETENTION_BYTES, config.retention.bytes_max)
+        && is_within(settings::RETENTION_MS, config.settings().age_ms_max)
+        && is_within(settings::RETENTION_BYTES, config.settings().range_bytes_max)
         && is_within(settings::RETENTION_BYTES, ctx.meta.defaults().number(settings::RETENTION_BYTES))
         // It would replace this maximum, for any number of partitions.
-        && (own.get(settings::RETENTION_BYTES).is_none() || config.retention.topic_bytes_max.is_none())
+        && (own.get(settings::RETENTION_BYTES).is_none() || config.settings().topic_bytes_max.is_none())
 }

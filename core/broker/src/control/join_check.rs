@@ -171,7 +171,7 @@ impl JoinCheck {
             let view = nodes::node_view(&ctx.rt, &ctx.meta);
             cluster_group_size(&ctx.meta, voters, &view).min(view.members.len())
         } else {
-            config.vnode_replicas
+            config.settings().vnode_replicas
         };
         let is_needed =
             voters.len() < size || ctx.raft.group(id).is_some() || meta.placement(id).contains(&config.node);

@@ -310,13 +310,13 @@ fn initial_vnode_members(ctx: &Context, vnode: VnodeId, source: VnodeId) -> Vec<
     let mut members = rank::rank(Item::Vnode(vnode), &choose_vnode_members(ctx, vnode, &[], &view));
     // The topics must not lose copies by the move, so nodes that are draining or down make up the number.
     let mut spare = ctx.meta.placement(source);
-    let missing = spare.len().min(ctx.rt.config.vnode_replicas).saturating_sub(members.len());
+    let missing = spare.len().min(ctx.rt.config.settings().vnode_replicas).saturating_sub(members.len());
     spare.retain(|node| !members.contains(node) && ctx.meta.cluster().node(*node).is_some());
     spare.shared_sort_by_key(|node| !ctx.rt.liveness.is_usable(*node));
     members.extend(spare.into_iter().take(missing));
     // A group of two is lost for good if either disk fails, so add a third member even if it is currently
     // unreachable.
-    if members.len() == 2 && ctx.rt.config.vnode_replicas > 2 {
+    if members.len() == 2 && ctx.rt.config.settings().vnode_replicas > 2 {
         let third = view.members.difference(&view.lost).find(|node| !members.contains(node));
         members.extend(third);
     }

@@ -141,7 +141,7 @@ fn next_leader_move(ctx: &Context) -> Option<(VnodeId, Vec<NodeId>)> {
     placement::leaders::next_move(&topology.placements)
 }
 
-/// Chooses a vnode's members given its `current` ones, which may be empty. With `max_skew` set, new
+/// Chooses a vnode's members given its `current` ones, which may be empty. With `vnode.max.skew` set, new
 /// members come from nodes below the load cap, provided that there are enough of them.
 pub(super) fn choose_vnode_members(
     ctx: &Context,
@@ -149,7 +149,7 @@ pub(super) fn choose_vnode_members(
     current: &[NodeId],
     view: &NodeView,
 ) -> Vec<NodeId> {
-    let rf = ctx.rt.config.vnode_replicas.max(1);
+    let rf = ctx.rt.config.settings().vnode_replicas.max(1);
     let item = Item::Vnode(vnode);
     let rules = placement_rules::vnode_rules(&ctx.meta);
     let repair = |view: &NodeView| members::repair_members(item, current, view, rf, rules.domains.as_ref());
@@ -158,7 +158,7 @@ pub(super) fn choose_vnode_members(
     // A quorum matters more than a constraint. Rebalancing corrects the placement later.
     let view = if allowed.eligible.len() < rf { view } else { &allowed };
     let unconstrained = repair(view);
-    let Some(max_skew) = ctx.rt.config.placement.max_skew else { return unconstrained };
+    let Some(max_skew) = ctx.rt.config.settings().vnode_max_skew else { return unconstrained };
     let Some(topology) = ctx.meta.cluster().topology() else { return unconstrained };
     let mut loads: SortedMap<NodeId, usize> = SortedMap::new();
     let others = topology.placements.iter().filter(|(other, _)| **other != vnode);
@@ -199,12 +199,12 @@ fn spread_over_zones(
 pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
     let Some(topology) = ctx.meta.cluster().topology() else { return Vec::new() };
     let rules = placement_rules::vnode_rules(&ctx.meta);
-    let rf = ctx.rt.config.vnode_replicas.max(1);
+    let rf = ctx.rt.config.settings().vnode_replicas.max(1);
     let candidates = nodes::node_view(&ctx.rt, &ctx.meta).eligible;
     let eligible = best_nodes(&rules, &candidates, rf);
     let items: Vec<Item> = topology.ring.iter().map(|(vnode, _)| Item::Vnode(vnode)).collect();
     let options = Options { spread: rules.domains.as_ref(), min_domains: None };
-    let skew = ctx.rt.config.placement.max_skew;
+    let skew = ctx.rt.config.settings().vnode_max_skew;
     let Ok(placed) = place::place_all(&items, &eligible, rf, options, skew) else { return Vec::new() };
     let meet_rules = |(item, mut nodes): (Item, Vec<NodeId>)| {
         while rules.cost(&nodes).is_violation()
@@ -236,15 +236,14 @@ pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
 fn are_vnodes_misplaced(ctx: &Context) -> bool {
     let config = &ctx.rt.config;
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
-    let Some((initial_nodes, ring)) = config.placement.initial_nodes.zip(ctx.meta.cluster().topology())
-    else {
+    let Some((initial_nodes, ring)) = config.initial_nodes.zip(ctx.meta.cluster().topology()) else {
         return false;
     };
     if !view.is_stable() {
         return false;
     }
     let rules = placement_rules::vnode_rules(&ctx.meta);
-    let rf = config.vnode_replicas.max(1);
+    let rf = config.settings().vnode_replicas.max(1);
     let mut loads: SortedMap<NodeId, usize> =
         best_nodes(&rules, &view.eligible, rf).into_iter().map(|node| (node, 0)).collect();
     for node in ring.placements.values().flatten() {
@@ -258,7 +257,7 @@ fn are_vnodes_misplaced(ctx: &Context) -> bool {
     };
     let cap = |skew| place::load_cap(ring.placements.len(), rf, loads.len(), skew);
     (is_new && most > 1 && loads.values().any(|load| *load == 0))
-        || config.placement.max_skew.is_some_and(|skew| most > cap(skew))
+        || config.settings().vnode_max_skew.is_some_and(|skew| most > cap(skew))
         || ring.placements.iter().any(can_improve)
 }
 

@@ -49,7 +49,7 @@ impl ConsumerSlots {
         let Some(slot) = slot else { return false };
         // The longest that a member remains in its group after the start of its last fetch.
         let lifetime = Duration::from_millis(u64::from(limits::FETCH_WAIT_MS_MAX) + limits::MEMBER_TICK_MS)
-            + rt.config.group_session_timeout;
+            + rt.config.settings().group_session_timeout;
         self.members.insert(key, (rt.now.plus(lifetime), slot, session.clone()));
         true
     }

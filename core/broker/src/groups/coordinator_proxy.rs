@@ -73,7 +73,7 @@ impl Proxy {
         let now = ctx.rt.now;
         self.release_waiters(&key, &member, Some(now), Err(Reason::NotOwner));
         let remote = self.get_mut(&key, &member)?;
-        if remote.is_expired(now, ctx.rt.config.group_session_timeout) {
+        if remote.is_expired(now, ctx.rt.config.settings().group_session_timeout) {
             self.remove(&key, &member, Ok(()));
             return None;
         }
@@ -190,7 +190,7 @@ impl Proxy {
     ) {
         let now = ctx.rt.now;
         let HeartbeatEntry { key, member, idle, .. } = entry;
-        let timeout = ctx.rt.config.group_session_timeout;
+        let timeout = ctx.rt.config.settings().group_session_timeout;
         // The earliest time at which the coordinator could expire the member's session.
         let expires_at = sent_at.plus(timeout.saturating_sub(*idle));
         let (known, standing) = match (&status, self.assignment(key, member)) {

@@ -103,7 +103,7 @@ impl Members {
     }
 
     pub(super) fn evict_silent_members(&mut self, ctx: &mut Context) {
-        let timeout = ctx.rt.config.group_session_timeout;
+        let timeout = ctx.rt.config.settings().group_session_timeout;
         ctx.rt
             .after((timeout / 10).min(Duration::from_millis(limits::MEMBER_TICK_MS)), GroupsTimer::Eviction);
         self.coordinator.evict_silent_members(&self.local.env(ctx));

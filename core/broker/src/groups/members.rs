@@ -283,7 +283,7 @@ impl Members {
     /// Becomes a proxy for the group's local members, which keep their assignments until the new coordinator
     /// replies.
     fn resign(&mut self, ctx: &Context, key: &GroupKey) {
-        let expires_at = ctx.rt.now.plus(ctx.rt.config.group_session_timeout);
+        let expires_at = ctx.rt.now.plus(ctx.rt.config.settings().group_session_timeout);
         for (name, activity, share) in self.coordinator.resign(key) {
             let cached = share.map(|(generation, ranges, standing)| {
                 let spans = spans_of(&ctx.meta, key.topic, &ranges);

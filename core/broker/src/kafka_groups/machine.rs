@@ -12,7 +12,7 @@ use super::share::Share;
 use super::splits::Assigned;
 use super::watches::Watches;
 use crate::api::event::RequestId;
-use crate::api::kafka::Config;
+use crate::api::kafka::group_config::GroupConfig;
 use crate::api::kafka::groups::{
     Cause, Change, Committer, Description, GroupError, GroupReply, GroupState, Identity, SyncGroup,
 };
@@ -35,7 +35,7 @@ pub(super) struct Step<'a> {
     /// The bytes by which the group's roster may grow.
     pub(super) room: usize,
     pub(super) rng: Rng,
-    pub(super) config: &'a Config,
+    pub(super) config: &'a GroupConfig,
     pub(super) topics: &'a Watches,
     pub(super) effects: Effects,
 }

@@ -38,6 +38,7 @@ use types::{GroupName, Instant, Rng, TopicName, VnodeId, limits};
 
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
+use crate::api::kafka::group_config::GroupConfig;
 use crate::api::kafka::groups::{Cause, Change, GroupError, GroupReply, GroupState, Stats};
 use crate::api::session::Session;
 use crate::budget::Table;
@@ -249,7 +250,7 @@ impl KafkaGroups {
         let group = self.groups.get_mut(name).expect("looked up above");
         let now = ctx.rt.now;
         let rng = Rng::new(ctx.rt.random() as u64);
-        let config = &crate::api::settings::group_config(&ctx.rt.config.kafka, ctx.meta.group_layers(name));
+        let config = &GroupConfig::of(ctx.rt.config.settings(), ctx.meta.group_layers(name));
         let effects = Effects::default();
         let mut step = Step { now, room, rng, config, topics: &self.watches, effects };
         let result = work(&mut group.machine, &mut step);

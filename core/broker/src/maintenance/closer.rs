@@ -115,7 +115,7 @@ impl Closer {
         let mut forces = false;
         let undone = job.undone;
         let at = ctx.rt.wall;
-        let mut purges = ctx.rt.config.retention.trash.is_zero();
+        let mut purges = ctx.rt.config.settings().trash_retention.is_zero();
         purges |= ctx.meta.stored(topic).is_some_and(|row| row.deletions.purges);
         job.requests.retain(|&(id, closure, deadline)| {
             let reply = match closure {

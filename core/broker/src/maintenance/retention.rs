@@ -195,7 +195,7 @@ impl Retention {
 
     fn measure(&mut self, ctx: &mut Context, mut scan: Scan<(VnodeId, SegmentId)>) {
         let meta = &ctx.meta;
-        let defaults = &ctx.rt.config.retention;
+        let defaults = ctx.rt.config.settings();
         let has_topic_budgets = defaults.topic_bytes_max.is_some()
             || self.has_own_budgets
             || meta.cluster().policies().any(|(_, policy)| policy.number(RETENTION_TOPIC_BYTES).is_some());

@@ -135,7 +135,7 @@ fn excess_bytes(ctx: &Context, added: u64) -> u64 {
     let config = &ctx.rt.config;
     let own = ctx.meta.vnodes().flat_map(Vnode::node_totals).filter(|(node, ..)| *node == config.node);
     let stored = own.map(|(.., bytes)| bytes).fold(added, u64::saturating_add);
-    stored.saturating_sub(config.retention.node_bytes_max.unwrap_or(u64::MAX))
+    stored.saturating_sub(config.settings().node_bytes_max.unwrap_or(u64::MAX))
 }
 
 fn schedule(ctx: &mut Context) {
@@ -145,7 +145,7 @@ fn schedule(ctx: &mut Context) {
 }
 
 fn expired(ctx: &Context) -> Vec<TopicId> {
-    let is_over = |at| ctx.has_period_passed(at, ctx.rt.config.retention.trash);
+    let is_over = |at| ctx.has_period_passed(at, ctx.rt.config.settings().trash_retention);
     let led = ctx.raft.led_groups().map(|vnode| ctx.meta.vnode_state(vnode));
     let over = led.flat_map(|state| state.trash().take_while(|(at, _)| is_over(*at)));
     over.map(|(_, topic)| topic).take(BATCH_MAX).collect()

@@ -276,8 +276,8 @@ impl Follower {
             let tokens =
                 [meta.token_range_of(vnode), current.get(&vnode).copied(), next.get(&vnode).copied()];
             // The lease holder copies topics from its local state. A node's byte limit weighs all segments.
-            let needs_all =
-                tokens[1] != tokens[2] && raft.leads(CLUSTER) || rt.config.retention.node_bytes_max.is_some();
+            let needs_all = tokens[1] != tokens[2] && raft.leads(CLUSTER)
+                || rt.config.settings().node_bytes_max.is_some();
             if let Some(view) = self.views.get_mut(&vnode) {
                 view.needs_snapshot |= needs_all;
                 if std::mem::replace(&mut view.tokens, tokens) != tokens {
@@ -301,7 +301,7 @@ impl Follower {
         self.is_tracking = !self.views.is_empty()
             || self.to_restrict.is_some()
             || current.keys().any(|vnode| !meta.placement(*vnode).contains(&rt.config.node))
-            || meta.cluster().nodes().count() > rt.config.vnode_replicas;
+            || meta.cluster().nodes().count() > rt.config.settings().vnode_replicas;
         if (self.is_tracking || !self.wanted.is_empty()) && rt.timers.deadline(Timer::EvictTopics).is_none() {
             rt.after(rt.config.topic_idle, Timer::EvictTopics);
         }

@@ -81,7 +81,7 @@ pub(crate) fn reachable_active_nodes(rt: &Runtime, meta: &Catalog) -> impl Itera
 
 /// Whether enough nodes for a write are reachable, but too few of them have space.
 pub(crate) fn is_cluster_full(rt: &Runtime, meta: &Catalog) -> bool {
-    let needed = replicas_min(meta, rt.config.segment_replicas);
+    let needed = replicas_min(meta, rt.config.settings().segment_replicas);
     reachable_active_nodes(rt, meta).count() >= needed
         && reachable_active_nodes(rt, meta).filter(|node| !is_full(rt, *node)).count() < needed
 }

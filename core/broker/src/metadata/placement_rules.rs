@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | Constraints | Topic policy | `vnode_require`, `vnode_prefer` |
 //! | Domain attribute | Topic policy, else `spread_by` | `spread_by` |
-//! | A node's domain | Its own attribute | `topology`, else its own attribute |
+//! | A node's domain | Its own attribute | `node_domains`, else its own attribute |
 
 use bytes::Bytes;
 use metadata::cluster::{Node, NodeState};
@@ -13,14 +13,13 @@ use placement::rank::{Item, rank};
 use placement::rules::{MaxSkew, Rules};
 use placement::voters;
 use types::selector::Selector;
-use types::settings::{Binding, Defaults, REPLICAS, Settings, TopicConfig};
+use types::settings::{Binding, ClusterConfig, Defaults, REPLICAS, Settings, TopicConfig};
 use types::{NodeId, RangeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::Reason;
 
 use super::catalog::Catalog;
 use super::raft_groups::RaftGroups;
 use super::{CLUSTER, assignments};
-use crate::api::config::Placement;
 use crate::runtime::liveness::Liveness;
 
 pub(crate) fn replication_factor(meta: &Catalog, range: RangeId) -> usize {
@@ -82,7 +81,7 @@ pub(super) fn rules_of(meta: &Catalog, config: &TopicConfig) -> Rules {
 }
 
 pub(crate) fn vnode_rules(meta: &Catalog) -> Rules {
-    let Placement { vnode_require, vnode_prefer, min_domains, .. } = &meta.settings().placement;
+    let ClusterConfig { vnode_require, vnode_prefer, min_domains, .. } = &meta.settings().cluster;
     let domains = group_domains(meta);
     Rules {
         min_domains: min_domains.filter(|_| domains.is_some()).unwrap_or(0),
@@ -152,7 +151,7 @@ pub(crate) fn placement_warnings(meta: &Catalog, config: &TopicConfig) -> Vec<St
 
 /// Whether any segment could break a placement rule.
 pub(crate) fn has_segment_rules(meta: &Catalog) -> bool {
-    meta.settings().placement.min_domains.is_some() || meta.cluster().any_policy_constrains()
+    meta.settings().cluster.min_domains.is_some() || meta.cluster().any_policy_constrains()
 }
 
 /// Counts the vnodes that this node leads whose members break a rule.
@@ -183,7 +182,7 @@ pub(crate) fn unspread_groups(meta: &Catalog, raft: &RaftGroups) -> usize {
 
 /// The failure domains for Raft members, or `None` if spreading is off.
 pub(crate) fn group_domains(meta: &Catalog) -> Option<Domains> {
-    let topology = &meta.settings().placement.topology;
+    let topology = &meta.settings().cluster.node_domains;
     let spread_by = meta.spread_by();
     if topology.is_empty() {
         return Some(domains_by(meta, spread_by?));

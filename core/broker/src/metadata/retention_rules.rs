@@ -136,7 +136,7 @@ fn segment_age_of(row: &Topic, resolved: &TopicConfig, config: &Config) -> Optio
 
 /// The age at which a segment with deleted records is sealed and rewritten. The rest of the period is for the work.
 pub(crate) fn rewrite_delay(config: &Config) -> Duration {
-    config.retention.erase_rewrite / 2
+    config.settings().erase_rewrite / 2
 }
 
 pub(crate) fn is_tiered(meta: &Catalog, topic: &Topic) -> bool {

@@ -156,7 +156,7 @@ impl Replicas {
             self.written_at.retain(|_, at| rt.now.since(*at) < WRITE_TIMEOUT);
             self.remote.tick(rt, meta);
             self.tick_zone_reads(rt, meta);
-            self.store.set_erasure_period(rt.config.retention.erase_files);
+            self.store.set_erasure_period(rt.config.settings().erase_files);
             self.store.tick(rt.now, &mut self.store_actions);
             let is_sealed = |id| meta.segment(id).is_some_and(|segment| !segment.is_active());
             self.store.release_entries(&is_sealed, &mut self.store_actions);

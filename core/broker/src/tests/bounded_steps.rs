@@ -29,8 +29,9 @@ fn long_range_is_trimmed_exactly_and_deleted_in_steps() {
     let stored = |broker: &TestBroker| broker.node.ctx.meta.state_for(range.topic).range_totals(range).1;
     let size = stored(&broker) / 2200;
     for (per_range, per_topic, kept) in [(Some(1650 * size), None, 1650), (None, Some(1100 * size), 1100)] {
-        let retention = &mut broker.node.ctx.rt.config.retention;
-        (retention.bytes_max, retention.topic_bytes_max) = (per_range, per_topic);
+        let config = &mut broker.node.ctx.rt.config;
+        config.set_limit("retention.range.bytes", per_range);
+        config.set_limit("retention.topic.bytes", per_topic);
         broker.advance(broker.config.retention.interval + Duration::from_secs(1));
         assert_eq!(stored(&broker), kept * size);
     }

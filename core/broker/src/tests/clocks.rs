@@ -184,7 +184,7 @@ fn future_segments_expire_at_their_true_age() {
     for restarts in [false, true] {
         let broker = &mut TestBroker::with(|config| {
             config.segment_bytes = 1;
-            config.retention.age_ms_max = Some(600_000);
+            config.set("retention.ms", 600_000);
         });
         assert_eq!(broker.call(create("t")), Reply::DONE);
         jump(broker, MONTH_MS);

@@ -420,8 +420,8 @@ impl Cluster {
 
     /// Makes a node observe whole vnodes, as it does when retention has a byte limit per node.
     fn keep_complete_views(&mut self, node: usize) {
-        self.nodes[node].config.retention.node_bytes_max = Some(1 << 60);
-        self.nodes[node].node.ctx.rt.config.retention.node_bytes_max = Some(1 << 60);
+        self.nodes[node].config.set("retention.node.bytes", 1_u64 << 60);
+        self.nodes[node].node.ctx.rt.config.set("retention.node.bytes", 1_u64 << 60);
         self.wait_until("no view is partial", |cluster| {
             !cluster.nodes[node].node.ctx.meta.has_partial_views()
         });
@@ -665,7 +665,7 @@ fn stale_primary_does_not_acknowledge_into_a_deleted_topic() {
 #[test]
 fn snapshot_install_reconciles_local_segments() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 1));
     let topics = ["t0", "t1", "t2", "t3", "t4", "t5"];
     for topic in topics {
         assert_eq!(cluster.call(0, create(topic)), Reply::DONE);

@@ -181,7 +181,7 @@ fn inventing_group_names_leaves_room_for_other_users_and_topics() {
 fn full_positions_refuse_new_groups_and_leave_the_trash() {
     let mut broker = TestBroker::new_on(InMemory, |config| {
         config.position_bytes_max = 32 * 1024;
-        config.retention.trash = Duration::from_secs(3600);
+        config.set_period("trash.retention.ms", Duration::from_secs(3600));
     });
     for topic in ["deleted", "t"] {
         assert_eq!(broker.call(create(topic)), Reply::DONE);

@@ -7,7 +7,7 @@ const PERIOD: Duration = Duration::from_secs(120);
 
 fn new_broker() -> TestBroker {
     let mut broker = TestBroker::new_on(OnDisk, |config| {
-        config.retention.erase_rewrite = PERIOD;
+        config.set_period("erasure.rewrite.ms", PERIOD);
         config.retention.interval = PERIOD / 10;
     });
     assert_eq!(broker.call(create("t")), Reply::DONE);

@@ -60,7 +60,8 @@ fn broker_with_two_ranges() -> TestBroker {
 /// Records expire about a minute after they are written.
 fn broker_with_short_retention() -> TestBroker {
     broker_with(|config| {
-        (config.retention.age_ms_max, config.segment_age) = (Some(50_000), Some(Duration::from_secs(5)));
+        config.set("retention.ms", 50_000);
+        config.segment_age = Some(Duration::from_secs(5));
         config.retention.interval = Duration::from_secs(5);
     })
 }
@@ -85,7 +86,7 @@ fn members_that_drain_a_backlog_progress_and_have_a_time_to_catch_up() {
 
 #[test]
 fn group_at_half_the_write_rate_falls_behind_with_the_time_until_loss_by_age() {
-    let mut broker = broker_with(|config| config.retention.age_ms_max = Some(600_000));
+    let mut broker = broker_with(|config| config.set("retention.ms", 600_000));
     broker.run_group(50, 40, &[Some("m")], 20);
     let (progress, text) = broker.expect_group(GroupState::FallingBehind, "falling_behind");
     // At second 1,200 it reads what was written at second 600.
@@ -99,7 +100,8 @@ fn group_at_half_the_write_rate_falls_behind_with_the_time_until_loss_by_age() {
 #[test]
 fn time_until_loss_by_size_comes_true() {
     let mut broker = broker_with(|config| {
-        (config.retention.bytes_max, config.segment_bytes) = (Some(100_000), 4000);
+        config.set("retention.range.bytes", 100_000);
+        config.segment_bytes = 4000;
         config.retention.interval = Duration::from_secs(1);
     });
     broker.run_group(50, 40, &[Some("m")], 20);
@@ -115,7 +117,7 @@ fn time_until_loss_by_size_comes_true() {
 
 #[test]
 fn group_falls_behind_also_without_retention() {
-    let mut broker = broker_with(|config| config.retention.age_ms_max = None);
+    let mut broker = broker_with(|config| config.set_limit("retention.ms", None));
     broker.run_group(50, 4, &[None], 2);
     assert_eq!(broker.expect_group(GroupState::FallingBehind, "falling_behind").0.headroom.ms(), None);
 }

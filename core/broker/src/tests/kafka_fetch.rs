@@ -81,14 +81,14 @@ impl TestBroker {
 fn lost_records_stop_a_consumer_or_are_counted() {
     let mut broker = broker_with_sealed_segment();
     broker.corrupt_batch(2, 80);
-    broker.node.ctx.rt.config.retention.stop_at_loss = true;
+    broker.node.ctx.rt.config.set("stop.at.data.loss", true);
     let results = [0, 4].map(|offset| broker.fetch_partition(offset).map(|(count, next, _)| (count, next)));
     assert_eq!(results, [Ok((4, 4)), Err(Error::Storage)]);
     assert_eq!(
         broker.log_events.iter().filter(|it| format!("{it:?}").contains("STOP_AT_DATA_LOSS")).count(),
         1
     );
-    broker.node.ctx.rt.config.retention.stop_at_loss = false;
+    broker.node.ctx.rt.config.set("stop.at.data.loss", false);
     assert_eq!((broker.fetch_partition(4), broker.skipped_offsets()), (Ok((5, 11, 11)), vec![(4, 6)]));
 }
 

@@ -119,7 +119,7 @@ fn lag_is_exact_across_a_split() {
 #[test]
 fn lag_reports_retention_headroom() {
     let mut broker = TestBroker::with(|config| {
-        config.retention.age_ms_max = Some(3_600_000);
+        config.set("retention.ms", 3_600_000);
         config.segment_age = Some(Duration::from_secs(60));
     });
     assert_eq!(broker.call(create("t")), Reply::DONE);
@@ -162,7 +162,7 @@ fn metrics_name_the_most_lagging_groups_and_aggregate_the_rest() {
 #[test]
 fn group_slower_than_retention_is_falling_behind() {
     let mut broker = TestBroker::with(|config| {
-        config.retention.age_ms_max = Some(100_000);
+        config.set("retention.ms", 100_000);
         config.segment_age = Some(Duration::from_secs(30));
     });
     assert_eq!(broker.call(create("t")), Reply::DONE);

@@ -88,7 +88,7 @@ fn retry_is_recognized_behind_many_ancestors_with_records() {
 
 /// A broker whose records expire after an hour on the wall clock.
 fn expiring_broker() -> TestBroker {
-    let mut broker = TestBroker::with(|config| config.retention.age_ms_max = Some(3_600_000));
+    let mut broker = TestBroker::with(|config| config.set("retention.ms", 3_600_000));
     assert_eq!(broker.call(create("t")), Reply::DONE);
     broker
 }
@@ -183,7 +183,7 @@ fn retry_of_a_request_in_a_removed_range_is_not_stored_again() {
     let producer = Producer::new(&mut broker);
     assert_eq!(broker.call(producer.send(0, &["old"])), produced(1));
     let root = cycle(&mut broker, 0, 1);
-    broker.node.ctx.rt.config.retention.bytes_max = Some(0);
+    broker.node.ctx.rt.config.set("retention.range.bytes", 0);
     assert_eq!(sweep(&mut broker, 0), [root]);
     assert_eq!(broker.call(producer.send(0, &["old"])), failed(Reason::ProducerForgotten));
     broker.wall.0 += 1000;

@@ -85,8 +85,9 @@ fn known_mode_keeps_replicas_of_unknown_topics() {
 #[test]
 fn orphan_of_an_expired_segment_is_removed() {
     let mut broker = TestBroker::new_on(OnDisk, |config| {
-        (config.segment_bytes, config.orphans, config.retention.bytes_max) =
-            (1, OrphanPolicy::Known, Some(1));
+        config.segment_bytes = 1;
+        config.orphans = OrphanPolicy::Known;
+        config.set("retention.range.bytes", 1);
     });
     assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!(broker.call(produce("t", &["a"])), produced(1));

@@ -60,8 +60,8 @@ pub(super) fn effective<'a>(policy: &'a TopicPolicy, name: &str) -> (&'a str, So
 #[test]
 fn bound_policy_determines_the_effective_settings() {
     let mut broker = TestBroker::with(|config| {
-        config.retention.bytes_max = Some(7);
-        config.placement.spread_by = Some("zone".into());
+        config.set("retention.range.bytes", 7);
+        config.set("placement.spread.by", "zone");
     });
     assert_eq!(broker.call(create("t")), Reply::DONE);
     let plain = get(&mut broker, "t");

@@ -102,7 +102,7 @@ impl TestBroker {
 
 #[test]
 fn old_segments_and_their_replicas_are_deleted() {
-    let mut broker = new_broker(OnDisk, |config| config.retention.age_ms_max = Some(300_000));
+    let mut broker = new_broker(OnDisk, |config| config.set("retention.ms", 300_000));
     broker.produce_records(3);
     broker.age(4 * MINUTE);
     broker.produce_records(2);
@@ -118,7 +118,7 @@ fn old_segments_and_their_replicas_are_deleted() {
 
 #[test]
 fn clock_jump_does_not_age_segments() {
-    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(300_000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.ms", 300_000));
     broker.produce_records(3);
     let step_ms = 30 * 86_400_000;
     broker.step(Event::Clock(ClockStatus::default()));
@@ -136,8 +136,8 @@ fn clock_jump_does_not_age_segments() {
 fn clock_hold_stops_age_limits_but_not_size_limits() {
     for (bytes_max, expired) in [(None, 0), (Some(0), 3)] {
         let mut broker = new_broker(InMemory, |config| {
-            config.retention.age_ms_max = Some(0);
-            config.retention.bytes_max = bytes_max;
+            config.set("retention.ms", 0);
+            config.set_limit("retention.range.bytes", bytes_max);
         });
         broker.step(Event::Clock(ClockStatus::default()));
         broker.produce_records(3);
@@ -148,7 +148,7 @@ fn clock_hold_stops_age_limits_but_not_size_limits() {
 
 #[test]
 fn active_segment_never_expires() {
-    let mut broker = TestBroker::with(|config| config.retention.age_ms_max = Some(0));
+    let mut broker = TestBroker::with(|config| config.set("retention.ms", 0));
     assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.age(60 * MINUTE);
@@ -159,7 +159,7 @@ fn active_segment_never_expires() {
 /// unread age limit.
 #[test]
 fn consumed_segments_expire_before_unread_ones() {
-    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(300_000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.ms", 300_000));
     let policy = Policy::default().with(READ_RETENTION_MS, 0).with(UNREAD_RETENTION_MS, 900_000);
     assert_eq!(broker.call(policies::define("read", policy)), Reply::DONE);
     assert_eq!(broker.call(policies::bind("t", Some("read"))), Reply::DONE);
@@ -206,7 +206,7 @@ fn size_limit_expires_the_oldest_segments() {
 
 #[test]
 fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
-    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(60_000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.ms", 60_000));
     broker.define("keep", Policy::default().with(RETENTION_MS, OFF));
     broker.bind(Some("keep"));
     broker.produce_records(2);
@@ -230,7 +230,7 @@ fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
 
 #[test]
 fn forced_deletion_of_a_policy_stops_all_expiry() {
-    let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(1));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.node.bytes", 1));
     broker.define("p", Policy::default().with(RETENTION_MS, 1).with(RETENTION_RANGE_BYTES, 1));
     broker.bind(Some("p"));
     assert_eq!(broker.call(wire::Request::DeletePolicy { name: name("p"), force: true }), Reply::DONE);
@@ -274,7 +274,7 @@ fn preview_for_a_restore_matches_the_next_sweep() {
 
 #[test]
 fn undefined_policy_has_its_own_age_limit() {
-    let mut broker = new_broker(InMemory, |config| config.retention.unresolved_age_ms_max = Some(600_000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.undefined.policy.ms", 600_000));
     broker.bind(Some("missing"));
     broker.produce_records(2);
     broker.age(9 * MINUTE);
@@ -286,7 +286,7 @@ fn undefined_policy_has_its_own_age_limit() {
 /// Ages follow the wall clock, so a backwards step delays expiry by the same amount.
 #[test]
 fn a_clock_that_steps_back_expires_nothing() {
-    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(120_000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.ms", 120_000));
     broker.produce_records(2);
     broker.wall.0 -= 3_600_000;
     broker.age(50 * MINUTE);
@@ -297,7 +297,7 @@ fn a_clock_that_steps_back_expires_nothing() {
 
 #[test]
 fn failed_expiry_keeps_the_replicas_and_is_retried() {
-    let mut broker = new_broker(OnDisk, |config| config.retention.age_ms_max = Some(0));
+    let mut broker = new_broker(OnDisk, |config| config.set("retention.ms", 0));
     broker.produce_records(2);
     broker.raft.fail_writes = Some(ErrorKind::Full);
     broker.age(3 * MINUTE);
@@ -311,7 +311,7 @@ fn failed_expiry_keeps_the_replicas_and_is_retried() {
 /// Each skip is counted once, however often the fetch is repeated.
 #[test]
 fn expired_position_resets_to_earliest_and_is_counted_once() {
-    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(120_000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.ms", 120_000));
     broker.produce_records(3);
     let lagging = broker.fetch_page(Fetch { max: 1, ..fetch("t") });
     assert_eq!(broker.call(commit("t", "slow", &lagging.cursor)), Reply::DONE);
@@ -337,7 +337,7 @@ fn expired_position_resets_to_earliest_and_is_counted_once() {
 /// A group must get past a split parent even when all its segments have expired.
 #[test]
 fn group_reaches_the_end_of_a_fully_expired_range() {
-    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(120_000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.ms", 120_000));
     broker.produce_records(4);
     assert!(matches!(broker.call(split(0)), Reply::Ok(Payload::Split { .. })));
     broker.age(10 * MINUTE);
@@ -426,7 +426,7 @@ fn retained(broker: &mut TestBroker, topic: &'static str) -> SortedSet<usize> {
 fn topic_budget_does_not_grow_with_splits() {
     let mut broker = new_broker(InMemory, |config| {
         (config.segment_bytes, config.segment_age, config.scan_batch_max) = (1 << 20, Some(600 * MINUTE), 2);
-        config.retention.topic_bytes_max = Some(3600);
+        config.set("retention.topic.bytes", 3600);
     });
     for number in 0..12 {
         produce_large(&mut broker, "t", number);
@@ -440,7 +440,7 @@ fn topic_budget_does_not_grow_with_splits() {
 
 #[test]
 fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
-    let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(3600));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.node.bytes", 3600));
     broker.define("keep", Policy::default().with(RETENTION_RANGE_BYTES, OFF));
     broker.bind(Some("keep"));
     assert_eq!((broker.call(create("u")), broker.call(create("v"))), (Reply::DONE, Reply::DONE));
@@ -454,7 +454,7 @@ fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
 
 #[test]
 fn only_readers_with_a_position_are_told_of_expired_records() {
-    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(1000));
+    let mut broker = new_broker(InMemory, |config| config.set("retention.ms", 1000));
     broker.produce_records(5);
     let cursor = broker.fetch_page(Fetch { max: 2, ..fetch("t") }).cursor;
     assert_eq!(broker.call(commit("t", "old", &cursor)), Reply::DONE);
@@ -479,8 +479,8 @@ fn only_readers_with_a_position_are_told_of_expired_records() {
 
 #[test]
 fn burst_above_a_maximum_keeps_its_newest_records() {
-    check_burst(|config| config.retention.topic_bytes_max = Some(40_000));
-    check_burst(|config| config.retention.bytes_max = Some(40_000));
+    check_burst(|config| config.set("retention.topic.bytes", 40_000));
+    check_burst(|config| config.set("retention.range.bytes", 40_000));
 }
 
 fn check_burst(set_limit: fn(&mut Config)) {
@@ -545,8 +545,8 @@ fn compact_topic_is_exempt_from_each_limit_until_it_also_deletes() {
             assert_eq!(broker.expired() > 0, expires, "{policy} {own:?}");
         }
     };
-    check(|config| config.retention.age_ms_max = Some(1), None);
-    check(|config| config.retention.node_bytes_max = Some(1), None);
+    check(|config| config.set("retention.ms", 1), None);
+    check(|config| config.set("retention.node.bytes", 1), None);
     [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES]
         .into_iter()
         .for_each(|key| check(|_| {}, Some(key)));
@@ -556,8 +556,8 @@ fn compact_topic_is_exempt_from_each_limit_until_it_also_deletes() {
 fn retention_bytes_is_a_minimum_that_replaces_the_maxima_of_the_cluster() {
     for (minimum, kept) in [("0", 0..0), ("500", 5..6), ("2500", 3..6), ("-1", 0..6)] {
         let mut broker = new_broker(InMemory, |config| {
-            config.retention.bytes_max = Some(1);
-            config.retention.topic_bytes_max = Some(1);
+            config.set("retention.range.bytes", 1);
+            config.set("retention.topic.bytes", 1);
         });
         assert_eq!(broker.call(policies::alter("t", RETENTION_BYTES, minimum)), Reply::DONE);
         for number in 0..6 {

@@ -47,7 +47,7 @@ fn value(broker: &mut TestBroker, scope: ConfigScope, setting: &str) -> String {
 
 #[test]
 fn each_scope_overrides_the_wider_ones_and_retention_uses_what_is_shown() {
-    let broker = &mut TestBroker::new_on(InMemory, |config| config.retention.age_ms_max = Some(9));
+    let broker = &mut TestBroker::new_on(InMemory, |config| config.set("retention.ms", 9));
     assert_eq!(broker.call(define("p", max_age(7))), Reply::DONE);
     for (request, shown, enforced) in [
         (create("t"), "9 environment", Some(9)),

@@ -399,7 +399,7 @@ fn group_grant_excludes_other_users_from_every_operation() {
     );
     broker.call(grant(user, "group", "g"));
     allow_first(&mut broker, requests.len());
-    broker.node.ctx.rt.config.group_acl_strict = true;
+    broker.node.ctx.rt.config.set("group.acl.strict", true);
     assert_eq!(broker.call_as(consumer, commit("t", "other", &cursor)), failed(Reason::PermissionDenied));
 }
 
@@ -424,7 +424,7 @@ fn stored_group_name_stays_usable_until_it_is_deleted() {
 
 #[test]
 fn strict_mode_requires_acl_grants() {
-    let mut broker = TestBroker::with(|config| config.acl_strict = true);
+    let mut broker = TestBroker::with(|config| config.set("acl.strict", true));
     assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!(broker.call_as(PRODUCER, produce("t", &["a"])), failed(Reason::PermissionDenied));
     assert_eq!(broker.call(grant(user_with(PRODUCER).leak(), "produce", "*")), Reply::DONE);

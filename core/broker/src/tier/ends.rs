@@ -104,7 +104,7 @@ pub(super) async fn find_rest(
     vnodes: &[VnodeId],
     mut drafts: Vec<Draft>,
 ) -> Result<Vec<Draft>> {
-    let interval = job.with(|ctx| ctx.rt.config.tier.backup_interval).await;
+    let interval = job.with(|ctx| ctx.rt.config.settings().backup_interval).await;
     for retries in 1..=RETRIES_MAX {
         if drafts.iter().all(|draft| draft.open.is_empty()) {
             break;

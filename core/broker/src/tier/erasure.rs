@@ -43,7 +43,7 @@ struct Survivor {
 
 /// Half of the period, which leaves the other half for the work and its retries.
 pub(super) fn rewrite_interval(ctx: &Context) -> Duration {
-    ctx.rt.config.retention.erase_rewrite / 2
+    ctx.rt.config.settings().erase_rewrite / 2
 }
 
 pub(super) async fn run(job: JobContext) {

@@ -43,7 +43,7 @@ impl Call for Measure {
             let totals =
                 meta.vnodes().flat_map(|state| state.node_totals()).filter(|it| it.0 == rt.config.node);
             let stored = totals.map(|(.., bytes)| bytes).fold(0, u64::saturating_add);
-            let limit = rt.config.retention.node_bytes_max.unwrap_or(u64::MAX);
+            let limit = rt.config.settings().node_bytes_max.unwrap_or(u64::MAX);
             let free_percent = u64::from(100_u8.saturating_sub(rt.config.tier.eviction_percent));
             let (free, reserve) = rt
                 .space

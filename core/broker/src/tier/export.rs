@@ -14,13 +14,13 @@ use types::codec::Codec;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::keyspace::KeyHash;
 use types::ring::Ring;
+use types::settings::ClusterConfig;
 use types::{TopicId, VnodeId, WallTime};
 
 use super::ownership::{current, failure, intact};
 use super::pack::{self, Draft, Rules};
 use super::store::JobStore;
 use super::{JobContext, copy, ends, pause, scrub};
-use crate::api::tier::TierConfig;
 use crate::jobs::calls::Call;
 
 /// Missing uploads that one round follows up on.
@@ -141,7 +141,7 @@ impl Call for Export {
     type Reply = Exported;
 
     async fn serve(self, job: &JobContext) -> Exported {
-        let limit = self.time_limit(&job.with(|ctx| ctx.rt.config.tier).await);
+        let limit = self.time_limit(&job.with(|ctx| ctx.rt.config.settings().clone()).await);
         let result = job.timeout(limit, Box::pin(self.run(job))).await;
         let result = result.unwrap_or_else(|| Err(failure("the location is too slow")));
         result.unwrap_or_else(|error| Exported::Failed(error.detail))
@@ -273,12 +273,12 @@ impl Cut {
 impl Export {
     /// Leaves time for the exports after the packs. Unlike those, exports cannot be left for the next round, so
     /// large ones get the time that a slow store needs to read the previous ones, and to write and verify the new.
-    pub(super) fn time_limit(&self, config: &TierConfig) -> Duration {
+    pub(super) fn time_limit(&self, settings: &ClusterConfig) -> Duration {
         let spans = self.previous.iter().flat_map(|shard| &shard.exports.spans);
         let previous_bytes: u64 = spans.map(|span| u64::from(span.len)).sum();
         let bytes = self.producer_bytes.saturating_mul(2).saturating_add(previous_bytes);
         let transfer = Duration::from_secs(bytes / SLOW_STORE_BYTES_PER_SECOND).min(TRANSFER_TIME_MAX);
-        pack::time_limit(config).saturating_mul(4).saturating_add(transfer)
+        pack::time_limit(settings).saturating_mul(4).saturating_add(transfer)
     }
 
     async fn run(self, job: &JobContext) -> Result<Exported> {

@@ -16,6 +16,7 @@ use archive::{ErrorKind, Result, cut};
 use metadata::cluster::Cluster;
 use metadata::vnode::{Command, CompactionStep, Export, Remote, Segment, SegmentState, UploadName, Vnode};
 use types::collections::{SharedSort, SortedMap, SortedSet};
+use types::settings::ClusterConfig;
 use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
 
 use super::ownership::{failure, intact};
@@ -54,6 +55,8 @@ pub(super) struct Draft {
 pub(super) struct Rules {
     request: export::Export,
     config: TierConfig,
+    /// See [`time_limit`].
+    time_limit: Duration,
     now: WallTime,
     random: u128,
     /// Earlier pieces may be another owner's, with other records under the same ids.
@@ -102,22 +105,26 @@ struct Progress {
 }
 
 /// How long one pack may take. A round begins none after half of this, and the topics that are left are behind.
-pub(super) fn time_limit(config: &TierConfig) -> Duration {
-    config.backup_interval.max(Duration::from_secs(15))
+pub(super) fn time_limit(settings: &ClusterConfig) -> Duration {
+    settings.backup_interval.max(Duration::from_secs(15))
 }
 
 impl Rules {
     pub(super) async fn new(job: &JobContext, request: &export::Export, first_round: u64) -> Self {
-        let (config, now, random) = job.with(|ctx| (ctx.rt.config.tier, ctx.rt.wall, ctx.rt.random())).await;
+        let (config, settings, now, random) = job
+            .with(|ctx| (ctx.rt.config.tier, ctx.rt.config.settings().clone(), ctx.rt.wall, ctx.rt.random()))
+            .await;
+        let time_limit = time_limit(&settings);
         let rounds =
-            LIFETIME_PERIODS * config.kept_period.as_millis() / config.backup_interval.as_millis().max(1);
+            LIFETIME_PERIODS * settings.kept_period.as_millis() / settings.backup_interval.as_millis().max(1);
         let lifetime = u64::try_from(rounds).unwrap_or(u64::MAX).max(LIFETIME_ROUNDS_MIN);
         let rewrite_before = request.round.saturating_sub(lifetime).max(request.rewrite_before);
         let are_uploads_stalled =
-            job.with_env(move |env| env.state.uploads.are_stalled(env.ctx.rt.now, time_limit(&config))).await;
+            job.with_env(move |env| env.state.uploads.are_stalled(env.ctx.rt.now, time_limit)).await;
         Self {
             request: request.clone(),
             config,
+            time_limit,
             now,
             random,
             first_round,
@@ -134,7 +141,7 @@ impl Rules {
         let age = Duration::from_millis(self.now.0.saturating_sub(sealed.at.0));
         !self.are_uploads_stalled
             && sealed.byte_size >= self.config.small_bytes
-            && age > time_limit(&self.config) + self.config.scan_interval
+            && age > self.time_limit + self.config.scan_interval
     }
 
     /// Where the new piece starts. It absorbs the earlier ones that are old, or small beside `new_bytes`.
@@ -290,7 +297,7 @@ pub(super) async fn write(
 ) -> Result<SortedMap<VnodeId, Vec<Topic>>> {
     let (mut drafts, tasks) = plan(job, store, rules, drafts).await?;
     let mut tasks = VecDeque::from(tasks);
-    let limit = time_limit(&rules.config);
+    let limit = rules.time_limit;
     let began = job.with(|ctx| ctx.rt.now).await;
     let mut size = PACK_BYTES_FIRST;
     let mut sent = 0;
@@ -402,7 +409,7 @@ async fn plan(
         Result::<()>::Ok(())
     };
     // With a slow store, new records matter more.
-    job.timeout(time_limit(&rules.config) / 4, Box::pin(check)).await.transpose()?;
+    job.timeout(rules.time_limit / 4, Box::pin(check)).await.transpose()?;
     let plan = move || {
         let tasks =
             drafts.iter_mut().enumerate().flat_map(|(index, draft)| draft.plan(index, &second, &damaged));

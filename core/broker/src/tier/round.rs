@@ -89,7 +89,8 @@ impl Rounds {
     /// Whether to look for another owner now. A cluster that was just fenced does so at once.
     fn begin_watch(&mut self, ctx: &Context) -> bool {
         let tier = ctx.meta.cluster().tier();
-        let interval = (ctx.rt.config.tier.kept_period / 4).clamp(WATCH_INTERVAL_MIN, WATCH_INTERVAL_MAX);
+        let interval =
+            (ctx.rt.config.settings().kept_period / 4).clamp(WATCH_INTERVAL_MIN, WATCH_INTERVAL_MAX);
         let is_recent =
             self.watched.is_some_and(|(epoch, at)| epoch == tier.epoch && ctx.rt.now.since(at) < interval);
         if is_recent || !ctx.raft.leads(CLUSTER) {
@@ -119,12 +120,12 @@ fn has_passed(ctx: &Context, since: Option<WallTime>, period: Duration) -> bool 
 
 fn is_round_due(ctx: &mut Context) -> bool {
     let tier = ctx.meta.cluster().tier();
-    let is_old = has_passed(ctx, tier.last.map(|it| it.at), ctx.rt.config.tier.backup_interval);
+    let is_old = has_passed(ctx, tier.last.map(|it| it.at), ctx.rt.config.settings().backup_interval);
     ctx.raft.leads(CLUSTER) && tier.is_owner() && (is_old || tier.is_round_wanted())
 }
 
 pub(super) async fn run(job: JobContext) {
-    let interval = job.with(|ctx| ctx.rt.config.tier.backup_interval).await;
+    let interval = job.with(|ctx| ctx.rt.config.settings().backup_interval).await;
     let tick = TICK.min(interval);
     let mut failures = 0;
     let mut seen = (0, Duration::ZERO);
@@ -197,7 +198,7 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
         rewrite_before: manifest.rewrite_before,
         producer_bytes,
     };
-    let timeout = request.time_limit(&job.with(|ctx| ctx.rt.config.tier).await) + CALL_TIMEOUT;
+    let timeout = request.time_limit(&job.with(|ctx| ctx.rt.config.settings().clone()).await) + CALL_TIMEOUT;
     let calls = leaders
         .iter()
         .map(|(node, vnodes)| job.call(*node, Export { vnodes: vnodes.clone(), ..request.clone() }, timeout));
@@ -417,10 +418,10 @@ fn keep_rule(ctx: &Context, times: &[WallTime]) -> Keep {
         let age = ctx.rt.confirmed_age_ms(*at);
         age.map_or(u64::MAX, |age| ctx.rt.wall.0.saturating_sub(at.0).saturating_sub(age))
     };
-    let config = ctx.rt.config.tier;
+    let settings = ctx.rt.config.settings();
     let jump = times.iter().map(jump).max().unwrap_or(0);
-    let period = config.kept_period.saturating_add(Duration::from_millis(jump));
-    Keep { every: config.kept_spacing, period, ..Keep::default() }
+    let period = settings.kept_period.saturating_add(Duration::from_millis(jump));
+    Keep { every: settings.kept_spacing, period, ..Keep::default() }
 }
 
 fn users(cluster: &Cluster) -> Users {
@@ -440,7 +441,8 @@ async fn sweep(job: JobContext, store: JobStore, epoch: u64, manifest: Manifest)
     let may_start = job.with_env(move |env| {
         let tier = env.ctx.meta.cluster().tier();
         // Deleted records must be gone after two kept periods.
-        let interval = env.ctx.rt.config.tier.sweep_interval.min(env.ctx.rt.config.tier.kept_period / 2);
+        let interval =
+            env.ctx.rt.config.tier.sweep_interval.min(env.ctx.rt.config.settings().kept_period / 2);
         has_passed(env.ctx, tier.last_sweep.map(|it| it.at), interval)
             && tier.epoch == epoch
             && !std::mem::replace(&mut env.state.rounds.is_sweeping, true)

@@ -74,10 +74,11 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
     let tier = ctx.meta.cluster().tier();
     let age_ms = |at: WallTime| ctx.rt.wall.0.saturating_sub(at.0);
     // The last backups are kept however short that period is.
-    let kept = ctx.rt.config.tier.kept_period.max(ctx.rt.config.tier.backup_interval.saturating_mul(3));
-    let erasure = ctx.rt.config.retention.erase_rewrite.saturating_add(kept.saturating_mul(2));
+    let kept =
+        ctx.rt.config.settings().kept_period.max(ctx.rt.config.settings().backup_interval.saturating_mul(3));
+    let erasure = ctx.rt.config.settings().erase_rewrite.saturating_add(kept.saturating_mul(2));
     let backup_interval_ms =
-        u64::try_from(ctx.rt.config.tier.backup_interval.as_millis()).unwrap_or(u64::MAX);
+        u64::try_from(ctx.rt.config.settings().backup_interval.as_millis()).unwrap_or(u64::MAX);
     let rounds_ahead =
         tier.last_sweep.map_or(0, |sweep| sweep.highest_round.saturating_sub(tier.next_round()));
     Status {
@@ -129,7 +130,10 @@ pub(crate) fn of_node(ctx: &Context) -> NodeStatus {
         backlog_bytes: if has_location { stats.backlog_bytes } else { 0 },
         untiered_topics: stats.untiered_topics,
         unerased_ranges: stats.unerased_ranges,
-        error: stats.error(ctx.rt.now, &ctx.rt.config.tier).filter(|_| has_location).map(str::to_owned),
+        error: stats
+            .error(ctx.rt.now, ctx.rt.config.settings().backup_interval)
+            .filter(|_| has_location)
+            .map(str::to_owned),
         full_in_ms: stats.full_in_ms(ctx.rt.now),
         puts,
         gets,

@@ -302,7 +302,7 @@ impl Transactions {
         let now = ctx.rt.now;
         let entry = self.ids.get_mut(id).expect("its timer ends with it");
         let idle = Duration::from_millis(ctx.rt.confirmed_age_ms(entry.row.used_at).unwrap_or(0));
-        let retention = ctx.rt.config.kafka.transactional_id_retention;
+        let retention = ctx.rt.config.settings().transactional_id_retention;
         match entry.row.state {
             State::Open if now < entry.deadline => wake(ctx, id, entry.deadline),
             State::Open => {

@@ -34,7 +34,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(user: &str, is_strict: bool) -> Self {
-        let mut broker = Broker::with(|config| config.group_acl_strict = is_strict);
+        let mut broker = Broker::with(|config| config.set("group.acl.strict", is_strict));
         let admin = broker.connect("admin");
         assert_eq!(broker.call(admin, 7, creation()).topics[0].error_code, 0);
         Self { client: broker.connect(user), admin, broker }

@@ -1,5 +1,6 @@
 //! Node configuration.
 
+use std::fmt::Display;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use metadata::cluster::LockoutRules;
 pub use placement::lease::Timing;
 use types::collections::{SortedMap, SortedSet};
+use types::settings::{self, ClusterConfig, Defaults, Settings};
 use types::{Incarnation, NodeId, limits};
 
 use crate::api::build::Build;
@@ -27,6 +29,7 @@ pub(crate) const LOCKOUT_RULES: LockoutRules = LockoutRules {
 const SNAPSHOT_BYTES_DEFAULT: u64 = 4 * 1024 * 1024;
 const SNAPSHOT_ENTRIES_DEFAULT: u64 = 50_000;
 const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
+const PRIMARY_BALANCE_DELAY: Duration = Duration::from_secs(60);
 
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(10);
@@ -56,8 +59,6 @@ pub struct Config {
     pub bootstrap: BootstrapMode,
     /// Whether other nodes can connect, and so may replace a corrupt Raft replica.
     pub accepts_peers: bool,
-    /// Number of members in each vnode's Raft group, capped by the number of nodes.
-    pub vnode_replicas: usize,
     /// A non-member of a vnode evicts a topic that it has not used for one to two times this long.
     pub topic_idle: Duration,
     /// How long a node must be dead before its replicas are replaced. Should exceed the duration of a
@@ -65,9 +66,9 @@ pub struct Config {
     pub replace_after: Duration,
     /// The paths of the log directory and the Raft directory, for diagnostics.
     pub directories: [String; 2],
-    /// Replication factor for segments, capped by the number of nodes.
-    pub segment_replicas: usize,
-    pub placement: Placement,
+    /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those
+    /// nodes, and whenever their placement breaks a constraint or `vnode.max.skew`.
+    pub initial_nodes: Option<usize>,
     /// Duration and renewal of the lease that guards ring changes.
     pub lease: Timing,
     /// Automatic rebalancing of vnode members. `None` disables it.
@@ -84,8 +85,6 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Whether to register the next segment before the current one is full.
     pub prepare_segments: bool,
-    /// Whether to move sealed replicas to nodes that store much less than the others.
-    pub balance_replicas: bool,
     /// How long a range's preferred primary must be eligible before the range moves to it. `None` means never.
     pub primary_balance_delay: Option<Duration>,
     /// Maximum number of segments or replicas that a background scan visits per step, which bounds append
@@ -104,10 +103,6 @@ pub struct Config {
     pub long_polls_max: usize,
     /// Memory for the committed positions of all consumer groups. New groups are refused beyond it.
     pub position_bytes_max: usize,
-    /// How long a silent member stays in its group.
-    pub group_session_timeout: Duration,
-    /// The longest that a range waits for its previous owner's commit. At least the session timeout.
-    pub group_hand_over_timeout: Duration,
     pub budget: crate::budget::Limits,
     /// Snapshot the metadata and compact the Raft log after this many bytes of entries.
     pub snapshot_bytes: u64,
@@ -128,10 +123,6 @@ pub struct Config {
     pub lag: LagConfig,
     /// Users to create at startup if they do not exist.
     pub seed_users: Vec<SeedUser>,
-    /// Require ACL grants for topic access and ignore the global produce and consume permissions.
-    pub acl_strict: bool,
-    /// Whether every consumer group needs a `group` grant, and not only those that a grant reserves.
-    pub group_acl_strict: bool,
     /// Whether certificates log in, by their subject on the Kafka ports and by their common name on the others.
     pub certificates_have_two_names: bool,
     /// A node that has not confirmed its users and grants for this long refuses logins.
@@ -142,29 +133,8 @@ pub struct Config {
     pub tier: super::tier::TierConfig,
     pub store: storage::store::Config,
     pub raft_log: storage::raft_log::Config,
-}
-
-/// Placement constraints for Raft members and segment replicas.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placement {
-    /// Node attribute that defines failure domains. Replicas are spread across as many of its values as
-    /// possible.
-    pub spread_by: Option<String>,
-    /// Minimum number of failure domains per segment. Without `spread_by`, each node is its own domain.
-    pub min_domains: Option<usize>,
-    /// Whether a new segment is refused if it spans too few domains.
-    pub strict_domains: bool,
-    /// Failure domain by node name. Overrides the nodes' own attributes when placing Raft members.
-    pub topology: SortedMap<Box<str>, Box<str>>,
-    /// How many Raft groups a node may host beyond its even share.
-    pub max_skew: Option<usize>,
-    /// Vnode members are placed on matching nodes, unless too few of those are available.
-    pub vnode_require: Option<types::selector::Selector>,
-    /// Nodes that match more of these terms are used first for vnode members.
-    pub vnode_prefer: Option<types::selector::Selector>,
-    /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those
-    /// nodes, and whenever their placement breaks a constraint or `max_skew`.
-    pub initial_nodes: Option<usize>,
+    started_with: Settings,
+    in_effect: ClusterConfig,
 }
 
 /// Settings for automatic rebalancing of vnode members.
@@ -230,7 +200,7 @@ pub struct SeedUser {
 }
 
 impl Config {
-    /// Creates a configuration with default settings.
+    /// Creates a configuration with the defaults of a server in production.
     #[must_use]
     pub fn new(node: NodeId, seed: u128) -> Self {
         Self {
@@ -250,12 +220,10 @@ impl Config {
             format: Build::CURRENT.format(),
             bootstrap: BootstrapMode::Create { vnodes: 1 },
             accepts_peers: false,
-            vnode_replicas: 3,
             topic_idle: Duration::from_secs(60),
             replace_after: REPLACE_AFTER_DEFAULT,
             directories: ["log", "raft"].map(str::to_owned),
-            segment_replicas: 3,
-            placement: Placement::default(),
+            initial_nodes: None,
             lease: Timing::default(),
             rebalance: None,
             replication_timeout: REPLICATION_TIMEOUT,
@@ -263,22 +231,19 @@ impl Config {
             follower_lag_bytes_max: FOLLOWER_LAG_BYTES_MAX,
             repair_bytes_per_second: REPAIR_BYTES_PER_SECOND,
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
-            prepare_segments: false,
-            balance_replicas: true,
-            primary_balance_delay: None,
+            prepare_segments: true,
+            primary_balance_delay: Some(PRIMARY_BALANCE_DELAY),
             scan_batch_max: limits::SCAN_STEP_ITEMS_MAX,
-            segment_age: None,
+            segment_age: Defaults::default().number(settings::SEGMENT_MS).map(Duration::from_millis),
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
             filtered_bytes_max: limits::FETCH_FILTERED_BYTES_MAX,
             records_in_flight_max: None,
             long_polls_max: limits::PENDING_FETCHES_MAX,
             position_bytes_max: 256 * 1024 * 1024,
-            group_hand_over_timeout: Duration::from_millis(limits::MEMBER_SESSION_MS),
-            group_session_timeout: Duration::from_millis(limits::MEMBER_SESSION_MS),
             budget: crate::budget::Limits::default(),
             snapshot_bytes: SNAPSHOT_BYTES_DEFAULT,
             snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,
-            orphans: OrphanPolicy::Delete,
+            orphans: OrphanPolicy::Known,
             orphan_sweep: OrphanSweepConfig::default(),
             compaction: CompactionConfig::default(),
             retention: RetentionConfig::default(),
@@ -286,8 +251,6 @@ impl Config {
             auto_split: AutoSplitConfig::default(),
             lag: LagConfig::default(),
             seed_users: Vec::new(),
-            acl_strict: false,
-            group_acl_strict: false,
             certificates_have_two_names: false,
             kafka: super::kafka::Config::default(),
             tier: super::tier::TierConfig::default(),
@@ -295,6 +258,50 @@ impl Config {
             lockout: LOCKOUT_RULES,
             store: storage::store::Config::default(),
             raft_log: storage::raft_log::Config::default(),
+            started_with: Settings::default(),
+            in_effect: ClusterConfig::default(),
         }
+    }
+
+    /// The cluster's values in effect on this node.
+    #[must_use]
+    pub fn settings(&self) -> &ClusterConfig {
+        &self.in_effect
+    }
+
+    /// The settings of the table that the node was started with. The others have their defaults.
+    #[must_use]
+    pub fn started_with(&self) -> &Settings {
+        &self.started_with
+    }
+
+    /// Starts the node with this value, which must be spelled as all nodes spell it.
+    ///
+    /// # Panics
+    ///
+    /// If the table has no such setting.
+    pub fn set(&mut self, name: &str, value: impl Display) {
+        assert!(settings::definition(name).is_some(), "{name} is not in the table of settings");
+        let text = value.to_string();
+        self.in_effect.set(name, &text);
+        self.started_with.merge([(name.to_owned(), Some(text))]);
+    }
+
+    /// Like [`set`](Self::set), for a setting in milliseconds.
+    pub fn set_period(&mut self, name: &str, period: Duration) {
+        self.set(name, period.as_millis());
+    }
+
+    /// Like [`set`](Self::set), for a limit. `None` turns it off.
+    pub fn set_limit(&mut self, name: &str, limit: Option<u64>) {
+        match limit {
+            Some(limit) => self.set(name, limit),
+            None => self.set(name, settings::OFF),
+        }
+    }
+
+    /// Follows the cluster's values, which replace those that the node was started with.
+    pub fn adopt(&mut self, defaults: &Defaults) {
+        self.in_effect = ClusterConfig::of(defaults);
     }
 }

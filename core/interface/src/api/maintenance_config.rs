@@ -5,34 +5,16 @@ use std::time::Duration;
 
 use types::{Offset, RangeId, SegmentId, limits};
 
-/// Default retention settings, which a topic's policy can override.
+/// How a node enforces retention. The limits are settings of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetentionConfig {
     /// Time between sweeps.
     pub interval: Duration,
-    /// Sealed segments older than this are deleted. `None` means no limit; zero does not.
-    pub age_ms_max: Option<u64>,
-    /// A range's oldest sealed segments are deleted while it exceeds this size. `None` means no limit.
-    pub bytes_max: Option<u64>,
-    /// The same for all ranges of a topic together.
-    pub topic_bytes_max: Option<u64>,
-    /// The same for all replicas on one node, except those of topics whose policy turns a size limit off.
-    pub node_bytes_max: Option<u64>,
-    /// Fallback age limit for topics whose policy is undefined. With `None`, their data never expires.
-    pub unresolved_age_ms_max: Option<u64>,
     /// Number of reader skips remembered to avoid double counting, for groups and for other readers each. At
     /// least 1.
     pub skips_max: usize,
     /// Minimum time between log messages about one reader's skips.
     pub skip_log_interval: Duration,
-    /// Whether readers fail at lost records instead of skipping them.
-    pub stop_at_loss: bool,
-    /// How long a deleted topic can be undeleted. With zero, deletions are final.
-    pub trash: Duration,
-    /// The time within which the values of a deleted or replaced segment are gone from a running node's files.
-    pub erase_files: Duration,
-    /// The time within which partly deleted segments and uploads are rewritten without their deleted records.
-    pub erase_rewrite: Duration,
 }
 
 /// Limits on the log compaction of one node.
@@ -292,16 +274,7 @@ impl Default for RetentionConfig {
     fn default() -> Self {
         Self {
             interval: Duration::from_secs(60),
-            age_ms_max: None,
-            bytes_max: None,
-            topic_bytes_max: None,
-            node_bytes_max: None,
-            unresolved_age_ms_max: None,
             skips_max: 10_000,
-            stop_at_loss: false,
-            trash: Duration::ZERO,
-            erase_files: Duration::from_secs(3600),
-            erase_rewrite: Duration::from_secs(7 * 86_400),
             skip_log_interval: Duration::from_secs(600),
         }
     }

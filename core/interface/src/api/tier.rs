@@ -17,20 +17,13 @@ const GROWTH_TIME_MIN: Duration = Duration::from_secs(60);
 /// The periods and sizes of tiered storage. None has an effect until the cluster has a location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TierConfig {
-    /// Time between backup rounds.
-    pub backup_interval: Duration,
     /// Time between sweeps, which delete the objects that no kept manifest reaches.
     pub sweep_interval: Duration,
-    /// Besides the last three manifests, one per `kept_spacing` is kept for this long.
-    pub kept_period: Duration,
-    pub kept_spacing: Duration,
     /// Time between a vnode leader's scans for segments to upload, evict or fold.
     pub scan_interval: Duration,
     /// Smaller segments wait until adjacent ones total this size, or the oldest has been sealed for `small_age`.
     pub small_bytes: u64,
     pub small_age: Duration,
-    /// How long after its seal a segment keeps its replicas, unless the topic's policy says otherwise.
-    pub local_age_max: Duration,
     /// A volume that is this full evicts regardless of the local limits.
     pub eviction_percent: u8,
     /// A range's last bytes stay local for `producer_state_age`, so that a new primary finds native retries.
@@ -49,14 +42,10 @@ pub struct TierConfig {
 impl Default for TierConfig {
     fn default() -> Self {
         Self {
-            backup_interval: Duration::from_secs(300),
             sweep_interval: HOUR,
-            kept_period: DAY,
-            kept_spacing: HOUR,
             scan_interval: Duration::from_secs(5),
             small_bytes: 8 * MIB,
             small_age: DAY,
-            local_age_max: DAY,
             eviction_percent: 80,
             producer_state_bytes: 64 * MIB,
             producer_state_age: Duration::from_secs(900),
@@ -238,13 +227,13 @@ impl TierStats {
     /// The newest error that no success has followed. It expires, because a node may have no reason
     /// to send another request of that kind.
     #[must_use]
-    pub fn error(&self, now: Instant, config: &TierConfig) -> Option<&str> {
+    pub fn error(&self, now: Instant, backup_interval: Duration) -> Option<&str> {
         // A failed deletion endangers no record, and the sweep reports it.
         let (at, error) = self.requests[..Operation::Delete as usize]
             .iter()
             .filter_map(|stats| stats.error.as_ref())
             .max()?;
-        (now.since(*at) < config.backup_interval.max(Duration::from_secs(60))).then_some(error)
+        (now.since(*at) < backup_interval.max(Duration::from_secs(60))).then_some(error)
     }
 }
 
@@ -259,15 +248,15 @@ mod tests {
     #[test]
     fn a_store_error_lasts_until_its_operation_succeeds_or_it_expires() {
         let mut stats = TierStats::default();
-        let config = TierConfig::default();
+        let interval = Duration::from_secs(300);
         let denied = Err(StoreError::new(ErrorKind::Denied, "403"));
         assert!(stats.on_reply(Operation::Put, &denied, at(0)).is_some());
         assert_eq!(stats.on_reply(Operation::Put, &denied, at(1)), None);
         assert_eq!(stats.on_reply(Operation::Get, &Ok(Reply::Done), at(2)), None);
-        assert_eq!([3, 301].map(|now| stats.error(at(now), &config)), [Some("403"), None]);
+        assert_eq!([3, 301].map(|now| stats.error(at(now), interval)), [Some("403"), None]);
         assert_eq!(stats.on_reply(Operation::Put, &Ok(Reply::Done), at(4)), Some(TierLog::StoreRecovered));
         stats.on_reply(Operation::Delete, &denied, at(4));
-        assert_eq!(stats.error(at(5), &config), None);
+        assert_eq!(stats.error(at(5), interval), None);
     }
 
     #[test]

@@ -10,12 +10,15 @@ mod map;
 mod resolve;
 mod share;
 mod table;
+mod typed;
+mod variable;
 
 pub use compression::TopicCompression;
 pub use map::{Changes, Settings};
 pub use resolve::{Binding, Defaults, Layers, Source, Sourced, TopicConfig};
 pub use share::*;
 pub use table::*;
+pub use variable::{Place, Syntax, Variable};
 
 use crate::selector::{self, SELECTOR_BYTES_MAX, Selector};
 
@@ -208,6 +211,12 @@ pub enum Error {
 #[must_use]
 pub fn definition(name: &str) -> Option<&'static Definition> {
     ALL.binary_search_by_key(&name, |definition| definition.name).ok().map(|index| &ALL[index])
+}
+
+/// The cluster's setting whose variable is `MALACHI_` and `name`.
+#[must_use]
+pub fn of_variable(name: &str) -> Option<&'static Definition> {
+    ALL.iter().find(|definition| definition.variable.is_some_and(|variable| variable.name == name))
 }
 
 /// The setting that Kafka's brokers know by this name.

@@ -1,15 +1,27 @@
 //! The table of settings. A setting that Kafka has carries Kafka's name.
 //!
+//! A row is all that declares a setting: its values, its one default, its variable with the help for that, and its
+//! typed field. Rows are sorted by name.
+//!
 //! Names are stored in the metadata, so they never change. The cluster's state machine checks its values against
 //! this table, so after a release, a new setting of policies or of the cluster needs a new machine version.
 
+use std::time::Duration;
+
+use super::Place::{After, Opens};
+use super::typed::table;
+use super::variable::variable;
 use super::{
     ACCEPTS_DEAD_LETTERS, DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, Kind, OFF, REPLICAS_MAX, RETRY_BACKOFF_MS,
     SHARE_DELIVERY_LIMIT, SHARE_GROUP_SIZE, SHARE_HEARTBEAT_MS, SHARE_ISOLATION, SHARE_LOCK_MS, SHARE_LOCKS,
-    SHARE_OFFSET_RESET, SHARE_RENEWAL, SHARE_SESSION_MS, Scope,
+    SHARE_OFFSET_RESET, SHARE_RENEWAL, SHARE_SESSION_MS, Scope, Syntax, Variable,
 };
+use crate::collections::SortedMap;
 use crate::limits::{KAFKA_GROUP_MEMBERS_MAX, RAFT_MEMBERS_MAX};
+use crate::selector::Selector;
 
+/// How long a range of a native group waits for its previous owner's commit.
+pub const GROUP_HAND_OVER_MS: &str = "group.hand.over.timeout.ms";
 /// Age in milliseconds at which sealed segments are deleted.
 pub const RETENTION_MS: &str = "retention.ms";
 /// Maximum size of one range.
@@ -127,12 +139,24 @@ const DELIVERIES: Kind = Kind::Int(2, 1000);
 const LOCKS: Kind = Kind::Int(100, 10_000);
 const LOCK_MS: Kind = Kind::Int(1000, 3_600_000);
 
-/// Every setting, sorted by name.
-pub static ALL: &[Definition] = &[
-    native("acl.strict", Kind::Boolean, "false").for_cluster("ACL_STRICT").higher_is_safer(),
-    broker(AUTO_CREATE, Kind::Boolean, "false").for_cluster("KAFKA_AUTO_CREATE"),
+table! {
+    native("acl.strict", Kind::Boolean, "false").higher_is_safer()
+        .for_cluster(variable("ACL_STRICT", After("GROUP_ACL_STRICT"),
+            "Requires an ACL grant for topic access, ignoring the global `produce` and `consume` permissions.",
+        ).basic())
+        => acl_strict: bool,
+    broker(AUTO_CREATE, Kind::Boolean, "false")
+        .for_cluster(variable("KAFKA_AUTO_CREATE", After("KAFKA_BROKER_CONFIG"),
+            "Creates the missing topics that Kafka clients ask for, like `auto.create.topics.enable`. \
+             Defaults to `false` in production and `true` elsewhere.",
+        ).on_outside_production())
+        => auto_create: bool,
     broker(AUTO_LEADER_REBALANCE, Kind::Boolean, "true"),
-    native(AUTO_SPLIT, Kind::Boolean, "true").for_policies("auto_split"),
+    native(AUTO_SPLIT, Kind::Boolean, "true").for_policies("auto_split")
+        .for_each_node(variable("AUTO_SPLIT", After("LAG_METRICS_MAX_GROUPS"),
+            "Automatically splits hot or large ranges and merges them again when their load drops. Manual \
+             splits and merges work either way.",
+        ).basic()),
     internal("background.threads", POSITIVE, "10"),
     kafka(CLEANUP_POLICY, Kind::List(&["compact", "delete"]), "delete").broker_name("log.cleanup.policy"),
     kafka("compression.gzip.level", Kind::Int(-1, 9), "-1")
@@ -157,13 +181,27 @@ pub static ALL: &[Definition] = &[
     group(CONSUMER_HEARTBEAT_MS, POSITIVE, "5000").broker_name("group.consumer.heartbeat.interval.ms"),
     group(CONSUMER_SESSION_MS, POSITIVE, "45000")
         .broker_name("group.consumer.session.timeout.ms")
-        .for_cluster("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
+        .for_cluster(variable("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS", After("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS"),
+            "Time without a heartbeat after which a member with `group.protocol=consumer` loses its \
+             partitions. Members send 9 in that time, 1 to 5 s apart.",
+        ).takes(Syntax::Millis(3000, YEAR_MS)))
+        => consumer_session_timeout: Duration,
     kafka(DELETE_RETENTION_MS, Kind::Long(0), "86400000")
         .broker_name("log.cleaner.delete.retention.ms")
         .higher_is_safer(),
     broker(TOPIC_DELETION, Kind::Boolean, "true"),
-    native("erasure.files.ms", Kind::Millis(1000, YEAR_MS), "3600000").for_cluster("ERASURE_FILES_MS"),
-    native("erasure.rewrite.ms", Kind::Millis(1000, YEAR_MS), WEEK).for_cluster("ERASURE_REWRITE_MS"),
+    native("erasure.files.ms", Kind::Millis(1000, YEAR_MS), "3600000")
+        .for_cluster(variable("ERASURE_FILES_MS", After("TRASH_RETENTION_MS"),
+            "Time within which the values of a deleted or compacted segment are gone from every file of a \
+             running node.",
+        ))
+        => erase_files: Duration,
+    native("erasure.rewrite.ms", Kind::Millis(1000, YEAR_MS), WEEK)
+        .for_cluster(variable("ERASURE_REWRITE_MS", After("ERASURE_FILES_MS"),
+            "Time within which a segment or an upload that holds both deleted and retained records is \
+             rewritten.",
+        ))
+        => erase_rewrite: Duration,
     group(DEAD_LETTER_COPY, Kind::Boolean, "false"),
     kafka(ACCEPTS_DEAD_LETTERS, Kind::Boolean, "false"),
     group(DEAD_LETTER_TOPIC, Kind::Topic, ""),
@@ -182,10 +220,15 @@ pub static ALL: &[Definition] = &[
         .without_effect(),
     broker(FOLLOWER_THROTTLED_RATE, Kind::Long(0), NEVER).for_brokers(),
     kafka(FOLLOWER_THROTTLED_REPLICAS, Kind::Replicas, ""),
-    native("group.acl.strict", Kind::Boolean, "false").for_cluster("GROUP_ACL_STRICT").higher_is_safer(),
+    native("group.acl.strict", Kind::Boolean, "false").higher_is_safer()
+        .for_cluster(variable("GROUP_ACL_STRICT", After("PERMISSIONS_MAX_AGE_MS"),
+            "Requires a `group` grant for every consumer group and a `transaction` grant for every \
+             transactional id, and not only for those that a grant reserves.",
+        ).basic())
+        => group_acl_strict: bool,
     broker("group.consumer.max.heartbeat.interval.ms", POSITIVE, "15000"),
     broker("group.consumer.max.session.timeout.ms", POSITIVE, "60000"),
-    broker(CONSUMER_GROUP_SIZE, GROUP_SIZE, "4096"),
+    broker(CONSUMER_GROUP_SIZE, GROUP_SIZE, "4096") => consumer_members_max: usize,
     broker(
         GROUP_MIGRATION,
         Kind::Choice(&["bidirectional", "upgrade", "downgrade", "disabled"]),
@@ -194,16 +237,33 @@ pub static ALL: &[Definition] = &[
     broker("group.consumer.min.heartbeat.interval.ms", POSITIVE, "5000"),
     broker("group.consumer.min.session.timeout.ms", POSITIVE, "45000"),
     broker(GROUP_PROTOCOLS, Kind::List(&["classic", "consumer"]), "classic,consumer"),
-    native("group.hand.over.timeout.ms", Kind::Millis(2000, 86_400_000), "300000")
-        .for_cluster("GROUP_HAND_OVER_TIMEOUT_MS"),
-    broker("group.initial.rebalance.delay.ms", NATURAL, "3000").for_cluster("KAFKA_GROUP_INITIAL_DELAY_MS"),
+    native(GROUP_HAND_OVER_MS, Kind::Millis(2000, 86_400_000), "300000")
+        .for_cluster(variable("GROUP_HAND_OVER_TIMEOUT_MS", After("GROUP_SESSION_TIMEOUT_MS"),
+            "The longest that a range waits for a live member to commit what it has read, before it moves to \
+             another. The session timeout applies if it is longer.",
+        ))
+        => group_hand_over_timeout: Duration,
+    broker("group.initial.rebalance.delay.ms", NATURAL, "3000")
+        .for_cluster(variable("KAFKA_GROUP_INITIAL_DELAY_MS", After("KAFKA_PARTITIONS"),
+            "Time an empty Kafka group waits for more members before its first rebalance.",
+        ).takes(Syntax::Millis(0, YEAR_MS)))
+        => group_initial_delay: Duration,
     broker("group.max.session.timeout.ms", POSITIVE, "1800000")
-        .for_cluster("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS"),
-    broker(CLASSIC_GROUP_SIZE, GROUP_SIZE, "4096"),
+        .for_cluster(variable("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", After("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS"),
+            "Highest `session.timeout.ms` of a member of a classic Kafka group.",
+        ).takes(Syntax::Millis(1, YEAR_MS)))
+        => group_session_timeout_max: Duration,
+    broker(CLASSIC_GROUP_SIZE, GROUP_SIZE, "4096") => classic_members_max: usize,
     broker("group.min.session.timeout.ms", POSITIVE, "6000")
-        .for_cluster("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS"),
+        .for_cluster(variable("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS", After("KAFKA_GROUP_INITIAL_DELAY_MS"),
+            "Lowest `session.timeout.ms` of a member of a classic Kafka group.",
+        ).takes(Syntax::Millis(1, YEAR_MS)))
+        => group_session_timeout_min: Duration,
     native("group.session.timeout.ms", Kind::Millis(2000, 3_600_000), "30000")
-        .for_cluster("GROUP_SESSION_TIMEOUT_MS"),
+        .for_cluster(variable("GROUP_SESSION_TIMEOUT_MS", After("COMPACTION_BYTES_PER_SECOND"),
+            "Time after which a silent consumer group member loses its ranges.",
+        ))
+        => group_session_timeout: Duration,
     broker("group.share.max.delivery.count.limit", DELIVERIES, "1000"),
     broker("group.share.max.heartbeat.interval.ms", POSITIVE, "15000"),
     broker("group.share.max.partition.max.record.locks", LOCKS, "10000"),
@@ -220,12 +280,18 @@ pub static ALL: &[Definition] = &[
         .for_brokers()
         .without_effect(),
     native("kafka.group.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)
-        .for_cluster("KAFKA_GROUP_RETENTION_MS")
-        .higher_is_safer(),
-    native("kafka.transactional.id.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)
-        .for_cluster("KAFKA_TRANSACTIONAL_ID_RETENTION_MS")
         .higher_is_safer()
-        .broker_name("transactional.id.expiration.ms"),
+        .for_cluster(variable("KAFKA_GROUP_RETENTION_MS", After("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
+            "Time after which an empty Kafka group is deleted with its offsets.",
+        ))
+        => kafka_group_retention: Duration,
+    native("kafka.transactional.id.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)
+        .higher_is_safer()
+        .broker_name("transactional.id.expiration.ms")
+        .for_cluster(variable("KAFKA_TRANSACTIONAL_ID_RETENTION_MS", After("KAFKA_PRODUCER_RETENTION_MS"),
+            "Time after which an unused transactional id is deleted.",
+        ))
+        => transactional_id_retention: Duration,
     broker(LEADER_THROTTLED_RATE, Kind::Long(0), NEVER).for_brokers(),
     kafka(LEADER_THROTTLED_REPLICAS, Kind::Replicas, ""),
     kafka(LOCAL_RETENTION_BYTES, Kind::Long(-2), OFF)
@@ -234,9 +300,11 @@ pub static ALL: &[Definition] = &[
         .higher_is_safer(),
     kafka(LOCAL_RETENTION_MS, Kind::Long(-2), DAY)
         .for_policies("retention.local_max_age_ms")
-        .for_cluster("TIER_LOCAL_MAX_AGE_MS")
         .higher_is_safer()
-        .broker_name("log.local.retention.ms"),
+        .broker_name("log.local.retention.ms")
+        .for_cluster(variable("TIER_LOCAL_MAX_AGE_MS", After("TIER_SWEEP_INTERVAL_MS"),
+            "Default age at which an uploaded segment leaves the disks, like `log.local.retention.ms`.",
+        ).takes(Syntax::Millis(0, YEAR_MS))),
     internal("log.cleaner.backoff.ms", Kind::Long(0), "15000"),
     internal("log.cleaner.dedupe.buffer.size", Kind::Long(0), "134217728"),
     internal("log.cleaner.io.buffer.load.factor", Kind::Ratio, "0.9"),
@@ -246,7 +314,11 @@ pub static ALL: &[Definition] = &[
         .for_brokers(),
     group(RETRY_BACKOFF_MS, Kind::Int(0, 900_000), "0"),
     kafka(COMPACTION_LAG_MS_MAX, Kind::Long(1), NEVER).broker_name("log.cleaner.max.compaction.lag.ms"),
-    broker(CONNECTIONS_PER_ADDRESS, POSITIVE, "1000").for_brokers(),
+    broker(CONNECTIONS_PER_ADDRESS, POSITIVE, "1000").for_brokers()
+        .for_each_node(variable("MAX_CONN_PER_IP", After("CONSUME_BYTE_RATE_BY_USER"),
+            "Maximum client connections per IP address. A live `max.connections.per.ip` replaces it, even if \
+             the limits are off. If that locks the CLI out, unset it over HTTP.",
+        ).takes(Syntax::Integer(1, u32::MAX as u64)).needs("CONNECTION_LIMIT_ENABLED")),
     kafka("max.decompressed.message.bytes", Kind::Int(1, 2_147_483_639), "2147483639")
         .broker_name("max.decompressed.message.bytes")
         .for_brokers(),
@@ -267,29 +339,56 @@ pub static ALL: &[Definition] = &[
     kafka(MIN_INSYNC_REPLICAS, Kind::Int(1, i32::MAX), "1")
         .broker_name("min.insync.replicas")
         .higher_is_safer(),
-    native("node.domains", Kind::Pairs, "").for_cluster("NODE_DOMAINS"),
+    native("node.domains", Kind::Pairs, "")
+        .for_cluster(variable("NODE_DOMAINS", After("PLACEMENT_POLICY"),
+            "Failure domain of each node as `node=value` pairs, for placing Raft members. Overrides the \
+             nodes' own attributes.",
+        ).alias("LOG_TOPOLOGY"))
+        => node_domains: SortedMap<Box<str>, Box<str>>,
     internal("num.io.threads", POSITIVE, "8"),
     internal("num.network.threads", POSITIVE, "3"),
-    broker("num.partitions", Kind::Int(1, 1024), "1").for_cluster("KAFKA_PARTITIONS"),
+    broker("num.partitions", Kind::Int(1, 1024), "1")
+        .for_cluster(variable("KAFKA_PARTITIONS", After("KAFKA_AUTO_CREATE"),
+            "Partitions of a topic that a Kafka client creates without giving a count, like `num.partitions`.",
+        ))
+        => partitions: u32,
     internal("num.recovery.threads.per.data.dir", POSITIVE, "2"),
     internal("num.replica.fetchers", POSITIVE, "1"),
     native(MAX_SKEW, Kind::Limit(1, REPLICAS_MAX as u64), OFF).for_policies("placement.max_skew"),
     native(MIN_DOMAINS, Kind::Limit(1, REPLICAS_MAX as u64), OFF)
         .for_policies("placement.min_domains")
-        .for_cluster("MIN_DOMAINS"),
+        .for_cluster(variable("MIN_DOMAINS", After("SPREAD_BY"),
+            "Minimum number of failure domains that a segment's replicas must span. Without a spread \
+             attribute, each node is a domain.",
+        ).takes(Syntax::Integer(1, u32::MAX as u64)).alias("LOG_MIN_DOMAINS"))
+        => min_domains: Option<usize>,
     native(PREFER, Kind::Selector, "").for_policies("placement.prefer"),
     native(REQUIRE, Kind::Selector, "").for_policies("placement.require"),
-    native(SPREAD_BY, Kind::Attribute, "").for_policies("spread_by").for_cluster("SPREAD_BY"),
+    native(SPREAD_BY, Kind::Attribute, "").for_policies("spread_by")
+        .for_cluster(variable("SPREAD_BY", After("NODE_ATTRIBUTES"),
+            "Attribute that defines failure domains. Unset, it is `zone` or `rack`, whichever more nodes \
+             have, once half of them do. Raft members and segment replicas are spread over as many domains as \
+             possible. A topic's policy may override it.",
+        ).alias("LOG_SPREAD_BY").basic()),
     native(STRICT_DOMAINS, Kind::Boolean, "false")
         .for_policies("placement.strict_domains")
-        .for_cluster("PLACEMENT_POLICY"),
+        .for_cluster(variable("PLACEMENT_POLICY", After("MIN_DOMAINS"),
+            "With `hard`, a new segment that cannot meet the minimum of domains or the skew limit of the \
+             cluster or its policy is rejected and producers get `insufficient_domains`. Repairs are never \
+             blocked.",
+        ).takes(Syntax::Words(&["hard", "soft"])).alias("LOG_PLACEMENT_POLICY")),
     kafka("preallocate", Kind::Boolean, "false")
         .broker_name("log.preallocate")
         .for_brokers()
         .without_effect(),
     broker("producer.id.expiration.ms", POSITIVE, DAY)
-        .for_cluster("KAFKA_PRODUCER_RETENTION_MS")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .for_cluster(variable("KAFKA_PRODUCER_RETENTION_MS", After("KAFKA_GROUP_RETENTION_MS"),
+            "Time after which a partition forgets an idle idempotent producer, like \
+             `producer.id.expiration.ms`. Keep it above the producers' delivery timeout, or a retry can be \
+             stored twice.",
+        ).takes(Syntax::Millis(1, YEAR_MS)))
+        => producer_retention_ms: u64,
     kafka("remote.copy.lag.bytes", Kind::Long(-1), "-1")
         .broker_name("log.remote.copy.lag.bytes")
         .for_brokers()
@@ -305,36 +404,67 @@ pub static ALL: &[Definition] = &[
     native(REPLICAS, Kind::Int(1, REPLICAS_MAX as i32), "3")
         .for_topics()
         .for_policies("replication_factor")
-        .for_cluster("REPLICATION_FACTOR")
         .higher_is_safer()
-        .broker_name("default.replication.factor"),
+        .broker_name("default.replication.factor")
+        .for_cluster(variable("REPLICATION_FACTOR", After("CLUSTER_SECRET"),
+            "Replicas per segment, at most one per node. A record is acknowledged once a majority has fsynced \
+             it.",
+        ).alias("LOG_REPLICATION_FACTOR").basic())
+        => segment_replicas: usize,
     kafka(RETENTION_BYTES, Kind::Long(i64::MIN), OFF).broker_name("log.retention.bytes").higher_is_safer(),
     kafka(RETENTION_MS, Kind::Long(-1), OFF)
         .broker_name("log.retention.ms")
         .for_policies("retention.max_age_ms")
-        .for_cluster("RETENTION_MAX_AGE_MS")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .for_cluster(variable("RETENTION_MAX_AGE_MS", Opens("Retention"),
+            "Deletes a segment this long after it was sealed. Unset means no age limit; 0 deletes at the next \
+             sweep. A topic's policy overrides it.",
+        ).takes(Syntax::Millis(0, u64::MAX)).basic())
+        => age_ms_max: Option<u64>,
     native(RETENTION_NODE_BYTES, Kind::Limit(1, u64::MAX), OFF)
-        .for_cluster("RETENTION_MAX_NODE_BYTES")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .for_cluster(variable("RETENTION_MAX_NODE_BYTES", After("RETENTION_MAX_TOPIC_BYTES"),
+            "Maximum bytes of sealed segments on each node; the oldest are deleted from all their replicas. \
+             Topics whose policy turns a size limit off are exempt.",
+        ).takes(Syntax::Bytes(1, u64::MAX)).basic())
+        => node_bytes_max: Option<u64>,
     native(RETENTION_RANGE_BYTES, LIMIT, OFF)
         .for_policies("retention.max_bytes")
-        .for_cluster("RETENTION_MAX_BYTES")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .for_cluster(variable("RETENTION_MAX_BYTES", After("RETENTION_MAX_NODE_BYTES"),
+            "Maximum bytes of sealed segments per range; the oldest are deleted first. Unset means no size \
+             limit; 0 keeps no sealed segments. A topic's policy or its `retention.bytes` overrides it.",
+        ).takes(Syntax::Bytes(0, u64::MAX)))
+        => range_bytes_max: Option<u64>,
     native(READ_RETENTION_MS, LIMIT, OFF).for_policies("retention.read_max_age_ms"),
     native(RETENTION_TOPIC_BYTES, Kind::Long(-1), OFF)
         .for_topics()
         .for_policies("retention.max_topic_bytes")
-        .for_cluster("RETENTION_MAX_TOPIC_BYTES")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .for_cluster(variable("RETENTION_MAX_TOPIC_BYTES", After("RETENTION_MAX_AGE_MS"),
+            "Maximum bytes of sealed segments per topic, however many ranges it has; the oldest are deleted \
+             first. A topic's policy or its `retention.bytes` overrides it.",
+        ).takes(Syntax::Bytes(0, u64::MAX)).basic())
+        => topic_bytes_max: Option<u64>,
     native(UNDEFINED_POLICY_RETENTION_MS, LIMIT, OFF)
-        .for_cluster("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .for_cluster(variable("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS", After("RETENTION_INTERVAL_MS"),
+            "Age limit for topics bound to an undefined policy. If unset, such topics keep all data.",
+        ).takes(Syntax::Millis(0, u64::MAX)))
+        => unresolved_age_ms_max: Option<u64>,
     native(UNREAD_RETENTION_MS, LIMIT, OFF).for_policies("retention.unread_max_age_ms"),
-    native("segment.balance", Kind::Boolean, "true").for_cluster("SEGMENT_BALANCE").higher_is_safer(),
+    native("segment.balance", Kind::Boolean, "true").higher_is_safer()
+        .for_cluster(variable("SEGMENT_BALANCE", After("SEGMENT_PREPARE"),
+            "Moves sealed replicas to nodes that store much less than the others, throttled by \
+             `MALACHI_REPAIR_BYTES_PER_SECOND`.",
+        ))
+        => balance_replicas: bool,
     kafka(SEGMENT_BYTES, Kind::Int(1024 * 1024, i32::MAX), "67108864")
         .broker_name("log.segment.bytes")
-        .for_brokers(),
+        .for_brokers()
+        .for_each_node(variable("SEGMENT_MAX_BYTES", After("RAFT_SNAPSHOT_BYTES"),
+            "Size at which an active segment is sealed.",
+        ).takes(Syntax::Bytes(1, 1 << 40))),
     kafka("segment.index.bytes", Kind::Int(4, i32::MAX), "10485760")
         .broker_name("log.index.size.max.bytes")
         .for_brokers()
@@ -343,7 +473,10 @@ pub static ALL: &[Definition] = &[
         .broker_name("log.roll.jitter.ms")
         .for_brokers()
         .without_effect(),
-    kafka(SEGMENT_MS, Kind::Long(1), WEEK).broker_name("log.roll.ms").for_brokers(),
+    kafka(SEGMENT_MS, Kind::Long(1), WEEK).broker_name("log.roll.ms").for_brokers()
+        .for_each_node(variable("SEGMENT_MAX_AGE_MS", After("BACKLOG_READ_PERCENT"),
+            "Age at which an active segment is sealed.",
+        ).takes(Syntax::Millis(60_000, 100 * YEAR_MS))),
     group("share.assignment.interval.ms", Kind::Int(0, 15_000), "1000").without_effect(),
     group("share.assignor.offload.enable", Kind::Boolean, "true").without_effect(),
     group(SHARE_OFFSET_RESET, Kind::OffsetReset, "latest"),
@@ -354,28 +487,65 @@ pub static ALL: &[Definition] = &[
     group(SHARE_LOCK_MS, LOCK_MS, "30000").broker_name("group.share.record.lock.duration.ms"),
     group(SHARE_RENEWAL, Kind::Boolean, "true"),
     group(SHARE_SESSION_MS, POSITIVE, "45000").broker_name("group.share.session.timeout.ms"),
-    native("stop.at.data.loss", Kind::Boolean, "false").for_cluster("STOP_AT_DATA_LOSS").higher_is_safer(),
+    native("stop.at.data.loss", Kind::Boolean, "false").higher_is_safer()
+        .for_cluster(variable("STOP_AT_DATA_LOSS", After("REPLICATION_GROUP_COMMIT_INTERVAL_MS"),
+            "Fails reads with `data_loss` at records that no replica has intact, instead of skipping and \
+             reporting them. Use it if some clients cannot receive that report. Set it on every node.",
+        ))
+        => stop_at_loss: bool,
     native("tier.backup.interval.ms", Kind::Millis(1, YEAR_MS), "300000")
-        .for_cluster("TIER_BACKUP_INTERVAL_MS"),
+        .for_cluster(variable("TIER_BACKUP_INTERVAL_MS", Opens("Tiered storage"),
+            "Time between backups to the location of `malachi tier enable`.",
+        ))
+        => backup_interval: Duration,
     native("tier.kept.period.ms", Kind::Millis(0, YEAR_MS), DAY)
-        .for_cluster("TIER_KEPT_PERIOD_MS")
-        .higher_is_safer(),
-    native("tier.kept.spacing.ms", Kind::Millis(1, YEAR_MS), "3600000").for_cluster("TIER_KEPT_SPACING_MS"),
+        .higher_is_safer()
+        .for_cluster(variable("TIER_KEPT_PERIOD_MS", After("TIER_BACKUP_INTERVAL_MS"),
+            "How long backups are kept, and with them deleted records. The last three are always kept.",
+        ))
+        => kept_period: Duration,
+    native("tier.kept.spacing.ms", Kind::Millis(1, YEAR_MS), "3600000")
+        .for_cluster(variable("TIER_KEPT_SPACING_MS", After("TIER_KEPT_PERIOD_MS"),
+            "Time between the backups that are kept.",
+        ))
+        => kept_spacing: Duration,
     broker(TRANSACTION_TIMEOUT_MS, POSITIVE, "3600000"),
     native("trash.retention.ms", Kind::Millis(0, YEAR_MS), DAY)
-        .for_cluster("TRASH_RETENTION_MS")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .for_cluster(variable("TRASH_RETENTION_MS", After("RETENTION_MAX_BYTES"),
+            "Time for which a deleted topic can be undeleted, unless a node runs short of space. With 0, \
+             deletions are final.",
+        ))
+        => trash_retention: Duration,
     kafka("unclean.leader.election.enable", Kind::Boolean, "false")
         .broker_name("unclean.leader.election.enable")
         .for_brokers()
         .without_effect(),
-    native("vnode.max.skew", Kind::Limit(1, u32::MAX as u64), OFF).for_cluster("VNODE_MAX_SKEW"),
-    native("vnode.prefer", Kind::Selector, "").for_cluster("VNODE_PREFER"),
+    native("vnode.max.skew", Kind::Limit(1, u32::MAX as u64), OFF)
+        .for_cluster(variable("VNODE_MAX_SKEW", After("VNODE_PREFER"),
+            "Limits vnode imbalance during placement and rebalancing: a node hosts at most the average \
+             (rounded up) plus this value minus one.",
+        ).alias("LOG_MAX_SKEW"))
+        => vnode_max_skew: Option<usize>,
+    native("vnode.prefer", Kind::Selector, "")
+        .for_cluster(variable("VNODE_PREFER", After("VNODE_REQUIRE"),
+            "A selector over node attributes. Nodes that match more of its terms are used first for vnode \
+             members.",
+        ))
+        => vnode_prefer: Option<Selector>,
     native("vnode.replication.factor", Kind::Int(1, RAFT_MEMBERS_MAX as i32), "3")
-        .for_cluster("VNODE_REPLICATION_FACTOR")
-        .higher_is_safer(),
-    native("vnode.require", Kind::Selector, "").for_cluster("VNODE_REQUIRE"),
-];
+        .higher_is_safer()
+        .for_cluster(variable("VNODE_REPLICATION_FACTOR", After("INITIAL_VNODES"),
+            "Members of each vnode's Raft group, at most one per node.",
+        ).alias("LOG_VNODE_REPLICATION_FACTOR"))
+        => vnode_replicas: usize,
+    native("vnode.require", Kind::Selector, "")
+        .for_cluster(variable("VNODE_REQUIRE", After("NODE_DOMAINS"),
+            "A selector over node attributes, such as `disk=ssd,!spot`. Vnode members are placed on matching \
+             nodes while there are enough of them.",
+        ))
+        => vnode_require: Option<Selector>,
+}
 
 /// One row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -390,8 +560,10 @@ pub struct Definition {
     pub broker_name: Option<&'static str>,
     /// Its key in a policy's JSON, if policies can set it.
     pub policy_key: Option<&'static str>,
-    /// The variable, without `MALACHI_`, on whose value the nodes agree, if it has one of its own.
-    pub variable: Option<&'static str>,
+    /// The variable on whose value the nodes agree, if it has one of its own.
+    pub variable: Option<Variable>,
+    /// The variable of a setting for which each node has its own value.
+    pub node_variable: Option<Variable>,
     /// Whether a higher value, no limit or `true` keeps more records or permits less. A stricter placement is not
     /// safer: one that cannot be met stops all writes.
     pub is_higher_safer: bool,
@@ -427,6 +599,7 @@ const fn native(name: &'static str, kind: Kind, default: &'static str) -> Defini
         broker_name: None,
         policy_key: None,
         variable: None,
+        node_variable: None,
         is_higher_safer: false,
         has_effect: true,
         is_for_topics: false,
@@ -438,7 +611,7 @@ const fn native(name: &'static str, kind: Kind, default: &'static str) -> Defini
 impl Definition {
     /// Whether it can be set there.
     #[must_use]
-    pub fn has_scope(&self, scope: Scope) -> bool {
+    pub const fn has_scope(&self, scope: Scope) -> bool {
         match scope {
             Scope::Cluster => self.variable.is_some() || self.broker_name.is_some() || self.is_for_brokers,
             Scope::Broker => self.is_for_brokers,
@@ -450,8 +623,14 @@ impl Definition {
 
     /// Whether all nodes must use the same value.
     #[must_use]
-    pub fn needs_agreement(&self) -> bool {
+    pub const fn needs_agreement(&self) -> bool {
         self.has_scope(Scope::Cluster) && !self.is_for_brokers
+    }
+
+    /// Its variable, whether or not the nodes agree on it.
+    #[must_use]
+    pub fn any_variable(&self) -> Option<Variable> {
+        self.variable.or(self.node_variable)
     }
 
     /// The values that it takes there. Only a topic's limits have Kafka's bounds.
@@ -482,7 +661,11 @@ impl Definition {
         Self { policy_key: Some(key), ..self }
     }
 
-    const fn for_cluster(self, variable: &'static str) -> Self {
+    const fn for_each_node(self, variable: Variable) -> Self {
+        Self { node_variable: Some(variable), ..self }
+    }
+
+    const fn for_cluster(self, variable: Variable) -> Self {
         Self { variable: Some(variable), ..self }
     }
 

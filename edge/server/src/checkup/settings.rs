@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use broker::OverriddenSetting;
-use broker::api::settings::of_variable;
+use types::settings::of_variable;
 use views::checkup::Status::{Fail, Warn};
 use views::checkup::{Check, Finding};
 use views::setting::Setting;

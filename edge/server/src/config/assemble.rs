@@ -52,6 +52,7 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         tls,
         peer,
         storage: storage(values, environment),
+        started_with: super::from_table::started_with(values, environment),
         initial_state: super::drift::InitialState::new(values, &identity.defaults),
         identity,
         shutdown_grace: values.millis("SHUTDOWN_GRACE_MS"),
@@ -162,8 +163,6 @@ fn identity(values: &mut Values, environment: Environment) -> Identity {
         balancers: values.networks("PROXY_PROTOCOL_RANGES"),
         http_balancers: values.networks("HTTP_PROXY_PROTOCOL_RANGES"),
         sweep_interval: values.millis("RATE_LIMIT_CLEANUP_INTERVAL"),
-        acl_strict: values.flag("ACL_STRICT"),
-        group_acl_strict: values.flag("GROUP_ACL_STRICT"),
         permissions_age_max: values.millis("PERMISSIONS_MAX_AGE_MS"),
     }
 }
@@ -195,7 +194,6 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         segment_bytes: values.number("SEGMENT_MAX_BYTES"),
         prepares_segments: values.flag("SEGMENT_PREPARE"),
         adopt_orphaned_log_dir: values.flag("ADOPT_ORPHANED_LOG_DIR"),
-        balance_replicas: values.flag("SEGMENT_BALANCE"),
         direct_io: values.flag("DIRECT_IO"),
         backlog_read_percent: values.number("BACKLOG_READ_PERCENT") as u32,
         flush_interval: interval(values),
@@ -311,7 +309,7 @@ mod tests {
         assert_eq!(config.storage.segment_bytes, 64 * 1024 * 1024);
         assert!(config.storage.log_dir.is_absolute() && config.storage.log_dir.ends_with("data/log"));
         assert_eq!(config.identity.login_rate, Some(Rate { limit: 1000, window: Duration::from_secs(60) }));
-        assert!(config.http.requires_login && !config.identity.acl_strict);
+        assert!(config.http.requires_login);
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 

@@ -1,6 +1,6 @@
 //! `MALACHI_KAFKA_BROKER_CONFIG`: settings under the names that they have in Kafka's `server.properties`.
 
-use broker::api::settings::{BROKER_CONFIG, variable_text};
+use broker::api::settings::BROKER_CONFIG;
 use types::settings::{self, Definition, OFF, Scope};
 
 use super::Values;
@@ -40,22 +40,14 @@ pub(super) fn expand(values: &mut Values) {
     entries.sort_by_key(|entry| (entry.definition.name, entry.unit_ms));
     entries.dedup_by_key(|entry| entry.definition.name);
     for Entry { written_name, definition, value, .. } in entries {
-        let variable = match definition.name {
-            settings::SEGMENT_BYTES => Some("SEGMENT_MAX_BYTES"),
-            settings::SEGMENT_MS => Some("SEGMENT_MAX_AGE_MS"),
-            settings::CONNECTIONS_PER_ADDRESS => Some("MAX_CONN_PER_IP"),
-            _ => definition.variable,
-        };
         if !definition.has_effect {
             values.warn(BROKER_CONFIG, &format!("has {written_name}, which has no effect"));
         }
-        let Some(variable) = variable else {
+        let Some(variable) = definition.any_variable() else {
             values.broker_config.merge([(definition.name.to_owned(), Some(value))]);
             continue;
         };
-        if let Err(problem) =
-            values.set_from(BROKER_CONFIG, variable, &variable_text(definition.name, &value))
-        {
+        if let Err(problem) = values.set_from(BROKER_CONFIG, variable.name, variable.spell(&value)) {
             values.refuse(BROKER_CONFIG, &format!("has {written_name}, which {problem}"));
         }
     }

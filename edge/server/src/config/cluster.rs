@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::control::bootstrap::{Quorum, Role};
-use broker::{Placement, Rebalance, Timing};
+use broker::{Rebalance, Timing};
 use types::collections::SortedMap;
 use types::limits;
 
@@ -35,8 +35,6 @@ pub struct Cluster {
     pub(crate) peering_enabled: bool,
     /// Initial number of vnodes, if this node bootstraps the cluster.
     pub vnodes: u32,
-    /// Replication factor of segments.
-    pub(crate) segment_replicas: usize,
     /// How long a produce request waits for a quorum.
     pub(crate) replicate_timeout: Duration,
     /// How long a follower may be unreachable or lagging.
@@ -45,15 +43,13 @@ pub struct Cluster {
     /// Zero turns the balancing of primaries off.
     pub(crate) primary_balance_delay: Duration,
     pub(crate) repair_bytes_per_second: u64,
-    /// Replication factor of a vnode's Raft group.
-    pub(crate) vnode_replicas: usize,
     /// How long a node must be dead before its replicas are rebuilt elsewhere.
     pub(crate) replace_after: Duration,
     pub(crate) machine_version_pin: Option<broker::MachineVersion>,
     /// This node's placement attributes, such as its rack or zone.
     pub(crate) attributes: SortedMap<Arc<str>, Arc<str>>,
-    /// Placement constraints for Raft members and segment replicas.
-    pub(crate) placement: Placement,
+    /// The number of seeds, including this node if it is one.
+    pub(crate) initial_nodes: usize,
     /// Duration and renewal timing of the cluster lease.
     pub(crate) lease: Timing,
     /// Automatic vnode rebalancing; `None` disables it.
@@ -133,12 +129,14 @@ pub(super) fn cluster(
         _ => format!("{}:{}", host_name(), peer.port),
     });
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
+    let client = advertised_address(values, "ADVERTISED_ADDRESS", client_port)
+        .unwrap_or_else(|| format!("{host}:{client_port}"));
+    let attributes = attributes(values);
+    super::from_table::check_placement(values);
     Cluster {
         name: own.map_or(node_name, |own| own.name).into(),
         cluster_name,
-        client: advertised_address(values, "ADVERTISED_ADDRESS", client_port)
-            .unwrap_or_else(|| format!("{host}:{client_port}"))
-            .into(),
+        client: client.into(),
         peer: address.as_str().into(),
         role,
         bootstrap_quorum: if values.flag("BOOTSTRAP_WITH_MAJORITY") { Quorum::Majority } else { Quorum::All },
@@ -146,20 +144,18 @@ pub(super) fn cluster(
         peering_enabled: peering_enabled(values),
         seeds,
         vnodes: u32::try_from(values.number("INITIAL_VNODES")).expect("the setting's range fits"),
-        segment_replicas: values.count("REPLICATION_FACTOR"),
         replicate_timeout: values.millis("REPLICATE_TIMEOUT_MS"),
         follower_lag_max: values.millis("FOLLOWER_LAG_MS"),
         follower_lag_bytes_max: values.number("FOLLOWER_LAG_BYTES"),
         primary_balance_delay: values.millis("PRIMARY_BALANCE_DELAY_MS"),
         repair_bytes_per_second: values.number("REPAIR_BYTES_PER_SECOND"),
-        vnode_replicas: values.count("VNODE_REPLICATION_FACTOR"),
         replace_after: values.millis("REPLACE_AFTER_MS"),
         // On the wire, a pin of 0 means no pin.
         machine_version_pin: values
             .optional_number("RA_MACHINE_VERSION")
             .map(|pin| broker::MachineVersion(u16::try_from(pin.max(1)).unwrap_or(u16::MAX))),
-        attributes: attributes(values),
-        placement: placement(values),
+        attributes,
+        initial_nodes: values.list("SEED_NODES").len(),
         lease: lease(values),
         rebalance: rebalance(values),
     }
@@ -210,34 +206,6 @@ fn parse_seeds(values: &mut Values, port: u16) -> Vec<Seed> {
         values.refuse("SEED_NODES", &problem);
     }
     entries
-}
-
-fn placement(values: &mut Values) -> Placement {
-    let [vnode_require, vnode_prefer] = ["VNODE_REQUIRE", "VNODE_PREFER"].map(|name| {
-        let selector = values.text(name)?.parse::<types::selector::Selector>();
-        selector.inspect_err(|error| values.refuse(name, &format!("is not a selector: {error}"))).ok()
-    });
-    if let Some(Err(error)) = values.text("SPREAD_BY").map(types::selector::check_key) {
-        values.refuse("SPREAD_BY", &format!("is invalid: {error}"));
-    }
-    // The cluster metadata limits the size of a node's cluster-wide settings.
-    if values.list("NODE_DOMAINS").join(",").len() > 64 * 1024 {
-        values.refuse("NODE_DOMAINS", "is longer than 64 KiB; use MALACHI_NODE_ATTRIBUTES instead");
-    }
-    let topology =
-        values.pairs("NODE_DOMAINS").into_iter().map(|(node, value)| (node.into(), value.into())).collect();
-    let count =
-        |name: &str| values.optional_number(name).map(|count| usize::try_from(count).unwrap_or(usize::MAX));
-    Placement {
-        spread_by: text(values, "SPREAD_BY"),
-        min_domains: count("MIN_DOMAINS"),
-        strict_domains: values.text("PLACEMENT_POLICY") == Some("hard"),
-        topology,
-        max_skew: count("VNODE_MAX_SKEW"),
-        vnode_require,
-        vnode_prefer,
-        initial_nodes: Some(values.list("SEED_NODES").len()),
-    }
 }
 
 /// Builds the lease timing. Inconsistent values are reported by `assemble`, so the fallback is never used.
@@ -306,19 +274,6 @@ mod tests {
     }
 
     #[test]
-    fn variables_have_the_defaults_of_their_live_settings() {
-        let values = Values::resolve(&Sources::read(std::iter::empty::<(String, String)>(), None));
-        for live in types::settings::ALL {
-            // The default of automatic creation depends on the mode.
-            let Some(variable) = live.variable.filter(|_| live.name != types::settings::AUTO_CREATE) else {
-                continue;
-            };
-            let default = values.get(variable).display_value().unwrap_or_default();
-            assert_eq!(default, broker::api::settings::variable_text(live.name, live.default), "{variable}");
-        }
-    }
-
-    #[test]
     fn default_is_a_standalone_node() {
         let cluster = load(&[]).unwrap();
         assert_eq!((cluster.role, cluster.peering_enabled, cluster.vnodes), (Role::Standalone, false, 1));
@@ -369,33 +324,6 @@ mod tests {
         for bad in ["", "@h", "a@", "a@::1", "a@h:0", "a@h:x", "a b@h", "a@h:99999"] {
             assert_eq!(Seed::parse(bad, 7), None, "{bad}");
         }
-    }
-
-    #[test]
-    fn placement_settings_combine() {
-        let placement = |pairs: &[(&str, &str)]| load(pairs).unwrap().placement;
-        assert_eq!(placement(&[]), Placement { initial_nodes: Some(0), ..Placement::default() });
-        let all = placement(&[
-            ("SPREAD_BY", " rack "),
-            ("MIN_DOMAINS", "2"),
-            ("PLACEMENT_POLICY", "hard"),
-            ("NODE_DOMAINS", "a@h1 = r1, b@h2=r=2"),
-            ("VNODE_MAX_SKEW", "3"),
-        ]);
-        let topology = [("a@h1", "r1"), ("b@h2", "r=2")].map(|(node, value)| (node.into(), value.into()));
-        assert_eq!(
-            all,
-            Placement {
-                spread_by: Some("rack".into()),
-                min_domains: Some(2),
-                strict_domains: true,
-                topology: topology.into(),
-                max_skew: Some(3),
-                ..placement(&[])
-            }
-        );
-        let soft = placement(&[("MIN_DOMAINS", "2")]);
-        assert_eq!((soft.min_domains, soft.strict_domains), (Some(2), false));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use types::settings::{self, Definition, Scope};
 
 use super::list::{self, PREFIX, RELEASE_VARIABLES, SECTIONS};
-use super::setting::{Effect, Setting, ValueType};
+use super::setting::{Effect, SIZE, Setting, TIME, ValueType, in_largest_unit};
 
 const INTRO: &str = "\
 # Settings reference
@@ -29,7 +29,7 @@ fn page() -> String {
     let is_legacy = |setting: &Setting| setting.effect == Effect::Ignored;
     for (title, note, advanced) in [("Basic", BASIC, false), ("Advanced", ADVANCED, true)] {
         page += &format!("\n## {title} settings\n\n{note}\n");
-        for section in SECTIONS {
+        for section in SECTIONS.iter() {
             let is_listed = |setting: &&Setting| setting.advanced == advanced && !is_legacy(setting);
             let rows: String = section.settings.iter().filter(is_listed).map(row).collect();
             if !rows.is_empty() {
@@ -49,10 +49,10 @@ fn page() -> String {
 }
 
 fn row(setting: &Setting) -> String {
-    let default = setting.default.map(|default| format!("`{default}`")).unwrap_or_default();
+    let default = default_text(setting).map(|default| format!("`{default}`")).unwrap_or_default();
     let mut doc = setting.doc.to_owned();
     doc.extend(setting.needs.map(|name| format!(" Needs `{PREFIX}{name}`.")));
-    if let Some(live) = broker::api::settings::of_variable(setting.name) {
+    if let Some(live) = settings::of_variable(setting.name) {
         doc += &format!(
             " [Cluster-wide](../operators/configuration.md#cluster-wide-settings) as `{}`.",
             live.name
@@ -61,6 +61,19 @@ fn row(setting: &Setting) -> String {
     doc.extend(setting.secret.then_some(" Masked in output."));
     doc.extend(setting.alias.map(|name| format!(" *Alias:* `{PREFIX}{name}`.")));
     format!("| `{}` | {} | {default} | {doc} |\n", setting.variable(), accepts(setting.value_type))
+}
+
+/// A default of the table is a bare number, which reads better with a unit.
+fn default_text(setting: &Setting) -> Option<String> {
+    let default = setting.default?;
+    let mut variables = settings::ALL.iter().filter_map(Definition::any_variable);
+    let is_of_table = variables.any(|variable| variable.name == setting.name);
+    Some(match (setting.value_type, default.parse()) {
+        (ValueType::Millis(..), Ok(86_400_000)) if is_of_table => "24h".to_owned(),
+        (ValueType::Millis(..), Ok(millis)) if is_of_table => in_largest_unit(millis, TIME),
+        (ValueType::Bytes(..), Ok(bytes)) if is_of_table => in_largest_unit(bytes, SIZE),
+        _ => default.to_owned(),
+    })
 }
 
 fn accepts(value_type: ValueType) -> String {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use broker::api::kafka::{self, Listener};
 use connection::kafka::Mechanisms;
-use types::settings::{CONNECTIONS_PER_ADDRESS, Settings};
 
 use super::cluster::{Cluster, advertised_address};
 use super::{Environment, Values};
@@ -77,44 +76,23 @@ pub(super) fn kafka(
             }
         }
     }
-    let session_timeouts = session_timeouts(values);
+    check_session_timeouts(values);
     Kafka {
         ports,
         anonymous_user: anonymous_user(values, environment, bind),
         idle_timeout: values.millis("KAFKA_IDLE_TIMEOUT_MS"),
         node: kafka::Config {
             broker_id: values.optional_number("KAFKA_BROKER_ID").map(|id| id as i32),
-            auto_create: values
-                .optional_flag("KAFKA_AUTO_CREATE")
-                .unwrap_or(environment != Environment::Production),
-            partitions: values.number("KAFKA_PARTITIONS") as u32,
-            group_initial_delay: values.millis("KAFKA_GROUP_INITIAL_DELAY_MS"),
-            group_session_timeout_min: *session_timeouts.start(),
-            group_session_timeout_max: *session_timeouts.end(),
-            defaults: broker_defaults(values),
-            consumer_session_timeout: values.millis("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
-            group_retention: values.millis("KAFKA_GROUP_RETENTION_MS"),
-            transactional_id_retention: values.millis("KAFKA_TRANSACTIONAL_ID_RETENTION_MS"),
-            producer_retention_ms: values.millis("KAFKA_PRODUCER_RETENTION_MS").as_millis() as u64,
             ..kafka::Config::default()
         },
     }
 }
 
-/// With the connection limit, which the node only reports. Kafka's value for no limit is the largest integer.
-fn broker_defaults(values: &Values) -> Settings {
-    let limit = i32::try_from(values.number("MAX_CONN_PER_IP")).ok();
-    let limit = limit.filter(|_| values.flag("CONNECTION_LIMIT_ENABLED"));
-    values.broker_config.clone().with(CONNECTIONS_PER_ADDRESS, limit.unwrap_or(i32::MAX))
-}
-
-fn session_timeouts(values: &mut Values) -> std::ops::RangeInclusive<Duration> {
+fn check_session_timeouts(values: &mut Values) {
     const MAX: &str = "KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS";
-    let allowed = values.millis("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS")..=values.millis(MAX);
-    if allowed.is_empty() {
+    if values.millis(MAX) < values.millis("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS") {
         values.refuse(MAX, "must not be below MALACHI_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS");
     }
-    allowed
 }
 
 fn ports(values: &mut Values, environment: Environment, cluster: &Cluster, has_tls: bool) -> Vec<Port> {

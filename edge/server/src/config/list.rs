@@ -1,9 +1,15 @@
 //! The list of all settings. It drives parsing, `config show`, typo suggestions and `docs/reference/settings.md`.
 //!
 //! Each entry gives a name, a type, a default and a description. See `assemble` for how the values are used.
+//!
+//! A setting of [`types::settings::ALL`] has no entry here. Its row there yields one: see `from_table`.
+
+use std::sync::LazyLock;
 
 use types::limits;
+use types::settings::Place;
 
+use super::from_table;
 use super::setting::{Effect, Setting, ValueType};
 
 use ValueType::{
@@ -34,32 +40,46 @@ pub(super) const RELEASE_VARIABLES: [(&str, &str); 2] =
     [("RELEASE_NODE", "NODE_NAME"), ("RELEASE_COOKIE", "CLUSTER_SECRET")];
 
 /// A section of the configuration reference.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Section {
     pub(crate) title: &'static str,
-    pub(crate) settings: &'static [Setting],
+    pub(crate) settings: Vec<Setting>,
+}
+
+impl Section {
+    fn new(title: &'static str, entries: &[Setting]) -> Self {
+        let mut settings = Vec::new();
+        from_table::list_at(Place::Opens(title), &mut settings);
+        for entry in entries {
+            settings.push(*entry);
+            from_table::list_at(Place::After(entry.name), &mut settings);
+        }
+        Self { title, settings }
+    }
 }
 
 /// All sections, in display order.
-pub(crate) const SECTIONS: &[Section] = &[
-    Section { title: "General and network", settings: GENERAL },
-    Section { title: "Kafka clients", settings: KAFKA },
-    Section { title: "TLS", settings: TLS },
-    Section { title: "Users, passwords, sessions", settings: USERS },
-    Section { title: "Rate limits", settings: RATES },
-    Section { title: "HTTP endpoint", settings: DASHBOARD },
-    Section { title: "Metrics and traces", settings: MONITORING },
-    Section { title: "Audit", settings: AUDIT },
-    Section { title: "Storage", settings: STORAGE },
-    Section { title: "Retention", settings: RETENTION },
-    Section { title: "Tiered storage", settings: TIER },
-    Section { title: "Cluster", settings: CLUSTER },
-    Section { title: "Ignored legacy names", settings: LEGACY },
-];
+pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
+    vec![
+        Section::new("General and network", GENERAL),
+        Section::new("Kafka clients", KAFKA),
+        Section::new("TLS", TLS),
+        Section::new("Users, passwords, sessions", USERS),
+        Section::new("Rate limits", RATES),
+        Section::new("HTTP endpoint", DASHBOARD),
+        Section::new("Metrics and traces", MONITORING),
+        Section::new("Audit", AUDIT),
+        Section::new("Storage", STORAGE),
+        Section::new("Retention", RETENTION),
+        Section::new("Tiered storage", TIER),
+        Section::new("Cluster", CLUSTER),
+        Section::new("Ignored legacy names", LEGACY),
+    ]
+});
 
 /// Every setting, in order.
 pub(crate) fn all() -> impl Iterator<Item = &'static Setting> {
-    SECTIONS.iter().flat_map(|section| section.settings)
+    SECTIONS.iter().flat_map(|section| &section.settings)
 }
 
 /// The setting with this name or alias.
@@ -115,7 +135,6 @@ const GENERAL: &[Setting] = &[
     advanced("PRODUCE_BYTE_RATE_BY_USER", Pairs, "", "Overrides `MALACHI_PRODUCE_BYTE_RATE` for some users, as in `etl=10MB,billing=0`."),
     advanced("CONSUME_BYTE_RATE", BYTES, "0", "Uncompressed record bytes per second that each user may read through one node. Fetches and pushes beyond it are delayed. 0 means no limit. A live quota (`malachi quota`) overrides it."),
     advanced("CONSUME_BYTE_RATE_BY_USER", Pairs, "", "Overrides `MALACHI_CONSUME_BYTE_RATE` for some users, as in `etl=10MB,billing=0`."),
-    advanced("MAX_CONN_PER_IP", COUNT, "1000", "Maximum client connections per IP address. A live `max.connections.per.ip` replaces it, even if the limits are off. If that locks the CLI out, unset it over HTTP.").needs("CONNECTION_LIMIT_ENABLED"),
     advanced("MAX_TOTAL_CONN", COUNT, "10000", "Maximum client connections in total, and at most one per 256 KiB of `MALACHI_MEMORY_LIMIT`. One user may hold seven eighths of them. A low limit on open files lowers it.").needs("CONNECTION_LIMIT_ENABLED"),
     advanced("CONNECTION_LIMIT_ENABLED", Bool, "true", "Enforces `MALACHI_MAX_CONN_PER_IP` and `MALACHI_MAX_TOTAL_CONN`."),
     advanced("SHUTDOWN_GRACE_MS", MILLIS, "5s", "Time allowed at shutdown for in-flight requests and leadership transfer."),
@@ -135,15 +154,6 @@ const KAFKA: &[Setting] = &[
     advanced("KAFKA_ANONYMOUS_USER", Text, "", "The user of Kafka clients that do not log in, or `none`. `ANONYMOUS` needs no account. Not allowed in production. Elsewhere it defaults to `admin` if the node listens on loopback only and that user's password is not configured."),
     advanced("KAFKA_SCRAM", Bool, "false", "Also stores SCRAM credentials for each password that is set from now on. They are much cheaper to crack than its Argon2 hash."),
     advanced("KAFKA_BROKER_CONFIG", Text, "", "Settings under the names of Kafka's broker configs, separated by spaces or lines, such as `message.max.bytes=5000000 min.insync.replicas=2`. `docs/reference/kafka-configs.md` lists them."),
-    advanced("KAFKA_AUTO_CREATE", Bool, "", "Creates the missing topics that Kafka clients ask for, like `auto.create.topics.enable`. Defaults to `false` in production and `true` elsewhere."),
-    advanced("KAFKA_PARTITIONS", Integer(1, 1024), "1", "Partitions of a topic that a Kafka client creates without giving a count, like `num.partitions`."),
-    advanced("KAFKA_GROUP_INITIAL_DELAY_MS", MILLIS, "3s", "Time an empty Kafka group waits for more members before its first rebalance."),
-    advanced("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS", MILLIS_FROM_1, "6s", "Lowest `session.timeout.ms` of a member of a classic Kafka group."),
-    advanced("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", MILLIS_FROM_1, "30m", "Highest `session.timeout.ms` of a member of a classic Kafka group."),
-    advanced("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS", Millis(3000, MILLIS_MAX), "45s", "Time without a heartbeat after which a member with `group.protocol=consumer` loses its partitions. Members send 9 in that time, 1 to 5 s apart."),
-    advanced("KAFKA_GROUP_RETENTION_MS", MILLIS_FROM_1, "7d", "Time after which an empty Kafka group is deleted with its offsets."),
-    advanced("KAFKA_PRODUCER_RETENTION_MS", MILLIS_FROM_1, "24h", "Time after which a partition forgets an idle idempotent producer, like `producer.id.expiration.ms`. Keep it above the producers' delivery timeout, or a retry can be stored twice."),
-    advanced("KAFKA_TRANSACTIONAL_ID_RETENTION_MS", MILLIS_FROM_1, "7d", "Time after which an unused transactional id is deleted."),
     advanced("KAFKA_IDLE_TIMEOUT_MS", MILLIS_FROM_1, "10m", "Time without a request in progress after which a Kafka connection is closed."),
 ];
 
@@ -204,8 +214,6 @@ const USERS: &[Setting] = &[
     advanced("OIDC_ROLES", Pairs, "", "Role for each value of the role claim, as in `sre=admin,dev=viewer`. The highest applies.").needs("OIDC_CLIENT_ID"),
     advanced("OIDC_LOCAL_USERS", List, "", "Local users as whom single sign-on may log in, or `*` for all.").needs("OIDC_CLIENT_ID"),
     advanced("PERMISSIONS_MAX_AGE_MS", Millis(2000, MILLIS_MAX), "30s", "A node that has not confirmed its users and grants with a majority for this long refuses new logins with `stale_permissions`. Open sessions then get only descriptions, unless the node can see that no quorum exists."),
-    basic("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group and a `transaction` grant for every transactional id, and not only for those that a grant reserves."),
-    basic("ACL_STRICT", Bool, "false", "Requires an ACL grant for topic access, ignoring the global `produce` and `consume` permissions."),
 ];
 
 #[rustfmt::skip]
@@ -256,30 +264,23 @@ const STORAGE: &[Setting] = &[
     basic("LOG_DATA_DIR", Text, "data/log", "Directory for segment replicas. Must be an absolute path if set in production."),
     basic("RAFT_DATA_DIR", Text, "data/raft", "Directory for the Raft log, which stores topics, users and consumer group positions. Neither data directory may contain the other.").alias("RA_DATA_DIR"),
     advanced("RAFT_SNAPSHOT_BYTES", Bytes(1 << 16, 1 << 24), "4MiB", "Bytes of entries after which a Raft group takes a snapshot and frees their memory. A Raft log file has four times this size."),
-    advanced("SEGMENT_MAX_BYTES", Bytes(1, 1 << 40), "64MiB", "Size at which an active segment is sealed."),
     advanced("SEGMENT_PREPARE", Bool, "true", "Registers the next segment before the active one is full, which shortens the write pause of a segment roll."),
-    advanced("SEGMENT_BALANCE", Bool, "true", "Moves sealed replicas to nodes that store much less than the others, throttled by `MALACHI_REPAIR_BYTES_PER_SECOND`."),
     advanced("DIRECT_IO", Bool, "true", "Appends with `O_DIRECT` if the file system supports it. Appends are fsynced either way. With direct I/O, a consumer that falls out of the tail cache reads from the device. The page cache retains that data only for topics that have several readers.").alias("LOG_DIRECT_IO"),
     advanced("BACKLOG_READ_PERCENT", Integer(1, 100), "25", "Share of its time that a disk thread spends on large reads while producers write. Lower values protect produce latency, and 100 lets consumers catch up at full speed. Reads up to four times the node's write rate are never slowed."),
-    advanced("SEGMENT_MAX_AGE_MS", Millis(60_000, 100 * MILLIS_MAX), "7d", "Age at which an active segment is sealed."),
     advanced("GROUP_COMMIT", Bool, "true", "`false` disables `MALACHI_GROUP_COMMIT_INTERVAL_MS`. Concurrent appends share an fsync either way."),
     advanced("GROUP_COMMIT_INTERVAL_MS", FLUSH_INTERVAL, "", "Minimum time between flushes, for devices with a low fsync rate. If unset, each flush starts as soon as the previous one ends. Appends are always fsynced before they are acknowledged. The first append after an idle period does not wait, and a seal or repair flushes immediately. The wait counts toward the 100 ms slow-disk threshold."),
     advanced("GROUP_COMMIT_FLUSH_MAX_RECORDS", COUNT, "8000", "Pending records that trigger a flush before the group commit interval elapses. 3 MiB of pending data does so too."),
     advanced("GROUP_COMMIT_MAX_INFLIGHT", COUNT, "", "Unacknowledged records above which produce requests fail with `overloaded` (or `timeout`, if another node may have stored part of the request). Set it well above the largest batch, because a batch over the limit is accepted only when nothing else is in flight. Records that other nodes forward are counted separately. If unset, only bytes and requests are limited."),
     advanced("REPLICATION_GROUP_COMMIT", Bool, "true", "`false` disables both group commit intervals on a cluster node with a replication factor above 1, and `MALACHI_REPLICATION_GROUP_COMMIT_INTERVAL_MS` on any node."),
     advanced("REPLICATION_GROUP_COMMIT_INTERVAL_MS", FLUSH_INTERVAL, "", "Overrides `MALACHI_GROUP_COMMIT_INTERVAL_MS` when the replication factor is above 1."),
-    advanced("STOP_AT_DATA_LOSS", Bool, "false", "Fails reads with `data_loss` at records that no replica has intact, instead of skipping and reporting them. Use it if some clients cannot receive that report. Set it on every node."),
     advanced("SCRUB_ENABLED", Bool, "true", "Verifies sealed segments in the background. If disabled, a segment is verified only after a failed read."),
     advanced("SCRUB_INTERVAL_MS", MILLIS_FROM_1, "1m", "Interval between scrub passes.").needs("SCRUB_ENABLED"),
     advanced("SCRUB_SEGMENTS_PER_TICK", COUNT, "1", "Segments verified per scrub pass.").needs("SCRUB_ENABLED"),
     advanced("SCRUB_BYTES_PER_SECOND", BYTES_FROM_1, "32MiB", "Limit on the scrubber's average read rate, in bytes per second."),
     advanced("COMPACTION_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on the uncompressed bytes that log compaction reads per second on this node."),
-    advanced("GROUP_SESSION_TIMEOUT_MS", Millis(2000, 3_600_000), "30s", "Time after which a silent consumer group member loses its ranges."),
-    advanced("GROUP_HAND_OVER_TIMEOUT_MS", Millis(2000, 86_400_000), "5m", "The longest that a range waits for a live member to commit what it has read, before it moves to another. The session timeout applies if it is longer."),
     advanced("LAG_INTERVAL_MS", MILLIS_FROM_1, "15s", "Interval between measurements of consumer group lag and consumption rate."),
     advanced("LAG_STALL_MS", Millis(100, 86_400_000), "25s", "Time with unread records and no commit after which a consumer group is reported as stalled. A group that commits less often, but regularly, gets three times its interval."),
     advanced("LAG_METRICS_MAX_GROUPS", LAG_GROUPS, "20", "Number of consumer groups with their own metric series: those in trouble first, then by lag. The rest are reported as one sum."),
-    basic("AUTO_SPLIT", Bool, "true", "Automatically splits hot or large ranges and merges them again when their load drops. Manual splits and merges work either way."),
     advanced("AUTO_SPLIT_RECORDS_PER_SECOND", FROM_1, "50000", "Write rate above which a range is split, in records per second. Two halves merge when their combined rate is below a quarter of this."),
     advanced("AUTO_SPLIT_BYTES_PER_SECOND", BYTES_FROM_1, "32MiB", "Write rate above which a range is split, in bytes per second. Two halves merge when their combined rate is below a quarter of this."),
     advanced("AUTO_SPLIT_RANGE_BYTES", BYTES_FROM_1, "64GiB", "Bytes stored for a range's key span above which the range is split, if it is receiving writes."),
@@ -292,15 +293,7 @@ const STORAGE: &[Setting] = &[
 
 #[rustfmt::skip]
 const RETENTION: &[Setting] = &[
-    basic("RETENTION_MAX_AGE_MS", Millis(0, u64::MAX), "", "Deletes a segment this long after it was sealed. Unset means no age limit; 0 deletes at the next sweep. A topic's policy overrides it."),
-    basic("RETENTION_MAX_TOPIC_BYTES", BYTES, "", "Maximum bytes of sealed segments per topic, however many ranges it has; the oldest are deleted first. A topic's policy or its `retention.bytes` overrides it."),
-    basic("RETENTION_MAX_NODE_BYTES", BYTES_FROM_1, "", "Maximum bytes of sealed segments on each node; the oldest are deleted from all their replicas. Topics whose policy turns a size limit off are exempt."),
-    advanced("RETENTION_MAX_BYTES", BYTES, "", "Maximum bytes of sealed segments per range; the oldest are deleted first. Unset means no size limit; 0 keeps no sealed segments. A topic's policy or its `retention.bytes` overrides it."),
-    advanced("TRASH_RETENTION_MS", MILLIS, "24h", "Time for which a deleted topic can be undeleted, unless a node runs short of space. With 0, deletions are final."),
-    advanced("ERASURE_FILES_MS", Millis(1000, MILLIS_MAX), "1h", "Time within which the values of a deleted or compacted segment are gone from every file of a running node."),
-    advanced("ERASURE_REWRITE_MS", Millis(1000, MILLIS_MAX), "7d", "Time within which a segment or an upload that holds both deleted and retained records is rewritten."),
     advanced("RETENTION_INTERVAL_MS", MILLIS_FROM_1, "1m", "Interval between retention sweeps."),
-    advanced("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS", Millis(0, u64::MAX), "", "Age limit for topics bound to an undefined policy. If unset, such topics keep all data."),
     advanced("RETENTION_METRICS_MAX_GROUPS", LABELS, "1000", "Number of (topic, consumer group) pairs with their own series of retention skips. Later pairs count under `reader=\"other\"`."),
     advanced("RETENTION_SKIP_LEDGER_MAX", COUNT, "10000", "Number of consumer skips over expired records to remember, so that each is counted once."),
     advanced("RETENTION_SKIP_LOG_WINDOW_MS", MILLIS, "10m", "Minimum time between log lines about one consumer skipping expired records."),
@@ -314,11 +307,7 @@ const RETENTION: &[Setting] = &[
 
 #[rustfmt::skip]
 const TIER: &[Setting] = &[
-    advanced("TIER_BACKUP_INTERVAL_MS", MILLIS_FROM_1, "5m", "Time between backups to the location of `malachi tier enable`."),
-    advanced("TIER_KEPT_PERIOD_MS", MILLIS, "24h", "How long backups are kept, and with them deleted records. The last three are always kept."),
-    advanced("TIER_KEPT_SPACING_MS", MILLIS_FROM_1, "1h", "Time between the backups that are kept."),
     advanced("TIER_SWEEP_INTERVAL_MS", MILLIS_FROM_1, "1h", "Time between deletions of the objects that no kept backup needs."),
-    advanced("TIER_LOCAL_MAX_AGE_MS", MILLIS, "24h", "Default age at which an uploaded segment leaves the disks, like `log.local.retention.ms`."),
     advanced("TIER_EVICTION_PERCENT", Integer(1, 100), "80", "Usage of the log volume at which uploaded segments leave it early."),
     advanced("TIER_SCAN_INTERVAL_MS", MILLIS_FROM_1, "5s", "Time between searches for segments to upload or evict."),
     advanced("TIER_SMALL_SEGMENT_BYTES", BYTES, "8MiB", "Smaller segments wait to share an upload of this size. Backups cover them meanwhile."),
@@ -341,23 +330,14 @@ const CLUSTER: &[Setting] = &[
     advanced("PEER_BIND_ADDRESS", Text, "", "IP address that the peer port listens on. Defaults to `MALACHI_BIND_ADDRESS`."),
     basic("PEER_ADDRESS", Text, "", "Address advertised to other nodes, as `host` or `host:port`. Host names are resolved on every connection attempt."),
     basic("CLUSTER_SECRET", Text, "", "Shared secret that nodes use to authenticate each other, at least 16 bytes. Optional with peer TLS.").secret(),
-    basic("REPLICATION_FACTOR", up_to(limits::SEGMENT_REPLICAS_MAX), "3", "Replicas per segment, at most one per node. A record is acknowledged once a majority has fsynced it.").alias("LOG_REPLICATION_FACTOR"),
     advanced("REPLICATE_TIMEOUT_MS", MILLIS_FROM_1, "15s", "Time allowed for a record to reach a quorum. On timeout, the producer gets `no_quorum` and the segment is sealed.").alias("LOG_REPLICATE_TIMEOUT_MS"),
     advanced("PRIMARY_BALANCE_DELAY_MS", MILLIS, "1m", "Time for which a range's preferred primary must be healthy before the range moves to it, as after a restart. 0 turns this balancing off."),
     advanced("FOLLOWER_LAG_MS", MILLIS_FROM_1, "10s", "Time a follower may be unreachable or lagging. After that, the segment is sealed and the next one is placed without that follower, provided this yields more in-sync replicas.").alias("LOG_FOLLOWER_LAG_MS"),
     advanced("FOLLOWER_LAG_BYTES", BYTES_FROM_1, "64MiB", "Bytes a follower may lag before it is replaced as described for `MALACHI_FOLLOWER_LAG_MS`.").alias("LOG_FOLLOWER_LAG_BYTES"),
     advanced("REPAIR_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on each node's average read rate for repairing and moving replicas, in bytes per second."),
     basic("INITIAL_VNODES", up_to(limits::VNODES_MAX), "1", "Initial number of vnodes (metadata shards). Used only by the node that bootstraps the cluster.").alias("LOG_VNODES"),
-    advanced("VNODE_REPLICATION_FACTOR", up_to(limits::RAFT_MEMBERS_MAX), "3", "Members of each vnode's Raft group, at most one per node.").alias("LOG_VNODE_REPLICATION_FACTOR"),
     basic("REPLACE_AFTER_MS", MILLIS_FROM_1, "5m", "Time a node must be dead before its replicas are rebuilt on other nodes. Set it longer than a restart takes.").alias("LOG_REPLACE_AFTER_MS"),
     basic("NODE_ATTRIBUTES", Pairs, "", "This node's placement attributes as `key=value` pairs, such as `rack=r1`.").alias("LOG_ATTRIBUTES"),
-    basic("SPREAD_BY", Text, "", "Attribute that defines failure domains. Unset, it is `zone` or `rack`, whichever more nodes have, once half of them do. Raft members and segment replicas are spread over as many domains as possible. A topic's policy may override it.").alias("LOG_SPREAD_BY"),
-    advanced("MIN_DOMAINS", COUNT, "", "Minimum number of failure domains that a segment's replicas must span. Without a spread attribute, each node is a domain.").alias("LOG_MIN_DOMAINS"),
-    advanced("PLACEMENT_POLICY", Choice(&["hard", "soft"]), "soft", "With `hard`, a new segment that cannot meet the minimum of domains or the skew limit of the cluster or its policy is rejected and producers get `insufficient_domains`. Repairs are never blocked.").alias("LOG_PLACEMENT_POLICY"),
-    advanced("NODE_DOMAINS", Pairs, "", "Failure domain of each node as `node=value` pairs, for placing Raft members. Overrides the nodes' own attributes.").alias("LOG_TOPOLOGY"),
-    advanced("VNODE_REQUIRE", Text, "", "A selector over node attributes, such as `disk=ssd,!spot`. Vnode members are placed on matching nodes while there are enough of them."),
-    advanced("VNODE_PREFER", Text, "", "A selector over node attributes. Nodes that match more of its terms are used first for vnode members."),
-    advanced("VNODE_MAX_SKEW", COUNT, "", "Limits vnode imbalance during placement and rebalancing: a node hosts at most the average (rounded up) plus this value minus one.").alias("LOG_MAX_SKEW"),
     advanced("RA_MACHINE_VERSION", ANY, "", "Highest machine version that this node lets the cluster be created at or finalized to. It never lowers the version."),
     advanced("LEASE_DURATION_MS", MILLIS_FROM_1, "15s", "Duration of the cluster lease, whose holder places and moves vnodes."),
     advanced("LEASE_RENEW_DEADLINE_MS", MILLIS_FROM_1, "10s", "Time within which the holder must renew the lease. Must be less than the lease duration."),

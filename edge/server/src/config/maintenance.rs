@@ -23,26 +23,14 @@ pub(crate) struct Maintenance {
     pub(crate) lag: LagConfig,
     pub(crate) tier: TierConfig,
     pub(crate) remote_cache_bytes: usize,
-    /// When silent group members are evicted.
-    pub(crate) group_session_timeout: std::time::Duration,
-    pub(crate) group_hand_over_timeout: std::time::Duration,
 }
 
 pub(super) fn maintenance(values: &Values) -> Maintenance {
     Maintenance {
         retention: RetentionConfig {
             interval: values.millis("RETENTION_INTERVAL_MS"),
-            age_ms_max: values.optional_number("RETENTION_MAX_AGE_MS"),
-            bytes_max: values.optional_number("RETENTION_MAX_BYTES"),
-            topic_bytes_max: values.optional_number("RETENTION_MAX_TOPIC_BYTES"),
-            node_bytes_max: values.optional_number("RETENTION_MAX_NODE_BYTES"),
-            unresolved_age_ms_max: values.optional_number("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS"),
             skips_max: values.count("RETENTION_SKIP_LEDGER_MAX"),
             skip_log_interval: values.millis("RETENTION_SKIP_LOG_WINDOW_MS"),
-            stop_at_loss: values.flag("STOP_AT_DATA_LOSS"),
-            trash: values.millis("TRASH_RETENTION_MS"),
-            erase_files: values.millis("ERASURE_FILES_MS"),
-            erase_rewrite: values.millis("ERASURE_REWRITE_MS"),
         },
         orphan_sweep: OrphanSweepConfig {
             interval: values.millis("RETENTION_ORPHAN_SWEEP_INTERVAL_MS"),
@@ -68,18 +56,12 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
             ranges_in_cluster: values.count("AUTO_SPLIT_CLUSTER_RANGES_MAX"),
             ..AutoSplitConfig::default()
         },
-        group_hand_over_timeout: values.millis("GROUP_HAND_OVER_TIMEOUT_MS"),
-        group_session_timeout: values.millis("GROUP_SESSION_TIMEOUT_MS"),
         remote_cache_bytes: values.count("TIER_CACHE_BYTES"),
         tier: TierConfig {
-            backup_interval: values.millis("TIER_BACKUP_INTERVAL_MS"),
             sweep_interval: values.millis("TIER_SWEEP_INTERVAL_MS"),
-            kept_period: values.millis("TIER_KEPT_PERIOD_MS"),
-            kept_spacing: values.millis("TIER_KEPT_SPACING_MS"),
             scan_interval: values.millis("TIER_SCAN_INTERVAL_MS"),
             small_bytes: values.number("TIER_SMALL_SEGMENT_BYTES"),
             small_age: values.millis("TIER_SMALL_SEGMENT_AGE_MS"),
-            local_age_max: values.millis("TIER_LOCAL_MAX_AGE_MS"),
             eviction_percent: u8::try_from(values.number("TIER_EVICTION_PERCENT")).unwrap_or(100),
             producer_state_bytes: values.number("TIER_PRODUCER_STATE_BYTES"),
             producer_state_age: values.millis("TIER_PRODUCER_STATE_AGE_MS"),
@@ -111,31 +93,10 @@ mod tests {
     }
 
     #[test]
-    fn defaults_match_the_core_defaults() {
-        let Maintenance { retention, orphan_sweep, scrub, auto_split, lag, tier, .. } = load(&[]);
-        assert_eq!(tier, TierConfig::default());
-        assert_eq!(lag, LagConfig::default());
-        assert_eq!(
-            retention,
-            RetentionConfig { trash: Duration::from_secs(86_400), ..RetentionConfig::default() }
-        );
-        assert_eq!(orphan_sweep, OrphanSweepConfig::default());
-        assert_eq!(scrub, ScrubConfig::default());
-        assert_eq!(auto_split, AutoSplitConfig::default());
-    }
-
-    #[test]
     fn auto_split_can_be_disabled_and_limited() {
         assert!(!load(&[("AUTO_SPLIT", "false")]).auto_split.enabled);
         let config = load(&[("AUTO_SPLIT_AFTER_MS", "5"), ("AUTO_SPLIT_TOPIC_RANGES_MAX", "7")]).auto_split;
         assert_eq!((config.split_after, config.ranges_per_topic), (Duration::from_millis(5), 7));
-    }
-
-    #[test]
-    fn zero_retention_is_a_limit_and_unset_is_unlimited() {
-        let config = load(&[("RETENTION_MAX_AGE_MS", "0"), ("RETENTION_MAX_BYTES", "18446744073709551615")]);
-        assert_eq!((config.retention.age_ms_max, config.retention.bytes_max), (Some(0), Some(u64::MAX)));
-        assert_eq!(config.retention.unresolved_age_ms_max, None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Server configuration, loaded once at startup.
 //!
-//! `list` declares the settings, `setting` parses values, `sources` reads the environment and the file, and
+//! `list` and `from_table` declare the settings, `setting` parses values, `sources` reads the environment and the file, and
 //! `assemble` builds the final struct. No other module reads the environment, and nothing is opened or bound
 //! until the whole configuration is valid.
 //!
@@ -15,6 +15,7 @@ mod cluster;
 #[cfg(test)]
 mod docs;
 pub(crate) mod drift;
+mod from_table;
 pub mod http;
 mod ineffective;
 pub(crate) mod join;
@@ -22,6 +23,7 @@ pub(crate) mod kafka;
 mod list;
 mod maintenance;
 mod monitoring;
+mod node;
 pub(crate) mod peer;
 mod peer_tls;
 mod preview;
@@ -112,6 +114,8 @@ pub struct Config {
     pub cluster: cluster::Cluster,
     pub(crate) storage: Storage,
     pub identity: Identity,
+    /// The values of the settings that `types::settings` declares.
+    pub(crate) started_with: types::settings::Settings,
     pub(crate) initial_state: drift::InitialState,
     /// Time allowed for in-flight requests after the listener closes.
     pub(crate) shutdown_grace: Duration,
@@ -182,8 +186,6 @@ pub(crate) struct Storage {
     pub(crate) prepares_segments: bool,
     /// Whether to adopt a log directory whose metadata is lost.
     pub(crate) adopt_orphaned_log_dir: bool,
-    /// Whether to move sealed replicas to nodes that store less.
-    pub(crate) balance_replicas: bool,
     /// Whether appends bypass the page cache.
     pub(crate) direct_io: bool,
     /// The share of a reader thread's time for large reads while producers write.
@@ -221,10 +223,6 @@ pub struct Identity {
     pub http_balancers: Vec<ipnet::IpNet>,
     /// Interval between evictions of idle rate-limit buckets.
     pub(crate) sweep_interval: Duration,
-    /// Whether topic access requires an ACL grant, ignoring global permissions.
-    pub(crate) acl_strict: bool,
-    /// Whether every consumer group needs an ACL grant.
-    pub(crate) group_acl_strict: bool,
     /// How long a node accepts logins without confirming its users and grants.
     pub(crate) permissions_age_max: Duration,
 }

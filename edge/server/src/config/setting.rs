@@ -11,6 +11,12 @@ use types::collections::SortedSet;
 
 use views::quantity;
 
+/// The units of milliseconds and of bytes, from the largest.
+pub(super) const TIME: &[(u64, &str)] =
+    &[(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
+pub(super) const SIZE: &[(u64, &str)] =
+    &[(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1, "B")];
+
 /// The definition of one setting.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setting {
@@ -154,10 +160,6 @@ impl ValueType {
 
     /// Describes the accepted values, phrased to follow "is not".
     pub(crate) fn accepts(self) -> String {
-        const TIME: &[(u64, &str)] =
-            &[(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
-        const SIZE: &[(u64, &str)] =
-            &[(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1, "B")];
         let range = |min: u64, max: u64, scale: u64, units: &[(u64, &str)]| {
             let [low, high] = [min, max].map(|bound| in_largest_unit(bound.saturating_mul(scale), units));
             if max == u64::MAX { format!("from {low}") } else { format!("from {low} to {high}") }
@@ -191,7 +193,7 @@ impl ValueType {
     }
 }
 
-fn in_largest_unit(number: u64, units: &[(u64, &str)]) -> String {
+pub(super) fn in_largest_unit(number: u64, units: &[(u64, &str)]) -> String {
     let unit = units.iter().find(|(size, _)| number > 0 && number.is_multiple_of(*size));
     unit.map_or_else(|| number.to_string(), |(size, name)| format!("{}{name}", number / size))
 }

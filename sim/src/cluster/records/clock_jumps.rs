@@ -46,9 +46,10 @@ struct NodeClock {
 
 impl Clocks {
     pub(super) fn configure(config: &mut Config) {
-        (config.retention.bytes_max, config.retention.age_ms_max) = (None, Some(AGE_MAX_MS));
+        config.set_limit("retention.range.bytes", None);
+        config.set("retention.ms", AGE_MAX_MS);
         // The admin workload may delete a bound policy, after which the topic would keep everything.
-        config.retention.unresolved_age_ms_max = Some(AGE_MAX_MS);
+        config.set("retention.undefined.policy.ms", AGE_MAX_MS);
         config.segment_age = Some(Duration::from_secs(3));
     }
 }

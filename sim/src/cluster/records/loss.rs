@@ -68,11 +68,11 @@ impl Loss {
 
     pub(super) fn configure(&self, config: &mut Config) {
         if self.bytes_max.is_some() {
-            config.retention.bytes_max = self.bytes_max;
+            config.set_limit("retention.range.bytes", self.bytes_max);
             config.retention.interval = Duration::from_secs(2);
         }
         if self.history_ms.is_some() {
-            config.retention.age_ms_max = self.history_ms;
+            config.set_limit("retention.ms", self.history_ms);
             config.retention.interval = Duration::from_millis(500);
         }
         if self.clocks.is_some() {

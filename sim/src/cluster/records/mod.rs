@@ -266,7 +266,7 @@ impl Records {
     /// Applies the run's settings to a node's configuration.
     pub(super) fn configure(&self, config: &mut Config) {
         let Some(settings) = self.settings else { return };
-        config.segment_replicas = settings.replication_factor;
+        config.set("replication.factor", settings.replication_factor);
         config.segment_bytes = settings.segment_bytes;
         config.prepare_segments = settings.prepares_segments;
         config.scrub.interval = Some(Duration::from_secs(3));

@@ -50,7 +50,7 @@ pub(super) fn of_broker(ctx: &Context, cluster: &Cluster) -> Reply {
     let mut settings = vec![
         Setting::fact("broker.id", cluster.local),
         Setting::fact("node.id", cluster.local),
-        Setting::fact("offsets.retention.minutes", config.kafka.group_retention.as_secs() / 60),
+        Setting::fact("offsets.retention.minutes", config.settings().kafka_group_retention.as_secs() / 60),
     ];
     let rack = cluster.brokers.get(&cluster.local).and_then(|broker| broker.rack.as_ref());
     settings.extend(rack.map(|rack| Setting::fact("broker.rack", rack)));

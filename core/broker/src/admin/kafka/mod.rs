@@ -143,8 +143,8 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
             .filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8))
             .collect(),
         is_in_minority,
-        partitions: config.kafka.partitions,
-        replication_factor: config.segment_replicas.max(1).min(nodes.len()),
+        partitions: config.settings().partitions,
+        replication_factor: config.settings().segment_replicas.max(1).min(nodes.len()),
         allowed: if allowed.contains(Operation::Describe) { allowed.0 } else { 0 },
         nodes,
     })
@@ -152,7 +152,7 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
 
 fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
     let Some((id, row)) = ctx.meta.topic_by_name(name) else {
-        return Reply::Missing { may_create: ctx.rt.config.kafka.auto_create };
+        return Reply::Missing { may_create: ctx.rt.config.settings().auto_create };
     };
     match describe(&ctx.meta, ctx.meta.state_for(id), id, row) {
         Some(topic) => {

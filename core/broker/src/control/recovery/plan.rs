@@ -343,7 +343,7 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
         });
         holders.entry(it.segment).or_default().push(node);
     }
-    let replication_factor = ctx.rt.config.segment_replicas;
+    let replication_factor = ctx.rt.config.settings().segment_replicas;
     let now = ctx.rt.wall;
     Inventory { best, holders, gone: gone.to_vec(), replication_factor, now }
 }

@@ -64,7 +64,7 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
 /// Why a consumer at `from` will not reach the end of the range, if it will not.
 pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset) -> Option<Cause> {
     let range = id.seq.0;
-    if view.ctx.rt.config.retention.stop_at_loss
+    if view.ctx.rt.config.settings().stop_at_loss
         && let Some((_, gap)) = gap_facts(view, id, from).first()
     {
         let text = format!("consumers stop at lost records in range {range} ({gap})");

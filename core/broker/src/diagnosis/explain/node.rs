@@ -291,7 +291,7 @@ fn cause_of_dead(view: &View<'_>, node: NodeId, replicas: u64) -> Cause {
     let with_space = nodes::reachable_active_nodes(&view.ctx.rt, &view.ctx.meta)
         .filter(|node| !nodes::is_full(&view.ctx.rt, *node))
         .count();
-    let next = if with_space < view.ctx.rt.config.segment_replicas {
+    let next = if with_space < view.ctx.rt.config.settings().segment_replicas {
         "restart or replace the node; too few nodes with space remain to restore its replicas".to_owned()
     } else {
         format!(

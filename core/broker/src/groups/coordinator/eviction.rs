@@ -7,7 +7,7 @@ use crate::groups::local_consumers::RECONNECT_GRACE;
 
 impl Coordinator {
     pub(crate) fn evict_silent_members(&mut self, env: &Env<'_>) {
-        let timeout = env.config.group_session_timeout;
+        let timeout = env.config.settings().group_session_timeout;
         self.dismissals.retain(|_, (.., at)| env.now.since(*at) <= timeout);
         self.evict_where(env, |member| env.now.since(member.activity.last_seen) > timeout);
     }

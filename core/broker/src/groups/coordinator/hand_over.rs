@@ -29,7 +29,7 @@ impl Coordinator {
         group.generation = group.next_generation();
         group.members.values_mut().for_each(|member| member.has_assignment = true);
         let members: Vec<_> = group.members.keys().collect();
-        let deadline = env.now.plus(env.config.group_hand_over_timeout);
+        let deadline = env.now.plus(env.config.settings().hand_over_limit());
         group.assignment.rebalance(&ranges, &members, group.generation, deadline);
         self.release_local_holds(env, key);
         self.on_assignment_changed(env, key);

@@ -100,7 +100,7 @@ impl Coordinator {
     /// Tells the group's proxies that its assignment has changed.
     pub(super) fn notify_proxies(&mut self, env: &Env<'_>, key: &GroupKey) {
         let group = self.groups.get_mut(key).expect("a group's timers end with it");
-        group.proxies.retain(|_, at| env.now.since(*at) <= env.config.group_session_timeout);
+        group.proxies.retain(|_, at| env.now.since(*at) <= env.config.settings().group_session_timeout);
         for &to in group.proxies.keys() {
             let changed = AssignmentChanged { key: key.clone(), generation: group.generation };
             self.outputs.push_back(Output::Notify(to, changed));

@@ -133,7 +133,7 @@ pub(in crate::groups) fn forecast_expiry(
     let empty_since = empty_since.filter(|_| may_lose_lag(&ctx.meta, key, progress));
     let offsets_ms = empty_since.zip(expirable_since(&ctx.meta, key)).map(|(empty_since, committed_at)| {
         let idle_ms = ctx.rt.wall.0.saturating_sub(empty_since.max(committed_at).0);
-        (ctx.rt.config.kafka.group_retention.as_millis() as u64).saturating_sub(idle_ms)
+        (ctx.rt.config.settings().kafka_group_retention.as_millis() as u64).saturating_sub(idle_ms)
     });
     progress.headroom = Headroom::new(progress.headroom.retention_ms(), offsets_ms);
 }
@@ -141,10 +141,10 @@ pub(in crate::groups) fn forecast_expiry(
 /// Whether the retention time of groups has certainly passed since `at`. A node that is cut off
 /// would not learn of a longer one.
 pub(crate) fn has_expired(ctx: &Context, at: WallTime) -> bool {
-    ctx.has_period_passed(at, ctx.rt.config.kafka.group_retention)
+    ctx.has_period_passed(at, ctx.rt.config.settings().kafka_group_retention)
 }
 
 /// The pause between two searches for expired groups.
 pub(crate) fn expiry_interval(ctx: &Context) -> Duration {
-    (ctx.rt.config.kafka.group_retention / 10).clamp(STEP_INTERVAL, Duration::from_secs(600))
+    (ctx.rt.config.settings().kafka_group_retention / 10).clamp(STEP_INTERVAL, Duration::from_secs(600))
 }

@@ -84,9 +84,9 @@ impl Notifier {
     /// hand-over, and members that commit rarely would evict each other for ever.
     pub(super) fn is_overdue(&self, ctx: &Context, extra: std::time::Duration) -> bool {
         let now = ctx.rt.now;
-        let timeout = ctx.rt.config.group_session_timeout;
+        let timeout = ctx.rt.config.settings().group_session_timeout;
         // The margin is two intervals of this check.
-        let limit = ctx.rt.config.group_hand_over_timeout.saturating_sub(timeout / 5) + extra;
+        let limit = ctx.rt.config.settings().hand_over_limit().saturating_sub(timeout / 5) + extra;
         !self.has_rewound && self.awaited_since.is_some_and(|since| now.since(since) > limit)
     }
 }

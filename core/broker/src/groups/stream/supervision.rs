@@ -82,7 +82,8 @@ impl Streams {
         let mut ended = Vec::new();
         for (id, stream) in self.streams.iter().filter(|(_, stream)| stream.member.is_some()) {
             let Some(notifier) = &stream.notifier else { continue };
-            if deps.ctx.rt.now.since(notifier.heard_at) > deps.ctx.rt.config.group_session_timeout {
+            if deps.ctx.rt.now.since(notifier.heard_at) > deps.ctx.rt.config.settings().group_session_timeout
+            {
                 stream.log(deps.ctx, Some(Reason::Timeout));
                 ended.push((*id, Reason::NotOwner));
             } else if notifier.is_overdue(deps.ctx, profile::extra_time(&stream.client)) {

@@ -414,7 +414,7 @@ impl Partition {
         };
         ControlFlow::Break(match result {
             Ok(Found::Batches(batches)) => return self.take(deps, totals, place, batches),
-            Ok(Found::Gap(gap)) if gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss => {
+            Ok(Found::Gap(gap)) if gap.is_loss() && deps.ctx.rt.config.settings().stop_at_loss => {
                 skips.log_stop(deps.ctx, range, from);
                 State::Failed(Error::Storage)
             }

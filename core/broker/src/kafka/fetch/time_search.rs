@@ -304,7 +304,7 @@ impl Scan {
                         .examine(deps.ctx, caller, batches, move |batches| scan.examine_some(batches, best));
                     return Poll::Pending;
                 }
-                Found::Gap(gap) if gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss => {
+                Found::Gap(gap) if gap.is_loss() && deps.ctx.rt.config.settings().stop_at_loss => {
                     return Poll::Ready(Err(Error::Storage));
                 }
                 // An operator may yet restore lost records, so they must not be left out of a summary.

@@ -133,7 +133,7 @@ impl Scans {
                 {
                     // An operator who has readers stop at a loss may yet bring the markers back.
                     let may_be_plain = scan.is_provisional && scan.tracker.open.is_empty();
-                    if !deps.ctx.rt.config.retention.stop_at_loss || may_be_plain {
+                    if !deps.ctx.rt.config.settings().stop_at_loss || may_be_plain {
                         scan.tracker.aborts.insert_unscanned(scan.next..gap.next);
                         (scan.next, scan.loss_end) = (gap.next, gap.next);
                     }

@@ -160,7 +160,7 @@ impl Classic {
             self.start_deadline(step);
             step.store();
         }
-        let delay = step.config.group_initial_delay;
+        let delay = step.config.initial_delay;
         if cause == Cause::MemberJoined && !delay.is_zero() && (before == Empty || self.delay_until.is_some())
         {
             let until = step.now.plus(delay);
@@ -247,7 +247,7 @@ impl Classic {
 
 /// The checks that do not depend on the group.
 pub(in crate::kafka_groups) fn check_join(step: &Step<'_>, join: &Join) -> Result<(), GroupError> {
-    let allowed = step.config.group_session_timeout_min..=step.config.group_session_timeout_max;
+    let allowed = step.config.session_timeout_min..=step.config.session_timeout_max;
     if !allowed.contains(&Duration::from_millis(join.session_timeout_ms.into())) {
         return Err(GroupError::InvalidSessionTimeout);
     }

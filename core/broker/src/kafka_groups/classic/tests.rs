@@ -6,7 +6,7 @@ use types::{Rng, TopicId};
 
 use super::*;
 use crate::api::event::ConnectionId;
-use crate::api::kafka::Config;
+use crate::api::kafka::group_config::GroupConfig;
 use crate::api::kafka::groups::GroupError::*;
 use crate::api::kafka::groups::{Client, Join, Joined};
 use crate::kafka_groups::machine::Effects;
@@ -16,7 +16,7 @@ use crate::kafka_groups::watches::{Shape, Watches};
 struct World {
     group: Classic,
     now: Instant,
-    config: Config,
+    config: GroupConfig,
     topics: Watches,
     calls: u64,
     wake_at: Option<Instant>,

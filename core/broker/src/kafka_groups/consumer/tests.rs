@@ -5,8 +5,8 @@ use types::Rng;
 
 use super::*;
 use crate::api::event::{ConnectionId, RequestId};
-use crate::api::kafka::Config;
 use crate::api::kafka::consumer_groups::{Assignor, Heartbeat, JOINING, LEAVING, Membership};
+use crate::api::kafka::group_config::GroupConfig;
 use crate::api::kafka::groups::GroupError::*;
 use crate::api::kafka::groups::{GroupReply, GroupState, Identity};
 use crate::kafka_groups::machine::Effects;
@@ -54,7 +54,7 @@ impl World {
 
     fn run(&mut self, work: impl FnOnce(&mut Consumer, &mut Step<'_>)) -> Effects {
         let before = self.group.to_row();
-        let config = &Config::default();
+        let config = &GroupConfig::default();
         let effects = Effects::default();
         let mut step =
             Step { now: self.now, room: 1 << 20, rng: Rng::new(0), config, topics: &self.topics, effects };

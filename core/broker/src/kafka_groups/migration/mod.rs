@@ -63,7 +63,7 @@ impl Machine {
             Self::Classic(group) => group,
         };
         if classic.roster.len() > 0 {
-            if !step.config.group_migration.upgrades {
+            if !step.config.migration.upgrades {
                 return Err(GroupError::UpgradeDisabled);
             }
             if *classic.protocol_type() != *kafka::consumer::PROTOCOL_TYPE {
@@ -87,7 +87,7 @@ impl Machine {
     /// Call after every step.
     pub(super) fn downgrade_if_due(&mut self, step: &mut Step<'_>) {
         if let Self::Consumer(group) = self
-            && step.config.group_migration.downgrades
+            && step.config.migration.downgrades
             && group.roster.len() > 0
             && let Some(handover) = group.hand_over()
         {

@@ -11,8 +11,8 @@ use types::{Instant, ProducerEpoch, ProducerId, Rng, TopicId, TopicName};
 use self::Kind::{Cooperative, Eager, Modern};
 use super::*;
 use crate::api::event::ConnectionId;
-use crate::api::kafka::Config;
 use crate::api::kafka::consumer_groups::{LEAVING, MigrationPolicy, RESTARTING};
+use crate::api::kafka::group_config::GroupConfig;
 use crate::api::kafka::groups::{Committer, GroupReply, GroupState, Identity, Joined, SyncGroup};
 use crate::api::kafka::transactions::{IdDigest, InTransaction, Producer};
 use crate::kafka_groups::machine::Effects;
@@ -44,7 +44,7 @@ struct Process {
 #[derive(Default)]
 struct World {
     machine: Machine,
-    config: Config,
+    config: GroupConfig,
     now: Instant,
     topics: Watches,
     partitions: i32,
@@ -119,7 +119,7 @@ fn numbers(topics: Option<Vec<(&str, Vec<i32>)>>) -> Vec<i32> {
 
 impl World {
     fn stable(partitions: i32, processes: &mut [Process]) -> Self {
-        let config = Config { group_initial_delay: Duration::ZERO, ..Config::default() };
+        let config = GroupConfig { initial_delay: Duration::ZERO, ..GroupConfig::default() };
         let mut world = Self { config, ..Self::default() };
         world.set_topic(partitions, false);
         world.settle(processes);
@@ -408,9 +408,9 @@ fn static_downgrade_needs_no_rebalance_but_finds_added_partitions() {
 fn policy_forbids_a_direction() {
     let mut all = [process(Eager, None), process(Modern, None)];
     let mut world = World::stable(2, &mut all[..1]);
-    world.config.group_migration = MigrationPolicy::of("downgrade");
+    world.config.migration = MigrationPolicy::of("downgrade");
     assert_eq!(world.send(&mut all[1].clone()), Err(GroupError::UpgradeDisabled));
-    world.config.group_migration = MigrationPolicy::of("UPGRADE");
+    world.config.migration = MigrationPolicy::of("UPGRADE");
     world.settle(&mut all);
     world.restart(&mut all[1], Eager);
     world.settle(&mut all);

@@ -4,8 +4,8 @@ use types::{Rng, TopicId};
 
 use super::*;
 use crate::api::event::ConnectionId;
-use crate::api::kafka::Config;
 use crate::api::kafka::consumer_groups::JOINING;
+use crate::api::kafka::group_config::GroupConfig;
 use crate::kafka_groups::machine::Effects;
 use crate::kafka_groups::watches::{Shape, Watches};
 
@@ -63,7 +63,7 @@ impl World {
         work: impl FnOnce(&mut Share, &mut Step<'_>) -> Result<(), GroupError>,
     ) -> Result<Effects, GroupError> {
         let before = self.group.to_row();
-        let config = &Config::default();
+        let config = &GroupConfig::default();
         let effects = Effects::default();
         let mut step =
             Step { now: self.now, room: self.room, rng: Rng::new(0), config, topics: &self.topics, effects };

@@ -452,7 +452,7 @@ impl Pass {
             expire_below: if self.current == self.range { self.expire_below } else { Offset::ZERO },
             // By a clock that may be wrong, no producer is forgotten.
             now: ctx.rt.confirmed_age_ms(ctx.rt.wall).map_or(WallTime(0), |_| ctx.rt.wall),
-            kafka_producer_retention_ms: ctx.rt.config.kafka.producer_retention_ms,
+            kafka_producer_retention_ms: ctx.rt.config.settings().producer_retention_ms,
             seed: Seed::of(self.staged().unwrap_or(segment)),
         };
         let mut work = self.work.take().expect("no task is running");

@@ -39,7 +39,7 @@ impl Plan {
     pub(super) fn new(ctx: &Context) -> Option<Self> {
         let meta = &ctx.meta;
         let config = &ctx.rt.config;
-        if !config.balance_replicas || !nodes::node_view(&ctx.rt, meta).is_stable() {
+        if !config.settings().balance_replicas || !nodes::node_view(&ctx.rt, meta).is_stable() {
             return None;
         }
         let all = ctx.summaries.node_totals(meta, |_| true);

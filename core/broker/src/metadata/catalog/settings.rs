@@ -11,17 +11,17 @@ use metadata::machine::Version;
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
 use types::quota::Quotas;
-use types::settings::{self, Binding, Defaults, Layers, Scope, Settings, Source, Sourced, TopicConfig};
+use types::settings::{
+    self, Binding, ClusterConfig, Defaults, Layers, Scope, Settings, Source, Sourced, TopicConfig,
+};
 use types::{GroupName, NodeId, TopicId, quorum};
 
 use super::Catalog;
 use crate::api::action::{Action, LogEvent};
-use crate::api::config::{Config, Placement};
-use crate::api::kafka;
+use crate::api::config::Config;
+use crate::api::kafka::group_config::GroupConfig;
 use crate::api::kafka::share_config::ShareConfig;
-use crate::api::settings::{
-    BROKER_CONFIG, OverriddenSetting, ReportedSetting, apply, declaration, node_defaults, variable_text,
-};
+use crate::api::settings::{BROKER_CONFIG, OverriddenSetting, ReportedSetting, declaration, node_defaults};
 use crate::runtime::{InternalEvent, Runtime};
 
 /// The cache is cleared when it has this many entries. Topics with equal settings share one.
@@ -39,14 +39,14 @@ pub(crate) struct NodeSettings {
     /// Those of a group that has none.
     none: Settings,
     /// A copy of the configuration's, for the rules that have only the catalog.
-    pub(in crate::metadata) placement: Placement,
+    pub(in crate::metadata) cluster: ClusterConfig,
     /// The key is all that a topic's row contributes, so only a change of the cluster's metadata clears this.
     resolved: RefCell<SortedMap<RowKey, Arc<TopicConfig>>>,
     /// The entry that was used last. Each append asks for its topic's several times.
     latest: RefCell<Option<(RowKey, Arc<TopicConfig>)>>,
-    /// The configuration that `defaults` was last reloaded from.
+    /// What the configuration had set when `defaults` was last reloaded.
     #[cfg(test)]
-    reloaded: Config,
+    reloaded: Settings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,11 +82,11 @@ impl NodeSettings {
             none: Settings::default(),
             defaults: Defaults { environment, ..Defaults::default() },
             quotas: Quotas::default(),
-            placement: config.placement.clone(),
+            cluster: config.settings().clone(),
             resolved: RefCell::default(),
             latest: RefCell::default(),
             #[cfg(test)]
-            reloaded: config.clone(),
+            reloaded: config.started_with().clone(),
         }
     }
 
@@ -129,10 +129,10 @@ impl NodeSettings {
         }
         let overridden = self.overridden_by(&defaults);
         if overridden != self.overridden {
-            apply(&mut rt.config, &defaults);
+            rt.config.adopt(&defaults);
             self.log_changes(rt, &overridden);
             self.overridden = overridden;
-            self.placement = rt.config.placement.clone();
+            self.cluster = rt.config.settings().clone();
             rt.report_metadata(InternalEvent::AccessChanged);
         }
         if self.quotas != *cluster.quotas() {
@@ -151,7 +151,7 @@ impl NodeSettings {
         for definition in settings::ALL.iter().filter(|definition| definition.needs_agreement()) {
             let name = definition.name;
             let text = |value: &str| match definition.variable {
-                Some(_) => variable_text(name, value),
+                Some(variable) => variable.spell(value).to_owned(),
                 None => format!("{}={value}", definition.broker_name.unwrap_or(name)),
             };
             let configured = &*self.configured[name].text;
@@ -159,7 +159,7 @@ impl NodeSettings {
             if effective.value != configured {
                 overridden.push(OverriddenSetting {
                     name,
-                    variable: definition.variable.unwrap_or(BROKER_CONFIG),
+                    variable: definition.variable.map_or(BROKER_CONFIG, |variable| variable.name),
                     configured: text(configured),
                     effective: text(effective.value),
                     is_live: effective.source == Source::Cluster,
@@ -200,26 +200,30 @@ fn inferred_defaults(cluster: &Cluster) -> Settings {
 #[cfg(test)]
 impl NodeSettings {
     pub(super) fn reload_if_edited(&mut self, config: &Config) {
-        let scalars =
-            |config: &Config| (config.segment_replicas, config.tier.local_age_max, config.auto_split.enabled);
-        if scalars(config) != scalars(&self.reloaded)
-            || config.retention != self.reloaded.retention
-            || config.placement != self.reloaded.placement
+        let auto_split = Some(config.auto_split.enabled);
+        if config.started_with() != &self.reloaded
+            || self.defaults.environment.switch(settings::AUTO_SPLIT) != auto_split
         {
             self.reload(config);
         }
     }
 
     fn reload(&mut self, config: &Config) {
-        let Defaults { live, environment, .. } = &mut self.defaults;
-        for (name, value) in Self::new(config).defaults.environment.iter() {
-            if live.get(name).is_none() && environment.get(name) != Some(value) {
-                environment.merge([(name.to_owned(), Some(value.to_owned()))]);
+        // The nodes' agreement still decides the values that no test has edited.
+        for (name, value) in node_defaults(config).iter() {
+            if self.configured.get(name).is_none_or(|declared| *declared.text != *value)
+                || self.is_agreed(name)
+            {
+                self.defaults.environment.merge([(name.to_owned(), Some(value.to_owned()))]);
             }
         }
-        self.placement = config.placement.clone();
-        self.reloaded = config.clone();
+        self.cluster = config.settings().clone();
+        self.reloaded = config.started_with().clone();
         self.forget_resolved();
+    }
+
+    fn is_agreed(&self, name: &str) -> bool {
+        self.overridden.iter().all(|setting| setting.name != name)
     }
 }
 
@@ -319,7 +323,7 @@ impl Catalog {
                 (settings::CONSUMER_HEARTBEAT_MS, Source::Default) => {
                     let session_ms: Option<u64> = layers.parse(settings::CONSUMER_SESSION_MS).value;
                     let consumer_session_timeout = Duration::from_millis(session_ms.unwrap_or_default());
-                    let config = kafka::Config { consumer_session_timeout, ..kafka::Config::default() };
+                    let config = GroupConfig { consumer_session_timeout, ..GroupConfig::default() };
                     config.consumer_heartbeat_interval().as_millis().to_string()
                 }
                 _ if is_topic => self.shown_value(definition.name, found).to_owned(),

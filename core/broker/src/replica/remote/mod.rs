@@ -341,7 +341,7 @@ impl RemoteReader {
 
     /// Fails a waiter that still lacks `target` at its deadline. A claim keeps the failure for the next poll.
     fn time_out(&mut self, rt: &mut Runtime, waiter: &Waiter, target: &Target, offset: Offset) {
-        let cause = rt.tier_stats.error(rt.now, &rt.config.tier).unwrap_or("timed out");
+        let cause = rt.tier_stats.error(rt.now, rt.config.settings().backup_interval).unwrap_or("timed out");
         let error = format!("cannot read {}: {cause}", target.path());
         self.report(rt, waiter.segment, offset, error, |error| TierLog::StoreFailing { error });
         if let Query::Claim(from) = waiter.query {

@@ -45,7 +45,7 @@ fn greedy_user_is_refused_and_the_trash_stays() {
     ] {
         let broker = &mut TestBroker::new_on(InMemory, |config| {
             config.budget.topics = 8;
-            config.retention.trash = Duration::from_secs(3600);
+            config.set_period("trash.retention.ms", Duration::from_secs(3600));
         });
         assert_eq!(broker.call_as(USER, create("t")), Reply::DONE);
         assert_eq!(broker.call(R::DeleteTopic { topic: name("t") }), Reply::DONE);

@@ -202,7 +202,7 @@ fn leaders_fill_a_new_node_together_without_overshooting() {
     let mut cluster = cluster_with_segments(6);
     let mean = stored_bytes(&cluster).iter().sum::<u64>() / 6;
     let new = cluster.join();
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.balance_replicas = true);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("segment.balance", true));
     cluster.advance(Duration::from_secs(60));
     cluster.wait_until("the new node has its share", |cluster| stored_bytes(cluster)[new] > mean * 8 / 10);
     cluster.advance(Duration::from_secs(15));
@@ -213,7 +213,7 @@ fn leaders_fill_a_new_node_together_without_overshooting() {
 fn size_limit_of_a_node_spans_all_vnodes() {
     let mut cluster = cluster_with_segments(2);
     let limit = stored_bytes(&cluster).into_iter().max().unwrap() - 1;
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.retention.node_bytes_max = Some(limit));
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("retention.node.bytes", limit));
     cluster.advance(cluster.nodes[0].config.retention.interval);
     cluster
         .wait_until("every node fits", |cluster| stored_bytes(cluster).iter().all(|bytes| *bytes <= limit));

@@ -535,7 +535,7 @@ fn aborted_batch_that_returns_after_the_scan_stays_a_loss() {
         cluster.advance(Duration::from_secs(12));
         assert_eq!(cluster.read_all(0, "t"), ["committed", "z1"]);
     }
-    configure(cluster, |config| config.retention.stop_at_loss = true);
+    configure(cluster, |config| config.set("stop.at.data.loss", true));
     let counts = [true, false].map(|is_committed| {
         let from = kafka_fetch::at(&cluster.nodes[0], 2);
         let reads::Request::Fetch(all) = kafka_fetch::kafka_fetch(&[from], 0) else { panic!() };

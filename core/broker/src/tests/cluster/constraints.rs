@@ -85,9 +85,10 @@ fn new_cluster_spreads_its_vnodes_over_the_matching_nodes() {
         if let BootstrapMode::Create { vnodes } = &mut config.bootstrap {
             *vnodes = 6;
         }
-        config.vnode_replicas = 1;
-        (config.placement.initial_nodes, config.placement.max_skew) = (Some(4), Some(1));
-        config.placement.vnode_require = "rack!=a".parse().ok();
+        config.set("vnode.replication.factor", 1);
+        config.initial_nodes = Some(4);
+        config.set("vnode.max.skew", 1);
+        config.set("vnode.require", "rack!=a");
     });
     racked.cluster.advance(Duration::from_secs(60));
     let mut voters: Vec<NodeId> = racked.voters().unwrap().into_values().flatten().collect();
@@ -115,7 +116,8 @@ fn node_that_a_hard_constraint_needs_cannot_be_stopped() {
 #[test]
 fn topics_without_a_policy_expire_by_their_own_limits_while_the_policies_are_unreadable() {
     let mut racked = RackedCluster::new(&["a", "b", "c"], |config| {
-        (config.vnode_replicas, config.segment_bytes) = (1, 1);
+        config.set("vnode.replication.factor", 1);
+        config.segment_bytes = 1;
     });
     for topic in ["t", "unbound"] {
         assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);

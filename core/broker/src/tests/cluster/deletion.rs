@@ -26,12 +26,14 @@ fn state(cluster: &Cluster, node: usize) -> Option<Life> {
 /// Nodes that are all Raft members, and a record in "t". Returns the vnode's leader and the replicas.
 pub(super) fn with_record(nodes: usize, replicas: usize) -> (Cluster, usize, Vec<usize>) {
     let mut cluster = Cluster::new_with(|config| {
-        (config.vnode_replicas, config.segment_replicas) = (nodes, replicas);
+        config.set("vnode.replication.factor", nodes);
+        config.set("replication.factor", replicas);
     });
     for _ in 1..nodes {
         let node = cluster.join();
         let config = &mut cluster.nodes[node].node.ctx.rt.config;
-        (config.vnode_replicas, config.segment_replicas) = (nodes, replicas);
+        config.set("vnode.replication.factor", nodes);
+        config.set("replication.factor", replicas);
     }
     cluster.wait_until("all nodes vote", |it| {
         [CLUSTER, FIRST_VNODE].map(|group| it.voters(group)) == [nodes; 2]

@@ -187,7 +187,7 @@ fn append_without_a_quorum_is_explained() {
 fn blocked_seal_names_the_unreachable_replicas() {
     let (mut cluster, replica_nodes) = with_record(InMemory, 5);
     // The vnode must keep its quorum without any two nodes.
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.vnode_replicas = 5);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("vnode.replication.factor", 5));
     cluster.wait_until("all nodes vote", |cluster| cluster.voters(FIRST_VNODE) == 5);
     cluster.isolate(replica_nodes[0]);
     cluster.isolate(replica_nodes[1]);

@@ -46,8 +46,8 @@ pub(super) fn setup(backend: Backend) -> (Cluster, usize, usize) {
 pub(super) fn setup_with_replicas(backend: Backend, replicas: usize) -> (Cluster, usize, usize) {
     let mut cluster = Cluster::with_nodes_on(backend, 3);
     for node in &mut cluster.nodes {
-        node.config.segment_replicas = replicas;
-        node.node.ctx.rt.config.segment_replicas = replicas;
+        node.config.set("replication.factor", replicas);
+        node.node.ctx.rt.config.set("replication.factor", replicas);
     }
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));

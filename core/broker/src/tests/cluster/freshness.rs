@@ -187,7 +187,7 @@ fn is_heartbeat(message: &Message) -> bool {
 fn stream_stops_when_the_coordinator_may_have_evicted_its_member() {
     let mut cluster = cluster_with_four_ranges(InMemory);
     let node = (coordinator(&cluster) + 1) % 3;
-    let session = cluster.nodes[0].config.group_session_timeout;
+    let session = cluster.nodes[0].config.settings().group_session_timeout;
     open(&mut cluster, node, "a");
     cluster.hold(|_, _, message| matches!(message, Message::MemberHeartbeatReply(_)));
     cluster.wait_until("the coordinator replies", |cluster| !cluster.held.is_empty());
@@ -217,7 +217,7 @@ fn fetch_does_not_use_an_expired_assignment_while_a_heartbeat_is_in_flight() {
     produce_numbered(&mut cluster, node, 0..40);
     join(&mut cluster, &[(node, "a")]);
     cluster.hold(|_, _, message| is_heartbeat(message));
-    cluster.advance(cluster.nodes[0].config.group_session_timeout);
+    cluster.advance(cluster.nodes[0].config.settings().group_session_timeout);
     let id = cluster.nodes[node].send(Request::Fetch(as_member("a")));
     cluster.advance(SECOND);
     assert_eq!(cluster.nodes[node].reply(id), None);

@@ -119,7 +119,7 @@ fn member_that_has_yet_to_commit_is_stalled_only_once_it_is_blocked() {
 fn verdict_follows_the_state_of_a_group_that_stops_at_an_unreachable_segment() {
     let mut cluster = Cluster::with_nodes(3);
     for node in &mut cluster.nodes {
-        node.node.ctx.rt.config.segment_replicas = 1;
+        node.node.ctx.rt.config.set("replication.factor", 1);
     }
     assert_eq!(cluster.call(2, create("t")), Reply::DONE);
     assert_eq!(cluster.call(2, produce("t", &["a", "b"])), produced(2));
@@ -145,7 +145,7 @@ fn verdict_follows_the_state_of_a_group_that_stops_at_an_unreachable_segment() {
 fn unreachable_segment_is_only_a_fact_while_the_group_moves_towards_it() {
     let mut cluster = Cluster::with_nodes(3);
     for node in &mut cluster.nodes {
-        node.node.ctx.rt.config.segment_replicas = 1;
+        node.node.ctx.rt.config.set("replication.factor", 1);
     }
     assert_eq!(cluster.call(2, create("t")), Reply::DONE);
     produce_numbered(&mut cluster, 2, 0..40);

@@ -146,8 +146,11 @@ fn hand_over_waits_for_a_live_member_and_ends_its_stream_before_giving_up() {
     for is_silent in [false, true] {
         on_every_node(|cluster, node, other| {
             for config in cluster.nodes.iter_mut().map(|broker| &mut broker.node.ctx.rt.config) {
-                config.group_session_timeout = Duration::from_secs(5);
-                config.group_hand_over_timeout = Duration::from_secs(if is_silent { 300 } else { 10 });
+                config.set_period("group.session.timeout.ms", Duration::from_secs(5));
+                config.set_period(
+                    "group.hand.over.timeout.ms",
+                    Duration::from_secs(if is_silent { 300 } else { 10 }),
+                );
             }
             let stuck = Subscriber { cursor: None, ..Subscriber::open(cluster, node, "a") };
             let mut new = Subscriber::open(cluster, other, "b");

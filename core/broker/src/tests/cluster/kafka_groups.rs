@@ -43,7 +43,7 @@ pub(super) fn join(member: Identity) -> GroupOp {
 /// Makes a group stable in generation 1, with one member that has all partitions of `t`.
 pub(super) fn start_group(cluster: &mut Cluster, group: &str) -> Identity {
     let node = coordinator(cluster, group);
-    cluster.nodes[node].node.ctx.rt.config.kafka.group_initial_delay = Duration::ZERO;
+    cluster.nodes[node].node.ctx.rt.config.set_period("group.initial.rebalance.delay.ms", Duration::ZERO);
     let reply = ask(cluster, node, request(group, join(Identity::default())));
     let GroupReply::Joined(joined) = reply else { panic!("{reply:?}") };
     let member = Identity { id: joined.member, instance: None };

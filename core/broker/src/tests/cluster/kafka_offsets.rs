@@ -276,7 +276,7 @@ fn deletion_keeps_consumers_out_across_a_failover_until_it_ends_or_is_abandoned(
 fn member_joins_only_after_an_accepted_deletion_of_offsets() {
     let (mut cluster, _, group) = cluster_with_remote_coordinator();
     let node = coordinator(&cluster, &group);
-    cluster.nodes[node].node.ctx.rt.config.kafka.group_initial_delay = Duration::ZERO;
+    cluster.nodes[node].node.ctx.rt.config.set_period("group.initial.rebalance.delay.ms", Duration::ZERO);
     cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
     let delete = GroupOp::DeleteOffsets { topic: topic(), partitions: [0].into() };
     let deletion = cluster.nodes[node].send(request(&group, delete));
@@ -304,7 +304,7 @@ fn expiry_of_a_lagging_group_is_forecast_from_its_last_member_and_then_reported(
     let wall = cluster.nodes[0].wall;
     for node in &mut cluster.nodes {
         node.wall = wall;
-        node.node.ctx.rt.config.kafka.group_retention = RETENTION;
+        node.node.ctx.rt.config.set_period("kafka.group.retention.ms", RETENTION);
     }
     let member = start_group(&mut cluster, &group);
     cluster.advance(Duration::from_secs(30));

@@ -241,8 +241,10 @@ fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
     };
     for barrier_fails in [false, true] {
         location::store().objects().clear();
-        let mut cluster =
-            Cluster::tiered(InMemory, 3, |it| (it.segment_replicas, it.segment_bytes) = (1, 1 << 20));
+        let mut cluster = Cluster::tiered(InMemory, 3, |it| {
+            it.set("replication.factor", 1);
+            it.segment_bytes = 1 << 20;
+        });
         [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, 0));
         cluster.configure_topic(REMOTE_STORAGE, "false");
         let old = 1;

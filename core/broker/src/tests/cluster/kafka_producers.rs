@@ -182,7 +182,7 @@ fn snapshot_remembers_a_producer_for_a_day() {
 
 #[test]
 fn producer_is_not_forgotten_inside_its_transaction() {
-    let mut cluster = Cluster::new_with(|config| config.kafka.producer_retention_ms = 1000);
+    let mut cluster = Cluster::new_with(|config| config.set("producer.id.expiration.ms", 1000));
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     let client = transactions::Client::new(&mut cluster, "x");
     client.write(&mut cluster, "t", 0, "once");

@@ -359,7 +359,7 @@ fn lost_marker_is_written_again_if_the_coordinator_knows_of_the_commit_and_else_
 #[test]
 fn stop_at_loss_holds_only_the_readers_before_a_sealed_gap() {
     for is_commit in [true, false] {
-        let cluster = &mut Cluster::new_on(OnDisk, |config| config.retention.stop_at_loss = true);
+        let cluster = &mut Cluster::new_on(OnDisk, |config| config.set("stop.at.data.loss", true));
         assert_eq!(cluster.call(0, create("t")), Reply::DONE);
         let client = Client::new(cluster, "x");
         client.write(cluster, "t", 0, "a");

@@ -9,7 +9,7 @@ fn cluster_with_retention(age: Duration) -> Cluster {
     let configure = move |config: &mut Config| {
         config.segment_bytes = 1;
         config.retention.interval = Duration::from_secs(1);
-        config.retention.age_ms_max = Some(age);
+        config.set("retention.ms", age);
         config.orphan_sweep.interval = Duration::from_secs(1);
         config.orphan_sweep.min_age = Duration::from_secs(2);
     };

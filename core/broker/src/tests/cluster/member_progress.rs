@@ -55,8 +55,8 @@ fn rewound_member_hands_over_at_the_last_record_that_it_kept() {
 fn member_that_never_commits_stays_in_the_group_if_it_has_rewound() {
     on_every_node(|cluster, node, other| {
         for config in cluster.nodes.iter_mut().map(|broker| &mut broker.node.ctx.rt.config) {
-            config.group_session_timeout = Duration::from_secs(5);
-            config.group_hand_over_timeout = Duration::from_secs(6);
+            config.set_period("group.session.timeout.ms", Duration::from_secs(5));
+            config.set_period("group.hand.over.timeout.ms", Duration::from_secs(6));
         }
         let mut old = join(cluster, node, "a", 1);
         for rewinds in [true, false] {

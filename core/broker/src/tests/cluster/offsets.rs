@@ -49,7 +49,7 @@ fn values_at(cluster: &mut Cluster, batches: &[StoredBatch]) -> Vec<String> {
 
 /// A cluster whose topic has a record, so that no later batch starts at 0. Also returns its primary.
 fn with_record(nodes: usize) -> (Cluster, usize) {
-    let mut cluster = Cluster::new_with(|config| config.segment_replicas = nodes);
+    let mut cluster = Cluster::new_with(|config| config.set("replication.factor", nodes));
     for _ in 1..nodes {
         cluster.join();
     }

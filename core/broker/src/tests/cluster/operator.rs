@@ -450,7 +450,7 @@ fn node_with_replicas_is_removed_only_by_force() {
 #[test]
 fn range_resumes_after_its_only_replica_is_force_removed() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 1));
     assert_eq!(cluster.call(2, create("t")), Reply::DONE);
     assert_eq!(cluster.call(2, produce("t", &["a"])), produced(1));
     let replica_node = (0..3)
@@ -472,14 +472,14 @@ fn range_resumes_after_its_only_replica_is_force_removed() {
     assert_eq!(lag.records, 1, "reserved offsets are not records");
     let cannot_report = Request::Fetch(crate::Fetch { stops_at_loss: true, ..fetch("t") });
     assert_eq!(cluster.call(other, cannot_report), failed(Reason::DataLoss));
-    cluster.nodes[other].node.ctx.rt.config.retention.stop_at_loss = true;
+    cluster.nodes[other].node.ctx.rt.config.set("stop.at.data.loss", true);
     assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::DataLoss));
 }
 
 #[test]
 fn readers_pass_a_sealed_segment_only_after_its_node_is_force_removed() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 1));
     assert_eq!(cluster.call(2, create("t")), Reply::DONE);
     assert_eq!(cluster.call(2, produce("t", &["a", "b"])), produced(2));
     let holder = super::repair::node_index(cluster.segments(2, "t")[0].1.replicas[0]);

@@ -115,7 +115,7 @@ fn topic_that_cannot_be_loaded_is_unavailable_and_not_unknown() {
 #[test]
 fn replica_keeps_its_topic_loaded_across_a_restart() {
     let (mut cluster, leader, outsider) = with_non_member();
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 4);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 4));
     for topic in ["t", "unused"] {
         assert_eq!(cluster.call(leader, create(topic)), Reply::DONE);
     }
@@ -286,7 +286,7 @@ fn assert_refused_once_partial(cluster: &mut Cluster, node: usize, create: Reque
     cluster.deliver_all();
     assert!(!cluster.nodes[node].node.ctx.meta.is_partial(FIRST_VNODE));
     assert_eq!(cluster.nodes[node].reply(create), None);
-    cluster.nodes[node].node.ctx.rt.config.retention.node_bytes_max = None;
+    cluster.nodes[node].node.ctx.rt.config.set_limit("retention.node.bytes", None);
     cluster.advance(IDLE / 2);
     assert_eq!(cluster.nodes[node].reply(create), Some(failed(Reason::AlreadyExists)));
 }
@@ -307,7 +307,7 @@ fn new_view_reaches_the_index_that_the_previous_view_waited_for() {
     assert_eq!(cluster.call(outsider, create("t")), Reply::DONE);
     cluster
         .hold(|_, _, message| matches!(message, Message::ObserveReply(ObserveReply::SnapshotChunk { .. })));
-    cluster.nodes[outsider].node.ctx.rt.config.retention.node_bytes_max = Some(1 << 60);
+    cluster.nodes[outsider].node.ctx.rt.config.set("retention.node.bytes", 1_u64 << 60);
     cluster.wait_until("a snapshot is in flight", |cluster| !cluster.held.is_empty());
     let request = cluster.nodes[outsider].send(create("t"));
     cluster.deliver_all();

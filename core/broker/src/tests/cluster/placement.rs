@@ -94,8 +94,8 @@ impl RackedCluster {
 
 fn set_rack(config: &mut Config, rack: &'static str, configure: fn(&mut Config)) {
     config.identity.attributes = [(Arc::from("rack"), Arc::from(rack))].into();
-    config.placement.spread_by = Some("rack".into());
-    config.segment_replicas = 2;
+    config.set("placement.spread.by", "rack");
+    config.set("replication.factor", 2);
     configure(config);
 }
 
@@ -128,7 +128,7 @@ fn domain_violations(racked: &RackedCluster) -> (usize, usize) {
 #[test]
 fn soft_domain_violations_are_counted_once() {
     let mut racked = RackedCluster::new(&["a", "a"], |config| {
-        config.placement.min_domains = Some(2);
+        config.set("placement.min.domains", 2);
     });
     for topic in ["t0", "t1"] {
         assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
@@ -138,7 +138,7 @@ fn soft_domain_violations_are_counted_once() {
     assert_eq!(domain_violations(&racked), (2, 1), "both segments, and the only vnode");
     // Without a minimum there are no violations.
     for node in &mut racked.cluster.nodes {
-        node.node.ctx.rt.config.placement.min_domains = None;
+        node.node.ctx.rt.config.set_limit("placement.min.domains", None);
         node.step(Event::Timer);
     }
     racked.cluster.advance(Duration::from_secs(1));
@@ -148,8 +148,8 @@ fn soft_domain_violations_are_counted_once() {
 #[test]
 fn hard_domain_minimum_refuses_produces() {
     let mut racked = RackedCluster::new(&["a", "a"], |config| {
-        config.placement.min_domains = Some(2);
-        config.placement.strict_domains = true;
+        config.set("placement.min.domains", 2);
+        config.set("placement.strict.domains", true);
     });
     for topic in TOPICS {
         assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
@@ -173,8 +173,8 @@ fn topic_policy_overrides_the_spread_attribute() {
     let mut racked = RackedCluster::new(&["a", "b"], |config| {
         let hall = Arc::from("one");
         config.identity.attributes.insert(Arc::from("hall"), hall);
-        config.placement.min_domains = Some(2);
-        config.placement.strict_domains = true;
+        config.set("placement.min.domains", 2);
+        config.set("placement.strict.domains", true);
     });
     for (topic, spread_by) in [("t0", "hall"), ("t1", "")] {
         let policy = Policy::default().with(SPREAD_BY, spread_by);
@@ -228,7 +228,7 @@ fn replicas_spread_out_when_a_rack_is_added() {
 }
 
 fn use_four_vnodes(config: &mut Config) {
-    config.placement.max_skew = Some(1);
+    config.set("vnode.max.skew", 1);
     if let BootstrapMode::Create { vnodes } = &mut config.bootstrap {
         *vnodes = 4;
     }
@@ -398,7 +398,7 @@ fn feature_flag_requires_support_on_every_node() {
 
 #[test]
 fn segments_of_a_range_stay_on_four_nodes() {
-    let mut cluster = RackedCluster::new(&["a"; 7], |config| config.segment_replicas = 3).cluster;
+    let mut cluster = RackedCluster::new(&["a"; 7], |config| config.set("replication.factor", 3)).cluster;
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     let ctx = &cluster.nodes[0].node.ctx;
     let range = cluster.nodes[0].root_range();

@@ -11,7 +11,7 @@ use super::*;
 fn read_that_passes_the_cached_watermark_is_used_up_to_it() {
     let mut cluster = Cluster::with_nodes(3);
     for broker in &mut cluster.nodes {
-        broker.node.ctx.rt.config.segment_replicas = 1;
+        broker.node.ctx.rt.config.set("replication.factor", 1);
     }
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for range in 0..15 {

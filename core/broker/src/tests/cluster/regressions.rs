@@ -25,7 +25,8 @@ pub(super) fn drain(cluster: &mut Cluster, via: usize, node: usize) {
 fn with_topic(replicas: usize) -> Cluster {
     let mut cluster = Cluster::with_nodes(3);
     for config in cluster.nodes.iter_mut().map(|broker| &mut broker.node.ctx.rt.config) {
-        (config.segment_replicas, config.segment_bytes) = (replicas, 1);
+        config.set("replication.factor", replicas);
+        config.segment_bytes = 1;
     }
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster
@@ -144,8 +145,9 @@ fn seal_proposal_that_is_lost_in_a_leader_change_fails_no_produce() {
         let mut cluster = Cluster::with_nodes(3);
         for node in &mut cluster.nodes {
             let config = &mut node.node.ctx.rt.config;
-            (config.segment_replicas, config.segment_bytes, config.prepare_segments) =
-                (replicas, 2_000, false);
+            config.set("replication.factor", replicas);
+            config.segment_bytes = 2_000;
+            config.prepare_segments = false;
         }
         cluster.advance(Duration::from_secs(2));
         let on_follower = ["a", "b", "c", "d", "e", "f"].into_iter().find_map(|topic| {

@@ -22,7 +22,7 @@ pub(super) fn stored_on_one_node(ranges: u64) -> (Cluster, usize, [usize; 2]) {
     let primary = coordinator(&cluster);
     let others = [(primary + 1) % 3, (primary + 2) % 3];
     let ctx = &mut cluster.nodes[primary].node.ctx;
-    ctx.rt.config.segment_replicas = 1;
+    ctx.rt.config.set("replication.factor", 1);
     others.into_iter().for_each(|other| avoid(ctx, id(other)));
     (cluster, primary, others)
 }

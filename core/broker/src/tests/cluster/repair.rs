@@ -649,7 +649,7 @@ fn stale_delete_spares_a_replica_that_a_new_leader_relies_on() {
 #[test]
 fn single_replica_ranges_move_off_a_full_node() {
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 1));
     cluster.nodes[1].log.fail_creates_matching = Some("-r0-s");
     for topic in ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7"] {
         assert_eq!(cluster.call(0, create(topic)), Reply::DONE);

@@ -21,8 +21,10 @@ const ENDS: u8 = 23;
 /// Rounds run only on request, and each one sweeps. Node 0 coordinates, and the last node leads the vnode.
 fn tiered(nodes: usize, configure: impl Fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::tiered(InMemory, nodes, |config| {
-        (config.segment_bytes, config.tier.backup_interval) = (1 << 20, Duration::from_secs(3600));
-        (config.tier.sweep_interval, config.tier.kept_period) = (Duration::ZERO, Duration::ZERO);
+        config.segment_bytes = 1 << 20;
+        config.set_period("tier.backup.interval.ms", Duration::from_secs(3600));
+        config.tier.sweep_interval = Duration::ZERO;
+        config.set_period("tier.kept.period.ms", Duration::ZERO);
         configure(config);
     });
     cluster.wait_until("the first round is over", |cluster| state(cluster).last.is_some());
@@ -293,7 +295,7 @@ fn fenced_cluster_protects_its_last_backup_until_the_owner_drops_it() {
 
 #[test]
 fn new_process_keeps_the_backup_that_it_found_for_the_whole_period() {
-    let mut cluster = tiered(1, |config| config.tier.kept_period = Duration::from_secs(20));
+    let mut cluster = tiered(1, |config| config.set_period("tier.kept.period.ms", Duration::from_secs(20)));
     let found = back_up(&mut cluster).round;
     cluster.restart(0);
     cluster.advance(A_WHILE);
@@ -603,7 +605,7 @@ fn back_up_slowly(cluster: &mut Cluster, bytes_per_second: usize) -> Manifest {
 fn slow_store_delays_only_the_busy_topic_and_the_group_positions() {
     let mut cluster = tiered(1, |config| {
         config.segment_bytes = 8 << 20;
-        config.tier.backup_interval = Duration::from_secs(15);
+        config.set_period("tier.backup.interval.ms", Duration::from_secs(15));
     });
     let large = "x".repeat(100_000);
     assert_eq!(cluster.call(0, create("busy")), Reply::DONE);
@@ -639,7 +641,7 @@ fn slow_store_delays_only_the_busy_topic_and_the_group_positions() {
 fn busy_topic_advances_in_every_round_while_no_upload_finishes() {
     let mut cluster = tiered(1, |config| {
         config.segment_bytes = 3 << 20;
-        config.tier.backup_interval = Duration::from_secs(15);
+        config.set_period("tier.backup.interval.ms", Duration::from_secs(15));
     });
     cluster.nodes[0].holds_objects = true;
     let large = "x".repeat(100_000);
@@ -738,7 +740,7 @@ fn no_manifest_expires_while_the_clock_is_in_doubt() {
 
 #[test]
 fn pack_is_rewritten_by_its_age_or_else_the_status_says_so() {
-    let mut cluster = tiered(1, |config| config.retention.erase_rewrite = A_WHILE);
+    let mut cluster = tiered(1, |config| config.set_period("erasure.rewrite.ms", A_WHILE));
     let overdue =
         |cluster: &Cluster| crate::tier::status::of_cluster(&cluster.nodes[0].node.ctx).overdue_packs;
     write(&mut cluster, "t", 1);

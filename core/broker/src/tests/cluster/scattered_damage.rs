@@ -218,7 +218,7 @@ impl Scenario {
         for _ in 0..spares {
             cluster.join();
         }
-        cluster.nodes.iter_mut().for_each(|node| node.config.segment_replicas = factor);
+        cluster.nodes.iter_mut().for_each(|node| node.config.set("replication.factor", factor));
         restart_all(cluster);
         let via = cluster.nodes.len() - 1;
         assert!(matches!(cluster.call(via, change_node(node, NodeChange::Shrink, false)), Reply::Ok(_)));
@@ -290,7 +290,7 @@ fn active_segment_that_was_deleted_does_not_block_a_drain() {
     cluster.nodes[0].log.remove(&segment.to_string());
     restart_all(&mut cluster);
     cluster.join();
-    cluster.nodes.iter_mut().for_each(|node| node.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|node| node.config.set("replication.factor", 1));
     restart_all(&mut cluster);
     assert!(matches!(cluster.call(1, change_node(0, NodeChange::Drain, false)), Reply::Ok(_)));
     cluster.wait_until("the segment has moved", |cluster| {

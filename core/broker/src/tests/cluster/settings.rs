@@ -14,7 +14,7 @@ fn restart_with(cluster: &mut Cluster, node: usize, configure: impl FnOnce(&mut 
 }
 
 fn age_limits(cluster: &Cluster) -> Vec<Option<u64>> {
-    cluster.nodes.iter().map(|node| node.node.ctx.rt.config.retention.age_ms_max).collect()
+    cluster.nodes.iter().map(|node| node.node.ctx.rt.config.settings().age_ms_max).collect()
 }
 
 #[test]
@@ -24,7 +24,8 @@ fn retention_changes_only_when_every_node_has_the_new_value() {
     assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     assert_eq!(cluster.call(0, wire::Request::SealTopic { topic: name("t") }), Reply::DONE);
     let expire = |config: &mut Config| {
-        (config.retention.age_ms_max, config.retention.bytes_max) = (Some(0), Some(0));
+        config.set("retention.ms", 0);
+        config.set("retention.range.bytes", 0);
         config.retention.interval = Duration::from_secs(1);
     };
     (0..2).for_each(|node| restart_with(&mut cluster, node, expire));
@@ -69,7 +70,7 @@ fn live_value_overrides_a_rolled_environment_until_it_is_unset() {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, set(ConfigScope::Cluster, RETENTION_MS, "-1")), Reply::DONE);
     for node in 0..3 {
-        restart_with(&mut cluster, node, |config| config.retention.age_ms_max = Some(5));
+        restart_with(&mut cluster, node, |config| config.set("retention.ms", 5));
         assert_eq!(age_limits(&cluster), [None; 3]);
         let says_so = |event: &LogEvent| matches!(event, LogEvent::SettingOverridden(setting) if setting.is_live && setting.configured == "5");
         assert!(cluster.nodes[node].log_events.iter().any(says_so));
@@ -85,14 +86,14 @@ fn agreement_on_another_limit_voids_pending_expiries() {
     let epoch = |cluster: &Cluster| cluster.nodes[0].node.ctx.meta.vnodes().next().unwrap().policy_epoch();
     for node in 0..3 {
         assert_eq!(epoch(&cluster), 0);
-        restart_with(&mut cluster, node, |config| config.retention.age_ms_max = Some(5));
+        restart_with(&mut cluster, node, |config| config.set("retention.ms", 5));
     }
     cluster.wait_until("the vnode has heard of it", |cluster| epoch(cluster) > 0);
 }
 
 #[test]
 fn joining_node_enforces_strict_acls_from_its_first_request() {
-    let mut cluster = Cluster::new_with(|config| config.acl_strict = true);
+    let mut cluster = Cluster::new_with(|config| config.set("acl.strict", true));
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     let node = cluster.join();
     cluster.wait_until("the node is ready", |cluster| cluster.nodes[node].ready);
@@ -105,10 +106,10 @@ fn joining_node_enforces_strict_acls_from_its_first_request() {
 #[test]
 fn single_node_never_uses_its_previous_value() {
     let mut broker = TestBroker::new();
-    broker.config.acl_strict = true;
+    broker.config.set("acl.strict", true);
     broker.restart_and_run_jobs(0);
     while broker.run_jobs(1) == 0 {
-        assert!(broker.node.ctx.rt.config.acl_strict);
+        assert!(broker.node.ctx.rt.config.settings().acl_strict);
     }
     assert!(broker.ready);
 }

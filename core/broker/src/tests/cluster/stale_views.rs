@@ -39,7 +39,7 @@ fn barrier_on_a_topics_former_vnode_does_not_confirm_its_end() {
 #[test]
 fn records_are_not_skipped_because_of_an_outdated_replica_set() {
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
-    cluster.nodes.iter_mut().for_each(|broker| broker.node.ctx.rt.config.segment_replicas = 2);
+    cluster.nodes.iter_mut().for_each(|broker| broker.node.ctx.rt.config.set("replication.factor", 2));
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     assert!(matches!(cluster.call(0, split(0)), Reply::Ok(_)));

@@ -36,7 +36,7 @@ fn evict(cluster: &mut Cluster) {
 
 /// The GETs of `action`, without those of further backup rounds.
 fn gets_of(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster)) -> u64 {
-    cluster.nodes[0].config.tier.backup_interval = Duration::from_secs(3600);
+    cluster.nodes[0].config.set_period("tier.backup.interval.ms", Duration::from_secs(3600));
     cluster.restart(0);
     cluster.advance(Duration::from_secs(3));
     let sent = |cluster: &Cluster| cluster.nodes[0].node.ctx.rt.tier_stats.requests[1].sent;
@@ -201,7 +201,7 @@ fn damage_on_every_replica_falls_back_to_the_location() {
 
 #[test]
 fn missing_object_is_unreadable_only_if_no_replica_may_have_its_records() {
-    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.segment_replicas = 1);
+    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.set("replication.factor", 1));
     let since = cluster.nodes[0].wall.0;
     let values = write(&mut cluster, 3);
     cluster.wait_until("the segment is uploaded", |it| it.segments(0, "t")[0].1.is_uploaded());
@@ -223,7 +223,7 @@ fn missing_object_is_unreadable_only_if_no_replica_may_have_its_records() {
 
 #[test]
 fn stale_node_takes_neither_an_eviction_nor_a_sweep_for_a_loss() {
-    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.segment_replicas = 1);
+    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.set("replication.factor", 1));
     location::refuse(|_| true);
     write(&mut cluster, 3);
     let stale = if cluster.segments(0, "t")[0].1.replicas == [id(1)] { 2 } else { 1 };
@@ -289,7 +289,7 @@ fn busy_range_does_not_hide_a_stalled_one() {
 
 #[test]
 fn seek_does_not_take_an_eviction_that_it_has_missed_for_a_loss() {
-    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.segment_replicas = 1);
+    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.set("replication.factor", 1));
     [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, 0));
     cluster.configure_topic(REMOTE_STORAGE, "false");
     write(&mut cluster, 1);

@@ -25,8 +25,9 @@ impl Cluster {
         for node in 0..nodes {
             let config = &mut cluster.nodes[node].config;
             (config.segment_bytes, config.store.tail_cache_bytes) = (180, 0);
+            config.set_period("tier.backup.interval.ms", Duration::from_secs(1));
             let tier = &mut config.tier;
-            (tier.scan_interval, tier.backup_interval) = (Duration::from_millis(200), Duration::from_secs(1));
+            tier.scan_interval = Duration::from_millis(200);
             (tier.small_bytes, tier.producer_state_bytes, tier.scrub_interval) = (0, 0, None);
             configure(config);
             cluster.restart(node);
@@ -158,7 +159,7 @@ fn recall_stops_below_the_node_byte_limit() {
     evict(&mut cluster);
     cluster.advance(A_WHILE);
     let bytes = first(&cluster).1.sealed_bytes();
-    cluster.nodes[0].node.ctx.rt.config.retention.node_bytes_max = Some(bytes * 5 / 2);
+    cluster.nodes[0].node.ctx.rt.config.set("retention.node.bytes", bytes * 5 / 2);
     cluster.advance(A_WHILE);
     recall(&mut cluster);
     cluster.advance(4 * A_WHILE);
@@ -227,8 +228,10 @@ fn cancelled_recall_lists_no_replicas() {
 #[test]
 fn node_byte_limit_deletes_nothing_and_evicts_only_after_a_manifest() {
     let mut cluster = Cluster::tiered(InMemory, 1, |config| {
-        (config.retention.node_bytes_max, config.retention.interval) = (Some(1), Duration::from_secs(1));
-        (config.tier.small_bytes, config.tier.backup_interval) = (1 << 20, Duration::from_secs(3600));
+        config.set("retention.node.bytes", 1);
+        config.retention.interval = Duration::from_secs(1);
+        config.tier.small_bytes = 1 << 20;
+        config.set_period("tier.backup.interval.ms", Duration::from_secs(3600));
     });
     cluster.advance(A_WHILE);
     location::refuse(|it| matches!(it, archive::Request::Put { path, .. } if path.starts_with("manifests")));
@@ -263,8 +266,8 @@ fn location_holds(value: &str) -> bool {
 
 fn erase_quickly(config: &mut Config) {
     config.retention.interval = Duration::from_secs(1);
-    config.retention.erase_rewrite = A_WHILE;
-    config.tier.kept_period = Duration::ZERO;
+    config.set_period("erasure.rewrite.ms", A_WHILE);
+    config.set_period("tier.kept.period.ms", Duration::ZERO);
 }
 
 #[test]
@@ -309,8 +312,8 @@ fn deleted_segment_leaves_the_upload_that_it_shared_with_evicted_and_folded_ones
 fn purged_topic_leaves_the_pack_that_it_shared() {
     let mut cluster = Cluster::tiered(InMemory, 1, |config| {
         erase_quickly(config);
-        config.tier.kept_period = 2 * A_WHILE;
-        config.tier.kept_spacing = Duration::from_secs(1);
+        config.set_period("tier.kept.period.ms", 2 * A_WHILE);
+        config.set_period("tier.kept.spacing.ms", Duration::from_secs(1));
     });
     cluster.succeed(0, create("other"));
     write(&mut cluster, &["public"]);
@@ -516,7 +519,8 @@ fn compaction_drops_a_lost_object_once_that_is_accepted() {
 fn batch_becomes_a_gap_only_if_no_replica_can_have_it() {
     for is_intact_somewhere in [true, false] {
         location::store().objects().clear();
-        let mut cluster = Cluster::tiered(OnDisk, 3, |config| config.tier.local_age_max = Duration::ZERO);
+        let mut cluster =
+            Cluster::tiered(OnDisk, 3, |config| config.set_period("local.retention.ms", Duration::ZERO));
         cluster.configure_topic(REMOTE_STORAGE, "false");
         write(&mut cluster, &["a", "b", "c"]);
         cluster.advance(Duration::from_secs(1));
@@ -537,7 +541,8 @@ fn batch_becomes_a_gap_only_if_no_replica_can_have_it() {
 
 #[test]
 fn segment_whose_files_are_all_gone_does_not_end_the_backups() {
-    let mut cluster = Cluster::tiered(InMemory, 1, |config| config.tier.local_age_max = Duration::ZERO);
+    let mut cluster =
+        Cluster::tiered(InMemory, 1, |config| config.set_period("local.retention.ms", Duration::ZERO));
     cluster.configure_topic(REMOTE_STORAGE, "false");
     write(&mut cluster, &["a", "b", "c", "d"]);
     let delete = storage::store::Request::Delete { segment: first(&cluster).0 };
@@ -602,7 +607,7 @@ fn active_segments_that_fill_the_volume_are_sealed_and_evicted() {
 
 #[test]
 fn node_byte_limit_evicts_the_trash_instead_of_purging_it() {
-    let mut cluster = Cluster::tiered(InMemory, 1, |config| config.retention.node_bytes_max = Some(1));
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| config.set("retention.node.bytes", 1));
     cluster.enable_trash();
     write(&mut cluster, &["a"]);
     location::refuse(|_| true);

@@ -232,7 +232,7 @@ fn assert_loss_is_withdrawn(cluster: &mut Cluster, node: usize) {
     });
     cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(node, "t", 3));
     assert!(!reports_missing_records(cluster, node));
-    cluster.nodes[node].node.ctx.rt.config.retention.stop_at_loss = true;
+    cluster.nodes[node].node.ctx.rt.config.set("stop.at.data.loss", true);
     assert_eq!(cluster.read_all(node, "t"), ["a", "c"]);
     let request = kafka_fetch(&[at(&cluster.nodes[node], 1)], 0);
     assert!(results(cluster.call(node, request))[0].is_ok());

@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(3600);
 
 impl Cluster {
     pub(super) fn enable_trash(&mut self) {
-        self.nodes.iter_mut().for_each(|it| it.node.ctx.rt.config.retention.trash = PERIOD);
+        self.nodes.iter_mut().for_each(|it| it.node.ctx.rt.config.set_period("trash.retention.ms", PERIOD));
     }
 
     #[track_caller]
@@ -46,7 +46,8 @@ fn names(broker: &mut TestBroker) -> Vec<Bytes> {
 /// A sealed topic `t`, and then a trash of `empty`, `old` and `young`. All but `empty` have the same record.
 fn with_trash() -> TestBroker {
     let mut broker = TestBroker::with(|config| {
-        (config.retention.trash, config.retention.interval) = (PERIOD, SECOND / 10)
+        config.set_period("trash.retention.ms", PERIOD);
+        config.retention.interval = SECOND / 10;
     });
     for topic in ["t", "empty", "old", "young"] {
         broker.call(create(topic));
@@ -179,8 +180,8 @@ fn each_shortage_purges_only_the_oldest_trash_that_helps() {
                 Volume::Log,
                 VolumeSpace { total_bytes: 2000, free_bytes: 99, headroom_bytes: 0 },
             )),
-            1 => config.retention.node_bytes_max = Some(bytes),
-            _ => config.retention.trash = 15 * SECOND,
+            1 => config.set("retention.node.bytes", bytes),
+            _ => config.set_period("trash.retention.ms", 15 * SECOND),
         }
         broker.advance(4 * SECOND);
         assert_eq!(names(&mut broker), [left, "young"], "case {case}");
@@ -255,7 +256,7 @@ fn trash_needs_permission_on_the_name_that_the_topic_had() {
 
 #[test]
 fn deleted_policy_stays_defined_while_a_trashed_topic_has_it() {
-    let mut broker = TestBroker::with(|config| config.retention.trash = PERIOD);
+    let mut broker = TestBroker::with(|config| config.set_period("trash.retention.ms", PERIOD));
     let define = Request::DefinePolicy { name: "p".into(), policy: Default::default() };
     let bind = R::BindTopicPolicy { topic: name("t"), name: name("p") };
     let remove = R::DeletePolicy { name: name("p"), force: false };
@@ -397,7 +398,7 @@ fn only_the_metadata_that_would_have_a_topic_says_that_it_is_gone() {
 fn long_poll_stops_reading_a_topic_that_is_deleted_under_it() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.enable_trash();
-    compaction::configure(&mut cluster, |config| config.segment_replicas = 1);
+    compaction::configure(&mut cluster, |config| config.set("replication.factor", 1));
     cluster.succeed(0, create("t"));
     assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     // With a local replica, the repeated reads would hang this test instead of failing it.

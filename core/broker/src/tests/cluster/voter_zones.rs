@@ -102,7 +102,7 @@ fn three_voters_serve_where_five_cannot_be_spread() {
 
 #[test]
 fn number_of_voters_that_an_operator_has_set_stays() {
-    let mut zoned = Zoned::new("aaaaabc", |config| config.vnode_replicas = 5);
+    let mut zoned = Zoned::new("aaaaabc", |config| config.set("vnode.replication.factor", 5));
     zoned.wait_for(["abc", "aaabc", "aaabc"]);
     assert_eq!(zoned.unspread_groups(), 2);
 }
@@ -162,7 +162,7 @@ fn drain_that_leaves_no_room_for_five_voters_leaves_three() {
 #[test]
 fn balancing_by_load_does_not_undo_the_spread() {
     let mut zoned = Zoned::new("aaabc", |config| {
-        config.placement.max_skew = Some(1);
+        config.set("vnode.max.skew", 1);
         config.rebalance =
             Some(crate::api::config::Rebalance { interval: Duration::from_secs(1), stabilization: 1 });
     });
@@ -188,7 +188,7 @@ fn zone_or_else_rack_spreads_unless_the_setting_names_another() {
     for (keys, setting, expected) in cases {
         let mut cluster = Cluster::new_with(|config| {
             config.identity.attributes = keys.iter().map(|key| (Arc::from(*key), Arc::from(*key))).collect();
-            config.placement.spread_by = setting.map(str::to_owned);
+            config.set("placement.spread.by", setting.unwrap_or_default());
         });
         cluster.advance(Duration::from_secs(1));
         let meta = &cluster.nodes[0].node.ctx.meta;

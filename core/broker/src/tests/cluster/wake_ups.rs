@@ -39,7 +39,7 @@ impl Fixture {
         let primary = coordinator(&cluster);
         let node = (primary + 1) % 3;
         let ctx = &mut cluster.nodes[primary].node.ctx;
-        ctx.rt.config.segment_replicas = 1;
+        ctx.rt.config.set("replication.factor", 1);
         [node, (primary + 2) % 3].into_iter().for_each(|other| avoid(ctx, id(other)));
         assert_eq!(cluster.call(primary, produce_to(LOW, "old")), produced(1));
         let cursor = fetch_page(&mut cluster, node, &fetch("t")).cursor;
@@ -234,7 +234,7 @@ fn primary_does_not_answer_for_a_sealed_segment_with_the_next_ones_watermark() {
 fn position_at_the_end_does_not_hide_an_unavailable_one_in_the_same_range() {
     use types::cursor::{Cursor, SpanPosition};
     let mut cluster = Cluster::with_nodes(3);
-    compaction::configure(&mut cluster, |config| config.segment_replicas = 1);
+    compaction::configure(&mut cluster, |config| config.set("replication.factor", 1));
     cluster.succeed(0, create("t"));
     cluster.call(0, split(0));
     cluster.call(0, merge(1, 2));

@@ -81,7 +81,7 @@ fn primary_gives_up_a_segment_once_it_finds_a_follower_fenced() {
 #[test]
 fn retried_seal_of_a_lost_replica_still_reserves_its_offsets() {
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
-    cluster.nodes.iter_mut().for_each(|broker| broker.node.ctx.rt.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|broker| broker.node.ctx.rt.config.set("replication.factor", 1));
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     let primary = forwarding::primary(&mut cluster, "t");

@@ -221,7 +221,7 @@ fn duplicates_are_retried_with_an_original_that_a_failover_cut_off() {
 #[test]
 fn sub_batch_that_the_primarys_disk_failed_is_not_resent() {
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 1));
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     assert_eq!(cluster.call(0, produce("t", &["first"])), produced(1));
     let primary = forwarding::primary(&mut cluster, "t");
@@ -271,7 +271,7 @@ fn append_that_a_retired_range_lost_is_not_retried() {
 #[test]
 fn duplicate_is_not_acknowledged_while_the_second_of_two_replicas_lacks_its_original() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 2);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 2));
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     assert_eq!(cluster.call(0, produce("t", &["first"])), produced(1));
     let primary = forwarding::primary(&mut cluster, "t");

@@ -23,7 +23,7 @@ struct Zoned {
 impl Zoned {
     fn new() -> Self {
         let racked = RackedCluster::new(&RACKS, |config| {
-            config.segment_replicas = 3;
+            config.set("replication.factor", 3);
             config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
         });
         let mut cluster = racked.cluster;

@@ -247,7 +247,7 @@ impl Ranges {
         match timer {
             WriteTimer::CheckAges => {
                 // A producer outlives `producer.id.expiration.ms` by up to two intervals.
-                let interval = Duration::from_millis(ctx.rt.config.kafka.producer_retention_ms / 10);
+                let interval = Duration::from_millis(ctx.rt.config.settings().producer_retention_ms / 10);
                 let interval = interval.clamp(AGE_CHECK_INTERVAL / 10, AGE_CHECK_INTERVAL);
                 let (ids, is_last) = self.step_pass(ctx, timer, interval);
                 for id in &ids {

@@ -453,7 +453,8 @@ impl Ranges {
             }
         }
         self.balance_primaries(ctx, &ids, eligible.len());
-        let has_choice = ctx.rt.config.segment_replicas > 1 || ctx.meta.cluster().any_policy_constrains();
+        let has_choice =
+            ctx.rt.config.settings().segment_replicas > 1 || ctx.meta.cluster().any_policy_constrains();
         let ids = ids.into_iter().filter(|id| {
             has_choice
                 || ctx.meta.config(id.topic).has_constraints

@@ -27,7 +27,10 @@ struct Client {
 
 impl Client {
     fn start(auto_create: bool) -> Self {
-        let mut broker = Broker::with(|it| (it.kafka.auto_create, it.kafka.partitions) = (auto_create, 3));
+        let mut broker = Broker::with(|it| {
+            it.set("auto.create.topics.enable", auto_create);
+            it.set("num.partitions", 3);
+        });
         Self { connection: broker.connect("admin"), broker }
     }
 
@@ -408,8 +411,10 @@ fn log_dir_lists_the_replicas_of_all_pages() {
 
 #[test]
 fn escaping_the_default_retention_needs_manage() {
-    let mut broker =
-        Broker::with(|it| (it.retention.age_ms_max, it.retention.bytes_max) = (Some(9), Some(9)));
+    let mut broker = Broker::with(|it| {
+        it.set("retention.ms", 9);
+        it.set("retention.range.bytes", 9);
+    });
     let mut client = Client { connection: broker.connect("admin"), broker };
     client.grant("manage", "t");
     for (name, open, reserved) in [

@@ -360,8 +360,7 @@ fn change_of_the_timestamp_type_leaves_stored_records_alone() {
 
 #[test]
 fn broker_limits_the_size_of_a_fetch() {
-    let limit = types::settings::Settings::default().with(types::settings::FETCH_BYTES, 1024);
-    let mut it = Fixture::with(|config| config.kafka.defaults = limit);
+    let mut it = Fixture::with(|config| config.set(types::settings::FETCH_BYTES, 1024));
     it.create("t", 1, None);
     for _ in 0..2 {
         it.produce("t", 0, Codec::None, &[1; 200]);

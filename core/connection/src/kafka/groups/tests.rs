@@ -10,7 +10,7 @@ use super::*;
 use crate::kafka::testing::Broker;
 
 fn start() -> Broker {
-    Broker::with(|config| config.kafka.group_initial_delay = Duration::ZERO)
+    Broker::with(|config| config.set_period("group.initial.rebalance.delay.ms", Duration::ZERO))
 }
 
 fn id(group: &str) -> GroupId {

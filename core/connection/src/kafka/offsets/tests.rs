@@ -82,7 +82,8 @@ impl Client {
 
     fn with(configure: impl FnOnce(&mut broker::Config)) -> Self {
         let mut broker = Broker::with(|config| {
-            (config.kafka.group_initial_delay, config.kafka.group_retention) = (Duration::ZERO, RETENTION);
+            config.set_period("group.initial.rebalance.delay.ms", Duration::ZERO);
+            config.set_period("kafka.group.retention.ms", RETENTION);
             configure(config);
         });
         for topic in ["t", "u"].map(name) {
@@ -475,7 +476,7 @@ fn offsets_need_access_to_the_topic_and_deletions_need_a_grant() {
     assert_eq!((found.error_code, found.committed_offset), (topic, -1));
     assert!(client.call(7, fetch_of("g", "t").with_topics(None)).topics.is_empty());
 
-    let mut client = Client::with(|config| config.group_acl_strict = true);
+    let mut client = Client::with(|config| config.set("group.acl.strict", true));
     client.commit("g", "t", 1);
     client.connection = client.broker.connect("consumer");
     assert_eq!([client.commit("g", "t", 2), client.call(7, fetch_of("g", "t")).error_code], [group; 2]);

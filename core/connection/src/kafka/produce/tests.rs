@@ -339,7 +339,7 @@ fn producer_ids_are_new() {
 
 #[test]
 fn idle_producer_is_forgotten_after_its_retention() {
-    let mut broker = Broker::with(|config| config.kafka.producer_retention_ms = 20_000);
+    let mut broker = Broker::with(|config| config.set("producer.id.expiration.ms", 20_000));
     create(&mut broker, &[]);
     let client = broker.connect("producer");
     for (idle_seconds, offset) in [(0, 0), (10, 0), (30, 1)] {

@@ -493,7 +493,7 @@ fn permissions_are_checked_in_every_request_and_during_a_wait() {
     assert_eq!(first(response).error_code, E::TopicAuthorizationFailed.code());
     assert_eq!(it.acknowledge(&mut consumer, &[(0, 9, &[ACCEPT])]), Some(E::TopicAuthorizationFailed));
 
-    let mut it = Fixture::with(|config| config.group_acl_strict = true);
+    let mut it = Fixture::with(|config| config.set("group.acl.strict", true));
     let mut consumer = it.consumer("consumer");
     let response = it.broker.call(consumer.connection, 2, consumer.fetch(1, &[]));
     assert_eq!(response.error_code, E::GroupAuthorizationFailed.code());

@@ -79,7 +79,7 @@ impl Client {
 
     fn with(configure: impl FnOnce(&mut broker::Config)) -> Self {
         let broker = Broker::with(|config| {
-            config.kafka.group_retention = RETENTION;
+            config.set_period("kafka.group.retention.ms", RETENTION);
             configure(config);
         });
         let mut client = Self { broker, user: "admin" };

@@ -52,7 +52,8 @@ impl Fixture {
     }
 
     fn with(create: wire::Request) -> Self {
-        let mut broker = Broker::with(|config| config.kafka.transactional_id_retention = 3 * DAY);
+        let mut broker =
+            Broker::with(|config| config.set_period("kafka.transactional.id.retention.ms", 3 * DAY));
         broker.native(create);
         let client = broker.connect("admin");
         let first = broker.call(client, 5, init(60_000));

@@ -7,6 +7,7 @@ pub mod admin;
 pub mod assignments;
 pub mod consumer_groups;
 pub mod fetch;
+pub mod group_config;
 pub mod groups;
 pub mod import;
 pub mod offsets;
@@ -20,7 +21,6 @@ pub mod share_stats;
 pub mod transactions;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use types::{TopicId, TopicName};
 
@@ -163,8 +163,8 @@ pub enum Listener {
     Internal,
 }
 
-/// A node's settings for Kafka clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// How Kafka clients know a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
     /// The broker id that the node must have. Without one, the cluster assigns it.
     pub broker_id: Option<i32>,
@@ -172,65 +172,4 @@ pub struct Config {
     pub address: Option<Arc<str>>,
     /// The same for [`Listener::Internal`].
     pub internal_address: Option<Arc<str>>,
-    /// Whether a Metadata request may create the topics that it names.
-    pub auto_create: bool,
-    /// The partition count of a topic whose creator gives none.
-    pub partitions: u32,
-    /// How long the first rebalance of an empty group waits for more members.
-    pub group_initial_delay: Duration,
-    /// The shortest session timeout that a member of a classic group may ask for.
-    pub group_session_timeout_min: Duration,
-    pub group_session_timeout_max: Duration,
-    /// The interval of heartbeats under the `consumer` protocol, if one is set.
-    pub consumer_heartbeat: Option<Duration>,
-    pub classic_members_max: usize,
-    pub consumer_members_max: usize,
-    /// The settings of the table that the node was started with, and that have no field.
-    pub defaults: types::settings::Settings,
-    /// The session timeout in groups of the `consumer` protocol, whose members do not choose one.
-    pub consumer_session_timeout: Duration,
-    pub group_migration: consumer_groups::MigrationPolicy,
-    /// How long an empty group keeps its offsets.
-    pub group_retention: Duration,
-    /// How long an unused transactional id is kept.
-    pub transactional_id_retention: Duration,
-    /// How long a partition recognizes the retries of an idle producer.
-    pub producer_retention_ms: u64,
-}
-
-impl Config {
-    /// How often members of the `consumer` protocol send a heartbeat: every 5 s by default.
-    ///
-    /// Moving a partition takes up to two intervals. But librdkafka also uses the interval as the heartbeat's
-    /// timeout, and then drops the connection with its other requests, so it must outlast a slow fsync.
-    pub fn consumer_heartbeat_interval(&self) -> Duration {
-        let session = self.consumer_session_timeout;
-        let default = (session / 9).clamp(Duration::from_secs(1), Duration::from_secs(5)).min(session / 3);
-        // The cluster's session timeout may have fallen below a group's own interval.
-        self.consumer_heartbeat.filter(|interval| *interval < session).unwrap_or(default)
-    }
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            broker_id: None,
-            address: None,
-            internal_address: None,
-            auto_create: false,
-            partitions: 1,
-            group_initial_delay: Duration::from_secs(3),
-            group_session_timeout_min: Duration::from_secs(6),
-            group_session_timeout_max: Duration::from_secs(1800),
-            consumer_heartbeat: None,
-            classic_members_max: types::limits::KAFKA_GROUP_MEMBERS_MAX,
-            consumer_members_max: types::limits::KAFKA_GROUP_MEMBERS_MAX,
-            defaults: types::settings::Settings::default(),
-            consumer_session_timeout: Duration::from_secs(45),
-            group_migration: consumer_groups::MigrationPolicy { upgrades: true, downgrades: true },
-            group_retention: Duration::from_secs(7 * 24 * 3600),
-            producer_retention_ms: types::limits::KAFKA_PRODUCER_IDLE_MS,
-            transactional_id_retention: Duration::from_secs(7 * 24 * 3600),
-        }
-    }
 }

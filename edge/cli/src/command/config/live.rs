@@ -128,7 +128,9 @@ fn assignments(words: &[String]) -> anyhow::Result<Vec<Edit<'_>>> {
 fn find(name: &str) -> anyhow::Result<&'static Definition> {
     let variable = name.strip_prefix("MALACHI_").unwrap_or(name);
     let is_named = |row: &&Definition| {
-        row.name == name || row.variable == Some(variable) || row.broker_name == Some(name)
+        row.name == name
+            || row.variable.is_some_and(|own| own.name == variable)
+            || row.broker_name == Some(name)
     };
     settings::ALL.iter().find(is_named).ok_or_else(|| {
         failure::usage(format!("there is no live setting {name:?}; `malachi config get` lists them"))

@@ -177,17 +177,17 @@ impl Kafka {
             careless.configure(config);
         }
         if self.namesakes.is_some() {
-            config.retention.trash = Duration::from_secs(86_400);
+            config.set_period("trash.retention.ms", Duration::from_secs(86_400));
         }
         self.compaction.iter().for_each(|compaction| compaction.configure(config));
         if self.is_enabled() {
             config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
             // Room for about three sessions, so that some are declined or evicted.
             config.budget.fetch_session_bytes = 16 * 1024;
-            config.kafka.group_initial_delay = Duration::from_millis(300);
-            config.kafka.group_session_timeout_min = self.session_timeout();
-            config.kafka.group_session_timeout_max = self.session_timeout();
-            config.kafka.consumer_session_timeout = self.session_timeout();
+            config.set_period("group.initial.rebalance.delay.ms", Duration::from_millis(300));
+            config.set_period("group.min.session.timeout.ms", self.session_timeout());
+            config.set_period("group.max.session.timeout.ms", self.session_timeout());
+            config.set_period("consumer.session.timeout.ms", self.session_timeout());
         }
     }
 

@@ -40,6 +40,8 @@ type Checked = Result<(), Violation>;
 pub(in crate::cluster) struct Tiering {
     rng: SmallRng,
     config: TierConfig,
+    /// Those that are settings of the cluster.
+    periods: types::settings::Settings,
     cache_bytes: usize,
     store: Memory,
     weather: store::Weather,
@@ -107,15 +109,17 @@ impl Tiering {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x7469_6572_696e_6700);
         let mut pick = |choices: &[u64]| *choices.choose(&mut rng).expect("there is a choice");
         let ms = Duration::from_millis;
+        let mut periods =
+            types::settings::Settings::default().with("tier.backup.interval.ms", pick(&[700, 1500]));
+        let sweep_interval = ms(pick(&[1, 3000]));
+        periods = periods.with("tier.kept.period.ms", pick(&[1, 6000])).with("tier.kept.spacing.ms", 3000);
+        let small_bytes = pick(&[0, 1500, 5000]);
+        periods = periods.with("local.retention.ms", pick(&[0, 0, 5000]));
         let config = TierConfig {
-            backup_interval: ms(pick(&[700, 1500])),
-            sweep_interval: ms(pick(&[1, 3000])),
-            kept_period: ms(pick(&[1, 6000])),
-            kept_spacing: ms(3000),
+            sweep_interval,
             scan_interval: ms(400),
-            small_bytes: pick(&[0, 1500, 5000]),
+            small_bytes,
             small_age: ms(3000),
-            local_age_max: ms(pick(&[0, 0, 5000])),
             producer_state_bytes: pick(&[0, 2000]),
             producer_state_age: ms(5000),
             scrub_interval: Some(ms(2000)),
@@ -130,6 +134,7 @@ impl Tiering {
         Self {
             rng,
             config,
+            periods,
             cache_bytes,
             store,
             weather,
@@ -161,9 +166,15 @@ impl World {
     pub(in crate::cluster) fn configure_tiering(&self, config: &mut Config) {
         if self.options.is_tiered {
             (config.tier, config.budget.remote_cache_bytes) = (self.tiering.config, self.tiering.cache_bytes);
-            config.retention.erase_rewrite = Duration::from_secs(20);
+            for (name, value) in self.tiering.periods.iter() {
+                config.set(name, value);
+            }
+            config.set_period("erasure.rewrite.ms", Duration::from_secs(20));
             config.segment_bytes = config.segment_bytes.min(2000);
-            config.retention.trash = Duration::from_secs(if self.records.has_undeletes { 86_400 } else { 4 });
+            config.set_period(
+                "trash.retention.ms",
+                Duration::from_secs(if self.records.has_undeletes { 86_400 } else { 4 }),
+            );
         }
     }
 }

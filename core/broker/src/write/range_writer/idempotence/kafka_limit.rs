@@ -125,7 +125,7 @@ impl KafkaLimit {
         }
         let end =
             vnode.sealed_end_of(id).max(writer.and_then(RangeWriter::committed_end)).unwrap_or_default();
-        let idle_ms = ctx.rt.config.kafka.producer_retention_ms.min(limits::PRODUCER_IDLE_MS);
+        let idle_ms = ctx.rt.config.settings().producer_retention_ms.min(limits::PRODUCER_IDLE_MS);
         let growth = self.growth.entry(id).or_default();
         growth.observe(Mark { at: ctx.rt.now, end }, Duration::from_millis(idle_ms));
         growth.idle_end
@@ -137,7 +137,7 @@ impl KafkaLimit {
     }
 
     fn expiry(&self, ctx: &Context) -> Expiry {
-        let retention_ms = ctx.rt.config.kafka.producer_retention_ms;
+        let retention_ms = ctx.rt.config.settings().producer_retention_ms;
         let is_early = self.is_under_pressure(ctx) && limits::PRODUCER_IDLE_MS < retention_ms;
         let idle_ms = if is_early { limits::PRODUCER_IDLE_MS } else { retention_ms };
         let slack_ms = idle_ms / SLACK_DIVISOR;

@@ -153,7 +153,7 @@ impl KafkaProducers {
         let end = row.end()?.min(self.known_from);
         // All its producers have expired. So even a segment that stays unreachable blocks nothing for good.
         let has_expired =
-            ctx.rt.confirmed_age_ms(row.sealed_at()?) > Some(ctx.rt.config.kafka.producer_retention_ms);
+            ctx.rt.confirmed_age_ms(row.sealed_at()?) > Some(ctx.rt.config.settings().producer_retention_ms);
         (end > covered_end && !has_expired).then_some((segment, end))
     }
 

@@ -16,7 +16,7 @@ use kafka::messages::{
     ListConfigResourcesRequest, MetadataRequest, alter_configs_request,
 };
 use kafka::string;
-use types::settings::{LEADER_THROTTLED_RATE, LEADER_THROTTLED_REPLICAS, MESSAGE_BYTES, Settings};
+use types::settings::{LEADER_THROTTLED_RATE, LEADER_THROTTLED_REPLICAS, MESSAGE_BYTES};
 
 use super::{APPEND, BROKER, BROKER_LOGGER, DELETE, GROUP, SET, TOPIC};
 use crate::kafka::testing::Broker;
@@ -41,8 +41,7 @@ struct Client {
 impl Client {
     /// Creates the topic `t` through live defaults.
     fn start() -> Self {
-        let broker =
-            Broker::with(|config| config.kafka.defaults = Settings::default().with(MESSAGE_BYTES, 400));
+        let broker = Broker::with(|config| config.set(MESSAGE_BYTES, 400));
         let mut client = Self { broker, user: "admin" };
         client.set(CLUSTER, "auto.create.topics.enable=true num.partitions=2");
         let topic = MetadataRequestTopic::default().with_name(Some(string("t").into()));

@@ -150,14 +150,14 @@ impl Careless {
     }
 
     pub(super) fn configure(&self, config: &mut Config) {
-        config.retention.trash = Duration::from_secs(86_400);
+        config.set_period("trash.retention.ms", Duration::from_secs(86_400));
         config.retention.interval = Duration::from_millis(900);
         config.compaction.interval = Duration::from_millis(900);
         config.compaction.passes_max = 3;
         // No replica decays here.
         config.scrub.interval = None;
         if self.sets_spread_by {
-            config.placement.spread_by = Some(RACK.into());
+            config.set("placement.spread.by", RACK);
         }
         if self.has_small_tables {
             config.budget.producer_requests = 40;
