@@ -4,6 +4,7 @@
 
 mod calls;
 mod copy;
+mod cut;
 mod detach;
 mod ends;
 mod erasure;
