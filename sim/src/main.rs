@@ -227,7 +227,8 @@ fn run_seeds(world: World, arguments: &Arguments, plan: Plan) -> Tally {
     let World(name, run) = world;
     let mut scope = arguments.without.iter().copied().fold(RunScope::default(), RunScope::without);
     scope.until = arguments.until.map(|ms| ms.saturating_mul(1000));
-    let options = Options { verbose: arguments.seed.is_some() && !arguments.shrink, scope, is_tiered: false };
+    let options =
+        Options { verbose: arguments.seed.is_some() && !arguments.shrink, scope, ..Options::default() };
     let count = if plan.time.is_some() { arguments.seeds.unwrap_or(u64::MAX) } else { arguments.seeds() };
     let (first, count) = arguments.seed.map_or((arguments.from, count), |seed| (seed, 1));
     let started = Instant::now();

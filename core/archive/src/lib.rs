@@ -12,6 +12,7 @@ mod memory;
 pub mod object;
 pub mod probe;
 pub mod protection;
+pub mod requested_cut;
 pub mod restore;
 mod store;
 pub mod sweep;

@@ -2,6 +2,9 @@
 //!
 //! Exports and frames are in their storage encodings, and are opaque here. Offsets have the peer protocol's
 //! bound, because the broker passes them on to other nodes.
+//!
+//! The command line of release 0.5 makes its own cut. Only it still sends `PauseCommits`, `ResumeCommits` and
+//! `Producers`, and seeks to [`SEEK_HIGH_WATERMARK`].
 
 use bytes::Bytes;
 use types::codec::Codec;
@@ -76,7 +79,29 @@ pub enum Request {
     /// Like `configure` for a group, whose dead letters then have the permissions of `dead_letter_user` instead of the
     /// caller's. The reply is empty.
     ConfigureGroup { group: Bytes, settings: SettingChanges, dead_letter_user: Bytes } = 36,
+    /// Has this node coordinate a cut of all topics outside the trash. `overloaded` if it has too many, and
+    /// `unsupported` while a node runs release 0.5.
+    ///
+    /// The next three steps must go to the same node. It forgets a cut after [`CUT_LEASE`] without one of them.
+    BeginCut = 37,
+    /// Asks whether the cut is made. `unavailable` if it has failed or is forgotten: the client then begins another.
+    PollCut { cut: CutId } = 38,
+    /// Reads up to `len` bytes, and at most [`CUT_PAGE_BYTES_MAX`], of the encoding of a vnode's topics. It fails like
+    /// `PollCut`.
+    ReadCut { cut: CutId, vnode: VnodeId, position: u64, len: u32 } = 39,
+    /// Forgets the cut. The reply is empty.
+    EndCut { cut: CutId } = 40,
 }
+
+/// Names a cut at the node that coordinates it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
+pub struct CutId(pub u128);
+
+/// How long the cluster keeps a cut that nobody asks for.
+pub const CUT_LEASE: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// Limits one [`Request::ReadCut`].
+pub const CUT_PAGE_BYTES_MAX: u32 = 512 * 1024;
 
 /// Limits one [`Request::ReadObject`].
 pub const OBJECT_READ_BYTES_MAX: u32 = 1024 * 1024;
@@ -128,6 +153,28 @@ pub enum Response {
         has_held: bool,
     } = 31,
     Producers(Bytes) = 34,
+    CutBegun(CutId) = 37,
+    /// `None` until it is made.
+    Cut(Option<Cut>) = 38,
+    CutPage(CutPage) = 39,
+}
+
+/// Where a backup ends: every topic's metadata and group positions, and the ends of its segments.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Cut {
+    /// Those whose topics [`Request::ReadCut`] returns.
+    pub vnodes: Vec<VnodeId>,
+    /// Those that had no quorum.
+    pub missing: Vec<VnodeId>,
+    /// Whether it has each Kafka transaction with all its records and offsets, or leaves it open.
+    pub is_atomic: bool,
+}
+
+/// A part of the encoding of one vnode's topics.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct CutPage {
+    pub bytes: Bytes,
+    pub is_last: bool,
 }
 
 /// An open connection of a Kafka consumer.

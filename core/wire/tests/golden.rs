@@ -5,6 +5,8 @@
 
 extern crate malachi_wire as wire;
 
+#[path = "golden/backups.rs"]
+mod backups;
 #[path = "golden/consumers.rs"]
 mod consumers;
 #[path = "golden/operators.rs"]

@@ -1,4 +1,4 @@
-//! Takes a backup: fixes its ends, copies the batches that the location lacks, and writes the manifest.
+//! Takes a backup: asks the cluster for a cut, copies the batches that the location lacks, and writes the manifest.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
@@ -19,7 +19,7 @@ use crate::catalog::{self, Backup, Summary};
 use crate::cluster::{RETRY_TIMEOUT, retry};
 use crate::repair::{self, Marks};
 use crate::uploader::{UPLOAD_BYTES_MIN, Uploader};
-use crate::{Cluster, Error, Location, Meter, Result, access, cut, wall_time};
+use crate::{Cluster, Error, Location, Meter, Result, access, compaction, wall_time};
 
 /// How long a partial backup waits for a segment. Many may have no reachable replica.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -96,7 +96,7 @@ pub async fn create(
     copier.copy_all(cluster, jobs, new_records).await?;
     let mut paused = SortedSet::new();
     for _ in 0..RECUTS_MAX {
-        let overtaken = cut::overtaken(cluster, &backup.topics).await?;
+        let overtaken = compaction::overtaken(cluster, &backup.topics).await?;
         if overtaken.is_empty() {
             break;
         }
@@ -111,7 +111,7 @@ pub async fn create(
             let (jobs, records) = jobs_of(backup.topics.values_mut(), &stored);
             copier.copy_all(cluster, jobs, records).await.map(|()| records)
         };
-        new_records += cut::without_compaction(cluster, &paused, Box::pin(again)).await?;
+        new_records += compaction::without_compaction(cluster, &paused, Box::pin(again)).await?;
     }
     let mut summary = backup.summary();
     if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
@@ -126,7 +126,9 @@ async fn take_cut(cluster: &Cluster, Backup { manifest, topics, .. }: &mut Backu
     manifest.time = wall_time(SystemTime::now());
     // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
     let mut policies = access::policies(cluster).await?;
-    (*topics, manifest.omitted) = Box::pin(cut::topics(cluster)).await?;
+    let listing = Box::pin(crate::topics::list(cluster)).await?;
+    *topics = listing.topics;
+    manifest.omitted = listing.omitted;
     manifest.cut_at = wall_time(SystemTime::now());
     policies.extend(access::policies(cluster).await?);
     manifest.policies = access::encode_policies(policies);

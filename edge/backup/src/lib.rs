@@ -11,13 +11,14 @@
 mod access;
 mod catalog;
 mod cluster;
+mod compaction;
 mod create;
-mod cut;
 mod meter;
 mod quotas;
 mod repair;
 mod restore;
 mod settings;
+mod topics;
 mod uploader;
 mod verify;
 
@@ -39,6 +40,11 @@ const NAMES_MAX: usize = 100;
 pub enum Error {
     #[error(transparent)]
     Broker(#[from] client::Error),
+    /// The cluster cannot make a cut.
+    #[error(
+        "a node of this cluster runs release 0.5; until all are upgraded, create backups with the 0.5 binary"
+    )]
+    OldRelease,
     /// The directory or bucket cannot be used.
     #[error("{0}")]
     Location(String),

@@ -581,6 +581,9 @@ impl Change {
         Some(match step {
             Step::PasswordHashes => Self::new(Kind::PasswordHashesExported, b""),
             Step::Export { topic } => Self::new(Kind::TopicExported, topic),
+            // A cut has every topic. No topic can have this name.
+            Step::BeginCut => Self::new(Kind::TopicExported, b"*"),
+            Step::PollCut { .. } | Step::ReadCut { .. } | Step::EndCut { .. } => return None,
             Step::Publish { topic, .. } => Self::new(Kind::TopicRestored, topic),
             Step::ConfigureGroup { group, settings, dead_letter_user } => {
                 Self::new(Kind::ClusterConfigured, b"")
@@ -769,6 +772,13 @@ mod tests {
 
     fn bytes(text: &'static str) -> Str {
         Some(text.into())
+    }
+
+    #[test]
+    fn a_cut_is_an_export_of_every_topic() {
+        let begin = wire::Request::Backup(wire::backup::Request::BeginCut);
+        let change = Change::from_request(&Request::Wire(begin)).unwrap();
+        assert!(change.kind == Kind::TopicExported && change.object == "*");
     }
 
     #[test]

@@ -346,6 +346,9 @@ impl World {
         if let Op::Recreate(step) = op {
             return self.on_recreation_reply(id, step, &reply);
         }
+        if let Op::Tiering(wire::Request::Backup(step)) = &op {
+            return self.on_cut_reply(step, reply);
+        }
         // Manifests are dropped in the background, also while a scenario waits for its own reply.
         if let Op::Tiering(request) = &op
             && !matches!(request, wire::Request::Tier(wire::tier::Request::DropManifest { .. }))

@@ -170,6 +170,10 @@ summary! {
     manifests,
     records_restored,
     backups_behind,
+    /// Requested cuts that were checked, those of them that had transactions whole, and those that their client left.
+    cuts_checked,
+    cuts_atomic,
+    cuts_abandoned,
     objects_deleted,
     store_faults,
     /// Times another cluster took the location.

@@ -22,6 +22,8 @@ pub struct Options {
     pub scope: shrink::RunScope,
     /// Gives a cluster world a location.
     pub is_tiered: bool,
+    /// Adds a client that asks for cuts as `backup create` does. It needs `is_tiered` and transactions.
+    pub requests_cuts: bool,
 }
 
 pub type Outcome = Result<Report, Failure>;

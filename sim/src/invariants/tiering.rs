@@ -13,6 +13,8 @@
 //! - UNDELETE: a trashed topic stays until its period ends. The usual rules then cover its records.
 //! - TIER-DONE: without faults and writes, nothing is left to upload, evict, recall or sweep.
 //!
+//! TIER-RESTORE and TIER-ATOMIC also hold for a cut that a client requests, unless it says that it is partial.
+//!
 //! An object is *needed* if reading the row or restoring the manifest requests it, whatever the sweep believes.
 
 use std::cell::RefCell;
@@ -67,6 +69,28 @@ pub(crate) struct Restored {
     pub(crate) is_tiered: bool,
     /// It is tiered, and not marked as behind.
     pub(crate) is_complete: bool,
+}
+
+/// Collects the batches that a COMMIT marker follows in their range.
+#[derive(Default)]
+pub(crate) struct Commits {
+    open: SortedMap<(RangeId, vnode::TransactionKey), Vec<Batch>>,
+    pub(crate) committed: Vec<Batch>,
+}
+
+impl Commits {
+    /// Takes the next batches of a range.
+    pub(crate) fn add(&mut self, range: RangeId, batches: &[Batch]) {
+        for batch in batches {
+            let Some(transaction) = transaction_of(&batch.header) else { continue };
+            let earlier = self.open.entry((range, transaction)).or_default();
+            if kafka::batch::is_commit_marker(&batch.payload) {
+                self.committed.append(earlier);
+            } else {
+                earlier.push(batch.clone());
+            }
+        }
+    }
 }
 
 /// Notes the objects that a procedure reads.
@@ -228,8 +252,7 @@ impl Checker {
     ) -> Result<Restored, Violation> {
         let (id, listed) = topic.export.topic();
         let mut all = Vec::new();
-        let mut open = SortedMap::<_, Vec<Batch>>::new();
-        let mut committed = Vec::new();
+        let mut commits = Commits::default();
         let mut plan =
             run("TIER-RESTORE", restore::plan(store, topic, Mode::COPY_ALL, &async |_: &[Batch]| {}))?;
         ensure(plan.damaged.is_empty(), "TIER-RESTORE", || format!("{:?}", plan.damaged))?;
@@ -254,15 +277,7 @@ impl Checker {
                 packed
             };
             ensure(starts_with(known, &batches), "TIER-RESTORE", || format!("{row:?} differs from the log"))?;
-            for batch in &batches {
-                let Some(transaction) = transaction_of(&batch.header) else { continue };
-                let earlier = open.entry((row.id.range, transaction)).or_default();
-                if kafka::batch::is_commit_marker(&batch.payload) {
-                    committed.append(earlier);
-                } else {
-                    earlier.push(batch.clone());
-                }
-            }
+            commits.add(row.id.range, &batches);
             all.extend(batches);
         }
         let export =
@@ -278,7 +293,7 @@ impl Checker {
         let backed_up = topic.export.clone().into_vnode();
         // Only a topic that is behind may need its positions moved.
         self.check_prefix(id, &state, if is_complete { &backed_up } else { &state })?;
-        Ok(Restored { state, batches: all, committed, backed_up, is_tiered, is_complete })
+        Ok(Restored { state, batches: all, committed: commits.committed, backed_up, is_tiered, is_complete })
     }
 
     fn check_prefix(&self, topic: TopicId, state: &Vnode, groups: &Vnode) -> Result<(), Violation> {

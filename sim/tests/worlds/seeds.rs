@@ -128,6 +128,7 @@ fn namesakes() {
 fn backups() {
     let total = run("backups", 0..3);
     exceeds(&total, &[("manifests", 10), ("transactions_committed", 30)]);
+    exceeds(&total, &[("cuts_checked", 5), ("cuts_atomic", 5), ("cuts_abandoned", 0)]);
     // The ring changes between the cut and the end of a round in which a vnode does not answer.
     run("backups", [179_899_696_901_616].into_iter());
 }

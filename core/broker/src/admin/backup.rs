@@ -1,4 +1,4 @@
-//! Serves the steps of a backup or a restore. The client drives both, so the broker keeps no state for them.
+//! Serves the steps of a backup or a restore. The client drives both, so the broker keeps only a backup's cut.
 //!
 //! A restore stages sealed replicas under a topic id that the cluster has never seen, and then publishes the
 //! topic in one Raft entry. Until then, readers, retention and repair know nothing of it, and orphan GC keeps
@@ -9,6 +9,7 @@ use std::time::Duration;
 use archive::object;
 use bytes::Bytes;
 use metadata::cluster::TierState;
+use metadata::machine::Version;
 use metadata::vnode::{Command, Export, Footprint, PageEnd, PartId, ProducerPage};
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
@@ -27,6 +28,7 @@ use crate::api::event::RequestId;
 use crate::api::policy;
 use crate::api::session::Session;
 use crate::context::Context;
+use crate::control::advertised;
 use crate::maintenance::preview_expiry;
 use crate::metadata::{Catalog, placement_rules};
 use crate::native::consume::reason_of;
@@ -36,7 +38,7 @@ use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, TopicChange};
 use crate::tier::name_guard::FindReader;
 use crate::tier::pause::{self, Paused};
-use crate::tier::{JobContext, Tier};
+use crate::tier::{JobContext, Tier, requested};
 
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -124,6 +126,21 @@ pub(crate) fn serve(
             super::settings::restore_group(ctx, id, group, &settings, &dead_letter_user)
         }
         Request::CheckRoom { topics, ranges } => topics::rehearse(ctx, Footprint { topics, ranges }),
+        Request::BeginCut if has_node_without_cuts(&ctx.meta) => Err(Reason::Unsupported),
+        Request::BeginCut => reply(Response::CutBegun(tier.begin_cut(ctx)?)),
+        Request::PollCut { cut } => reply(Response::Cut(tier.state.requested_cuts.poll(ctx.rt.now, cut)?)),
+        Request::ReadCut { cut, vnode, position, len } => {
+            tier.spawn(move |job| async move {
+                let page = requested::read(&job, cut, vnode, position, len).await;
+                let outcome = page.and_then(|page| reply(Response::CutPage(page)));
+                job.with(move |ctx| finish(ctx, id, outcome)).await;
+            });
+            PENDING
+        }
+        Request::EndCut { cut } => {
+            tier.state.requested_cuts.end(ctx.rt.now, cut);
+            ready(Payload::Empty)
+        }
         Request::PauseCommits { failures } => {
             let nodes = Vec::from_iter(ctx.meta.cluster().nodes().map(|(node, _)| node));
             tier.spawn(move |job| async move {
@@ -152,6 +169,12 @@ pub(crate) fn serve(
             reply(Response::Expiry(preview_expiry(ctx, export, &defaults, policy.as_ref())))
         }
     }
+}
+
+/// Whether a node runs release 0.5, which takes no part in requested cuts. One that has yet to register has version 0.
+fn has_node_without_cuts(meta: &Catalog) -> bool {
+    let mut builds = meta.cluster().nodes().map(|(_, node)| advertised::build_of(node, true));
+    builds.any(|build| (1..Version::RELEASE_0_6.0).contains(&build.machine_version_max))
 }
 
 fn parse_policy(json: &Str) -> Result<Option<Settings>, Reason> {

@@ -27,6 +27,8 @@ pub trait TestHooks {
     fn cluster_metadata(&self) -> &Cluster;
     /// This node's view of a vnode's metadata.
     fn vnode_metadata(&self, vnode: VnodeId) -> Option<&Vnode>;
+    /// The requested cuts that this node coordinates, plus those of which it keeps a part.
+    fn requested_cuts(&self) -> usize;
     /// Whether this node acts on its state of a vnode.
     fn has_loaded(&self, vnode: VnodeId) -> bool;
     /// Whether this node would conclude that a topic of `vnode` does not exist, by its id or its name.
@@ -81,6 +83,10 @@ impl TestHooks for Node {
 
     fn vnode_metadata(&self, vnode: VnodeId) -> Option<&Vnode> {
         self.ctx.meta.vnode(vnode)
+    }
+
+    fn requested_cuts(&self) -> usize {
+        self.tier.state.requested_cuts.count() + self.tier.state.cut_parts.count()
     }
 
     fn has_loaded(&self, vnode: VnodeId) -> bool {

@@ -62,6 +62,7 @@ mod remote_positions;
 mod remote_reads;
 mod repair;
 mod replicas;
+mod requested_cuts;
 mod ring;
 mod rolling_restart;
 mod rounds;

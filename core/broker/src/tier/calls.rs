@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::JobContext;
+use super::requested::parts;
 use crate::jobs::calls::{Call, serve};
 
 pub(super) async fn answer(job: JobContext, kind: u8, body: Bytes) -> Option<Bytes> {
@@ -20,6 +21,11 @@ pub(super) async fn answer(job: JobContext, kind: u8, body: Bytes) -> Option<Byt
         super::export::Export::KIND => serve::<super::export::Export>(job, body).await,
         super::export::Written::KIND => serve::<super::export::Written>(job, body).await,
         super::ends::Ends::KIND => serve::<super::ends::Ends>(job, body).await,
+        parts::Note::KIND => serve::<parts::Note>(job, body).await,
+        parts::Finish::KIND => serve::<parts::Finish>(job, body).await,
+        parts::ReadPage::KIND => serve::<parts::ReadPage>(job, body).await,
+        parts::Renew::KIND => serve::<parts::Renew>(job, body).await,
+        parts::Release::KIND => serve::<parts::Release>(job, body).await,
         super::steps::Probe::KIND => serve::<super::steps::Probe>(job, body).await,
         super::steps::Usage::KIND => serve::<super::steps::Usage>(job, body).await,
         _ => None,

@@ -1,6 +1,7 @@
 //! Makes a backup's cut: all group positions first, and then all ends, while no transaction commits.
 //!
-//! This is the side of the node that coordinates. `export` is that of the vnodes' leaders.
+//! Rounds and `backup create` share it. This is the side of the node that coordinates, and [`Cut`] is that of the
+//! vnodes' leaders, which keep what they find.
 
 use archive::Result;
 use futures_util::future::join_all;
@@ -11,8 +12,27 @@ use types::{NodeId, VnodeId};
 
 use super::export::{Begin, Cut, CutOutcome};
 use super::ownership::{change, current, failure};
+use super::requested::parts::{Note, NoteOutcome};
 use super::round::{CALL_TIMEOUT, CALLS_MAX, name_of};
 use super::{JobContext, pause};
+
+/// Who needs a cut.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose<'a> {
+    /// The next round of this tier.
+    Round(&'a Tier),
+    /// A client. The cut then changes no metadata, and needs no location.
+    Request,
+}
+
+/// What a vnode's leader says when it is asked to note the group positions.
+enum Noted {
+    By(NodeId),
+    NoQuorum,
+    /// It has committed this round, which is higher than the next one.
+    InRound(u64),
+    TooManyCuts,
+}
 
 /// The vnodes that have answered an attempt so far.
 pub(super) struct Census {
@@ -30,17 +50,17 @@ pub(super) struct Census {
 /// Fixes the group positions, and then the ends.
 pub(super) async fn cut(
     job: &JobContext,
-    tier: &Tier,
+    purpose: Purpose<'_>,
     nonce: u128,
     vnodes: &[VnodeId],
     failures: u32,
 ) -> Result<Census> {
     // Before the pause, so that no commit waits for an unavailable vnode or for an fsync.
-    let census = begin(job, tier, nonce, vnodes).await?;
+    let census = begin(job, purpose, nonce, vnodes).await?;
     let leaders = Vec::from_iter(census.leaders.keys().copied());
     let paused = if census.problem.is_none() { pause::begin(job, leaders, failures).await } else { None };
     let Some(paused) = paused else { return find_ends(job, census, nonce, failures).await };
-    let result = match begin(job, tier, nonce, vnodes).await {
+    let result = match begin(job, purpose, nonce, vnodes).await {
         Ok(census) => find_ends(job, census, nonce, failures).await,
         Err(error) => Err(error),
     };
@@ -68,23 +88,24 @@ async fn find_ends(job: &JobContext, mut census: Census, nonce: u128, failures: 
     Ok(census)
 }
 
-/// Has each vnode commit the round's number, and note its group positions.
-async fn begin(job: &JobContext, tier: &Tier, nonce: u128, vnodes: &[VnodeId]) -> Result<Census> {
-    let round = tier.next_round();
+/// Has each vnode note its group positions, and commit the number of a round.
+async fn begin(job: &JobContext, purpose: Purpose<'_>, nonce: u128, vnodes: &[VnodeId]) -> Result<Census> {
     let mut leaders = SortedMap::<_, Vec<_>>::new();
     let mut problem = None;
     for chunk in vnodes.chunks(CALLS_MAX) {
-        let calls =
-            chunk.iter().map(|&vnode| job.call_leader(vnode, Begin { nonce, round, vnode }, CALL_TIMEOUT));
-        for (vnode, reply) in chunk.iter().zip(join_all(calls).await) {
-            match reply {
+        let calls = chunk.iter().map(|&vnode| note_positions(job, purpose, nonce, vnode));
+        for (vnode, noted) in chunk.iter().zip(join_all(calls).await) {
+            match noted {
+                Noted::By(node) => leaders.entry(node).or_default().push(*vnode),
+                Noted::NoQuorum => problem = Some(format!("vnode {vnode} has no quorum")),
                 // A recovery has lost entries of the cluster Raft group.
-                Some((_, Some(higher))) if higher > round => {
-                    change(job, tier.epoch, TierChange::Skip { round: higher - 1 }).await?;
+                Noted::InRound(higher) => {
+                    if let Purpose::Round(tier) = purpose {
+                        change(job, tier.epoch, TierChange::Skip { round: higher - 1 }).await?;
+                    }
                     return Err(failure(format!("vnode {vnode} is in round {higher}")));
                 }
-                Some((node, Some(_))) => leaders.entry(node).or_default().push(*vnode),
-                _ => problem = Some(format!("vnode {vnode} has no quorum")),
+                Noted::TooManyCuts => return Err(failure("too many backups are running")),
             }
         }
     }
@@ -100,4 +121,22 @@ async fn begin(job: &JobContext, tier: &Tier, nonce: u128, vnodes: &[VnodeId]) -
         return Err(failure("the ring changed during the round"));
     }
     Ok(Census { leaders, problem, is_atomic: false, producer_bytes: 0, rings })
+}
+
+async fn note_positions(job: &JobContext, purpose: Purpose<'_>, nonce: u128, vnode: VnodeId) -> Noted {
+    match purpose {
+        Purpose::Round(tier) => {
+            let round = tier.next_round();
+            match job.call_leader(vnode, Begin { nonce, round, vnode }, CALL_TIMEOUT).await {
+                Some((_, Some(higher))) if higher > round => Noted::InRound(higher),
+                Some((node, Some(_))) => Noted::By(node),
+                _ => Noted::NoQuorum,
+            }
+        }
+        Purpose::Request => match job.call_leader(vnode, Note { nonce, vnode }, CALL_TIMEOUT).await {
+            Some((node, NoteOutcome::Done)) => Noted::By(node),
+            Some((_, NoteOutcome::TooManyCuts)) => Noted::TooManyCuts,
+            Some((_, NoteOutcome::NoQuorum)) | None => Noted::NoQuorum,
+        },
+    }
 }

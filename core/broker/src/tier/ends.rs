@@ -1,4 +1,4 @@
-//! Finds where a round's backup of each active segment ends, without pausing producers.
+//! Finds where a backup of each active segment ends, without pausing producers.
 //!
 //! A segment that is active in an export has no successor or descendant with records in it. Any committed end of it
 //! therefore leaves each key with a prefix of its history.
@@ -22,6 +22,7 @@ use crate::read::high_watermark::locate::Location;
 const SEGMENTS_PER_CALL: usize = 1024;
 /// With their backoff, these last about ten seconds: longer than a failover.
 const RETRIES_MAX: u32 = 6;
+pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// These give a primary the time to learn of a new segment.
 const PROMPT_RETRIES_MAX: u32 = 2;
 const PROMPT_RETRY_PAUSE: Duration = Duration::from_millis(25);
@@ -103,13 +104,13 @@ pub(super) async fn find_rest(
     job: &JobContext,
     vnodes: &[VnodeId],
     mut drafts: Vec<Draft>,
+    pause_max: Duration,
 ) -> Result<Vec<Draft>> {
-    let interval = job.with(|ctx| ctx.rt.config.settings().backup_interval).await;
     for retries in 1..=RETRIES_MAX {
         if drafts.iter().all(|draft| draft.open.is_empty()) {
             break;
         }
-        job.back_off(retries, interval.min(Duration::from_secs(3))).await;
+        job.back_off(retries, pause_max).await;
         drafts = ask_all(job, vnodes, drafts, CALL_TIMEOUT).await?;
     }
     Ok(drafts)

@@ -18,9 +18,9 @@ use types::settings::ClusterConfig;
 use types::{TopicId, VnodeId, WallTime};
 
 use super::ownership::{current, failure, intact};
-use super::pack::{self, Draft, Rules};
+use super::pack::{self, Draft, Rules, Scope};
 use super::store::JobStore;
-use super::{JobContext, copy, ends, pause, scrub};
+use super::{JobContext, State, copy, ends, pause, scrub};
 use crate::jobs::calls::Call;
 
 /// Missing uploads that one round follows up on.
@@ -31,15 +31,15 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(8 * 3600);
 
 pub(super) type States = SortedMap<VnodeId, Vnode>;
 
-/// The latest attempt that has reached this node.
+/// The latest attempt at a round that has reached this node, or one at a requested cut.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
     pub(super) nonce: u128,
     pub(super) epoch: u64,
     /// The states that provide the group positions.
-    begun: States,
+    pub(super) begun: States,
     /// What [`Cut`] leaves for [`Export`].
-    cut: Option<(States, Vec<Draft>)>,
+    pub(super) cut: Option<(States, Vec<Draft>)>,
     pub(super) exported: States,
 }
 
@@ -51,7 +51,8 @@ pub(super) struct Begin {
     pub(super) vnode: VnodeId,
 }
 
-/// Follows every [`Begin`] of an attempt. Reads the metadata and the ends, and does not use the location.
+/// Follows every [`Begin`] of an attempt, or every `Note` of a requested cut. Reads the metadata and the ends, and does
+/// not use the location.
 #[derive(Codec)]
 pub(super) struct Cut {
     pub(super) nonce: u128,
@@ -230,15 +231,24 @@ async fn read_topics<'a>(
     Ok(topics)
 }
 
+/// The attempt with this nonce, and the topics that its cut is for.
+fn find_attempt(state: &mut State, nonce: u128) -> Option<(&mut Attempt, Scope)> {
+    if state.rounds.attempt.nonce == nonce {
+        return Some((&mut state.rounds.attempt, Scope::Round));
+    }
+    Some((state.cut_parts.attempt(nonce)?, Scope::Request))
+}
+
 impl Cut {
     async fn run(self, job: &JobContext) -> Result<CutOutcome> {
         let nonce = self.nonce;
         let begun = job.with_env(move |env| {
-            let attempt = &mut env.state.rounds.attempt;
-            (attempt.nonce == nonce).then(|| std::mem::take(&mut attempt.begun))
+            let (attempt, scope) = find_attempt(env.state, nonce)?;
+            Some((std::mem::take(&mut attempt.begun), scope))
         });
-        let begun = begun.await.filter(|begun| self.vnodes.iter().all(|it| begun.contains_key(it)));
-        let begun = begun.ok_or_else(|| failure("another attempt has begun"))?;
+        let begun =
+            begun.await.filter(|(begun, _)| self.vnodes.iter().all(|vnode| begun.contains_key(vnode)));
+        let (begun, scope) = begun.ok_or_else(|| failure("another attempt has begun"))?;
         let exported = states(job, &self.vnodes).await?;
         // The policies decide which topics are tiered.
         current(job).await?;
@@ -247,9 +257,9 @@ impl Cut {
         let defaults = job.with(|ctx| ctx.meta.defaults().clone()).await;
         let drafts = job.compute(move || {
             let is_complete = now.iter().all(|(vnode, state)| !has_moved(&begun[vnode], state));
-            let drafts = now
-                .iter()
-                .flat_map(|(vnode, state)| Draft::all(&cluster, &defaults, *vnode, &begun[vnode], state));
+            let drafts = now.iter().flat_map(|(vnode, state)| {
+                Draft::all(&cluster, &defaults, scope, *vnode, &begun[vnode], state)
+            });
             is_complete.then(|| {
                 let drafts = Vec::from_iter(drafts);
                 let producer_bytes: u64 =
@@ -260,8 +270,7 @@ impl Cut {
         let Some((drafts, producer_bytes)) = drafts.await else { return Ok(CutOutcome::Moved) };
         let drafts = ends::find_promptly(job, &self.vnodes, drafts, pause::length(self.failures) / 4).await?;
         job.with_env(move |env| {
-            let attempt = &mut env.state.rounds.attempt;
-            if attempt.nonce == nonce {
+            if let Some((attempt, _)) = find_attempt(env.state, nonce) {
                 attempt.cut = Some((exported, drafts));
             }
         })
@@ -293,7 +302,8 @@ impl Export {
         let location = tier.location().filter(|_| tier.epoch == epoch);
         let store = job.store(location.ok_or_else(|| failure("the location has changed"))?);
 
-        let drafts = ends::find_rest(job, &self.vnodes, drafts).await?;
+        let interval = job.with(|ctx| ctx.rt.config.settings().backup_interval).await;
+        let drafts = ends::find_rest(job, &self.vnodes, drafts, interval.min(ends::RETRY_PAUSE_MAX)).await?;
         let has_recovered = |draft: &Draft| draft.is_late && draft.open.is_empty();
         if self.is_strict
             && drafts.iter().any(|draft| has_recovered(draft) && draft.export.has_transactions())

@@ -15,6 +15,7 @@ pub(crate) mod name_guard;
 mod ownership;
 mod pack;
 pub(crate) mod pause;
+pub(crate) mod requested;
 mod roll;
 mod round;
 mod scan;
@@ -55,6 +56,8 @@ pub(crate) struct State {
     status_queries: usize,
     reader_searches: usize,
     rounds: round::Rounds,
+    pub(crate) requested_cuts: requested::Cuts,
+    pub(crate) cut_parts: requested::parts::Parts,
     /// The number of operator's steps that are running.
     pub(crate) steps: usize,
 }

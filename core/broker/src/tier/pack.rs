@@ -50,6 +50,15 @@ pub(super) struct Draft {
     packed: SortedMap<SegmentId, Content>,
 }
 
+/// The topics that a cut is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// All, with ends for the tiered ones. The sweep needs the others too.
+    Round,
+    /// Those outside the trash, with ends whether they are tiered or not.
+    Request,
+}
+
 /// What decides about the pieces of one attempt.
 #[derive(Clone)]
 pub(super) struct Rules {
@@ -168,20 +177,24 @@ fn estimate_bytes(row: &Segment, pieces: &[Piece], offsets: &Range<Offset>) -> u
 }
 
 impl Draft {
-    /// The topics of `state`, with the group positions of `begun`. The sweep needs even those that are not tiered.
+    /// The topics of `state`, with the group positions of `begun`.
     pub(super) fn all(
         cluster: &Cluster,
         defaults: &types::settings::Defaults,
+        scope: Scope,
         vnode: VnodeId,
         begun: &Vnode,
         state: &Vnode,
     ) -> Vec<Self> {
         let draft = |id| {
             let topic = state.stored(id).filter(|it| !it.name.is_internal())?;
+            if scope == Scope::Request && topic.life.is_deleted() {
+                return None;
+            }
             let mut export = state.export(id)?;
             let is_tiered = topic.layers(cluster, defaults).resolve().tier.value;
             export.use_positions_in(begun);
-            let active = state.active_segments_of(id).filter(|_| is_tiered);
+            let active = state.active_segments_of(id).filter(|_| is_tiered || scope == Scope::Request);
             let open = active.filter_map(|(id, row)| Some((id, *row.replicas.first()?))).collect();
             let (ends, packed) = Default::default();
             Some(Self { vnode, export, previous: None, open, ends, is_late: false, is_tiered, packed })

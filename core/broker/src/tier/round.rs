@@ -17,7 +17,7 @@ use metadata::vnode::{Remote, UploadName};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
-use super::cut::{Census, cut};
+use super::cut::{Census, Purpose, cut};
 use super::export::{self, Attempt, Export, Exported, Written};
 use super::ownership::{self, Survey, change, current, failure, intact, log};
 use super::store::JobStore;
@@ -179,7 +179,7 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
 
     let vnodes = job.with(|ctx| ctx.meta.all_vnodes()).await;
     let Census { leaders, mut problem, is_atomic, producer_bytes, rings } =
-        cut(job, &tier, nonce, &vnodes, failures).await?;
+        cut(job, Purpose::Round(&tier), nonce, &vnodes, failures).await?;
     if let Some(problem) = problem.take_if(|_| is_strict) {
         return Err(failure(problem));
     } else if is_strict && !is_atomic {

@@ -324,6 +324,7 @@ fn classify(error: Error) -> anyhow::Error {
     let code = match error {
         Error::Broker(error) => return error.into(),
         Error::ConsumersMaySkip(_) => return failure::error(client::Reason::ConsumersMaySkip, error),
+        Error::OldRelease => return failure::error(client::Reason::Unsupported, error),
         Error::Location(_) => Code::BACKUP_LOCATION,
         Error::NotFound(_) => Code::BACKUP_NOT_FOUND,
         Error::Damaged(_) => Code::BACKUP_DAMAGED,

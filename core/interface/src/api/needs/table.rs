@@ -287,6 +287,10 @@ fn of_backup(step: &backup::Request) -> Needs<'_> {
         | Step::FindKafkaReader { .. }
         | Step::PauseCommits { .. }
         | Step::ResumeCommits { .. }
+        | Step::BeginCut
+        | Step::PollCut { .. }
+        | Step::ReadCut { .. }
+        | Step::EndCut { .. }
         | Step::CheckRoom { .. } => any,
     }
 }

@@ -76,7 +76,8 @@ fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
     // No role reaches records, not by a backup either.
     let mut client = RawClient::logged_in(&fixture, "app");
     let export = Request::Backup(wire::backup::Request::Export { topic: "payroll".into() });
-    for request in [crate::process::raw::fetch("payroll", 0), export] {
+    let cut = Request::Backup(wire::backup::Request::BeginCut);
+    for request in [crate::process::raw::fetch("payroll", 0), export, cut] {
         client.request(2, &request);
         client.expect_error(2, Reason::PermissionDenied);
     }

@@ -53,6 +53,21 @@ fn file_has_every_event_up_to_the_shutdown() {
 }
 
 #[test]
+fn backup_is_audited_for_each_topic() {
+    let fixture = fixture();
+    let broker = fixture.start();
+    let dir = fixture.dir.path().join("backup").display().to_string();
+    for line in ["topic create orders", "topic create payroll", &format!("backup create {dir}")] {
+        fixture.run(line).unwrap();
+    }
+    assert!(broker.stop().success());
+    let exports = events(&fixture, "topic_exported");
+    for topic in ["orders", "payroll"] {
+        assert!(exports.iter().any(|event| event["metadata"]["target"] == topic), "{exports:?}");
+    }
+}
+
+#[test]
 fn each_request_that_lacks_its_role_is_audited() {
     let (fixture, api) = with_console(fixture());
     let broker = fixture.start();

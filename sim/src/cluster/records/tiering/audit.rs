@@ -147,7 +147,11 @@ impl World {
 
     fn audit_backup(&mut self, new: &Manifest, restored: &SortedMap<TopicId, Restored>) -> Checked {
         if self.records.kafka.has_transactions() {
-            self.check_restored_transactions(new.round, &self.tiering.topics, restored)?;
+            self.check_restored_transactions(
+                &format!("manifest {}", new.round),
+                &self.tiering.topics,
+                restored,
+            )?;
         }
         let due = &self.tiering.due[&new.round];
         let model = &self.records.model;
@@ -210,6 +214,9 @@ impl World {
             garbage(world).intersection(&old).next().map(|it| format!("{it} is garbage"))
         })?;
         self.wait_for(|world| world.replication_blocker(1))?;
+        if self.options.requests_cuts {
+            self.audit_requested_cuts()?;
+        }
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
         self.summary.remote_reads = processes.map(|it| it.node.tier_gauges().stats.cache_hits).sum();
         Ok(())

@@ -7,9 +7,11 @@
 //!   their timeout.
 //! - [`operator`] fills volumes, recalls topics and uses the trash. In one seed in three, a rival cluster takes
 //!   the location and sweeps it, until the operator takes it back.
+//! - [`requested`] asks for cuts as `backup create` does, in the `backups` world.
 
 mod audit;
 mod operator;
+mod requested;
 pub mod scenarios;
 pub(in crate::cluster) mod store;
 
@@ -62,6 +64,7 @@ pub(in crate::cluster) struct Tiering {
     /// The rival's last manifest, which it may sweep with at any later time.
     rival: Option<Manifest>,
     pub(in crate::cluster) last_reply: Option<Reply>,
+    requester: requested::Requester,
 }
 
 /// Runs one seed.
@@ -83,8 +86,9 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     workloads[seed as usize % workloads.len()](seed, tiered(options))
 }
 
-/// Runs one seed of the workload with transactions.
-pub fn run_transactions(seed: u64, options: Options) -> Outcome {
+/// Runs one seed of the workload with transactions. In one seed in four, only the rounds pause their commits.
+pub fn run_transactions(seed: u64, mut options: Options) -> Outcome {
+    options.requests_cuts = !seed.is_multiple_of(4);
     kafka::transactions::run(seed, tiered(options))
 }
 
@@ -148,6 +152,7 @@ impl Tiering {
             has_rival,
             rival,
             last_reply,
+            requester: requested::Requester::default(),
         }
     }
 }

@@ -30,6 +30,9 @@ impl World {
         } else {
             self.disturb_tiering(via)?;
         }
+        if self.options.requests_cuts {
+            self.request_cuts(via)?;
+        }
         match self.next_remedy() {
             Some(request)
                 if !self.clients.has_pending(|op| matches!(op, Op::Tiering(it) if *it == request)) =>

@@ -9,7 +9,7 @@ use crate::cluster::records::consume::decode_batch;
 use crate::cluster::world::World;
 use crate::invariants::ensure;
 use crate::invariants::tiering::Restored;
-use crate::invariants::transactions::has_own_key;
+use crate::invariants::transactions::{Partition, has_own_key};
 
 /// A topic that has backups.
 struct Topic<'a> {
@@ -32,10 +32,23 @@ impl Topic<'_> {
 }
 
 impl World {
+    /// The highest offset that a producer has been told in each partition.
+    pub(in crate::cluster) fn acknowledged_offsets(&self) -> SortedMap<Partition, i64> {
+        let mut highest = SortedMap::new();
+        for transaction in &self.records.kafka.transactions.history.all {
+            for (partition, offset) in &transaction.records {
+                let Some(offset) = *offset else { continue };
+                let known = highest.entry(*partition).or_insert(offset);
+                *known = offset.max(*known);
+            }
+        }
+        highest
+    }
+
     /// `ids` has the workload's topics by index.
     pub(in crate::cluster) fn check_restored_transactions(
         &self,
-        round: u64,
+        backup: &str,
         ids: &SortedMap<usize, TopicId>,
         restored: &SortedMap<TopicId, Restored>,
     ) -> Checked {
@@ -59,9 +72,8 @@ impl World {
         let history = &self.records.kafka.transactions.history;
         for index in shown {
             let transaction = &history.all[index];
-            let lacks = |what: String| {
-                format!("manifest {round} has transaction {index} without {what}: {transaction:?}")
-            };
+            let lacks =
+                |what: String| format!("{backup} has transaction {index} without {what}: {transaction:?}");
             ensure(transaction.may_commit, "TIER-ATOMIC", || lacks("a request to commit".to_owned()))?;
             for (at, ((topic, partition), offset)) in transaction.records.iter().enumerate() {
                 let is_retained =
