@@ -35,6 +35,7 @@ fn long_range_is_trimmed_exactly_and_deleted_in_steps() {
         broker.advance(broker.config.retention.interval + Duration::from_secs(1));
         assert_eq!(stored(&broker), kept * size);
     }
+    broker.disable_trash();
     assert_eq!(broker.call(wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
     assert!((100..110).contains(&broker.node.gauges().store.replicas));
     broker.advance(Duration::from_millis(10));

@@ -619,6 +619,7 @@ fn topic_deleted_via_another_node_leaves_no_state() {
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     let waiting = Request::Fetch(Fetch { wait_ms: 60_000, max: 1, ..fetch("t") });
     assert!(matches!(cluster.call(0, waiting), Reply::Fetched(_)));
+    cluster.disable_trash();
     let delete = Request::Wire(wire::Request::DeleteTopic { topic: name("t") });
     assert_eq!(cluster.call(2, delete), Reply::DONE);
     cluster.wait_until("the replica is deleted", |cluster| {
@@ -644,6 +645,7 @@ fn stale_primary_does_not_acknowledge_into_a_deleted_topic() {
                 && !matches!(message, peer::Message::Replica(_) | peer::Message::ReplicaReply(_))
         });
         cluster.advance(Duration::from_secs(5));
+        cluster.disable_trash();
         assert_eq!(cluster.call(others[0], wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
         assert_eq!(cluster.call(others[0], create("t")), Reply::DONE);
         let are_empty = |cluster: &Cluster| {
@@ -687,6 +689,7 @@ fn snapshot_install_reconciles_local_segments() {
     cluster.wait_until("another node takes over leadership", |cluster| {
         (0..3).any(|node| node != isolated && cluster.nodes[node].node.ctx.raft.leads(FIRST_VNODE))
     });
+    cluster.disable_trash();
     let delete = Request::Wire(wire::Request::ForceDeleteTopic { topic: name(deleted) });
     assert_eq!(cluster.call(other, delete), Reply::DONE);
     let split_request = Request::Wire(wire::Request::SplitRange { topic: name(split), range: 0 });

@@ -129,13 +129,6 @@ impl TestBroker {
         // Preallocating a megabyte per file would only slow the tests.
         config.store.preallocate_bytes = (0, 0);
         config.raft_log.file_bytes = 1024 * 1024;
-        // The tests were written for these values, which are not the product's.
-        config.set("trash.retention.ms", 0);
-        config.set("group.hand.over.timeout.ms", 30_000);
-        config.prepare_segments = false;
-        config.primary_balance_delay = None;
-        config.segment_age = None;
-        config.orphans = crate::OrphanPolicy::Delete;
         configure(&mut config);
         let mut broker = Self {
             node: match backend {
@@ -179,6 +172,11 @@ impl TestBroker {
         let mut broker = Self::new_on(backend, |_| {});
         assert_eq!(broker.call(create("t")), Reply::DONE);
         broker
+    }
+
+    /// Makes deletions final until the node restarts.
+    fn disable_trash(&mut self) {
+        self.node.ctx.rt.config.set("trash.retention.ms", 0);
     }
 
     fn backend(&self) -> Backend {

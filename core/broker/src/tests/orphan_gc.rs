@@ -25,6 +25,7 @@ impl TestBroker {
 /// Deletes topic `t` and crashes before its replica is removed. Topic `u` remains.
 fn broker_with_orphan(configure: impl FnOnce(&mut Config)) -> TestBroker {
     let mut broker = TestBroker::new_on(OnDisk, |config| {
+        config.set("trash.retention.ms", 0);
         config.orphan_sweep.passes_min = 1;
         config.orphan_sweep.min_age = Duration::ZERO;
         configure(config);
@@ -149,6 +150,7 @@ fn scan_is_incremental_and_complete() {
     for _ in 0..9 {
         assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     }
+    broker.disable_trash();
     broker.send(delete("t"));
     broker.run_raft_disk();
     broker.restart();
@@ -181,6 +183,7 @@ fn failed_removal_is_retried_and_logged_once() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
     assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.log.fail_removals = true;
+    broker.disable_trash();
     assert_eq!(broker.call(delete("t")), Reply::DONE);
     broker.advance(Duration::from_millis(500));
     let logged = |broker: &TestBroker| {
@@ -277,6 +280,7 @@ fn a_large_topic_is_removed_a_few_replicas_at_a_time() {
     }
     let replicas = broker.replica_dirs();
     assert!(replicas >= 200);
+    broker.disable_trash();
     let deleted = broker.send(delete("t"));
     broker.run_raft_disk();
     assert_eq!(broker.reply(deleted), Some(Reply::DONE));

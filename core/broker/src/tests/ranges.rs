@@ -152,6 +152,7 @@ fn recreated_topic_shares_nothing_with_the_deleted_one() {
     let in_flight = broker.send(produce("t", &["lost"]));
     let long_poll =
         broker.send(Request::Fetch(Fetch { cursor: Some(page.cursor.clone()), wait_ms: 9000, ..fetch("t") }));
+    broker.disable_trash();
     let deleted = broker.send(wire::Request::DeleteTopic { topic: name("t") });
     broker.run_to_idle();
     assert_eq!(broker.reply(deleted), Some(Reply::DONE));

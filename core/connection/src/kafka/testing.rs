@@ -73,13 +73,6 @@ impl Broker {
     pub(super) fn with(configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::new(NodeId(1), 7);
         config.raft_log.file_bytes = 1024 * 1024;
-        // The tests were written for these values, which are not the product's.
-        config.set("trash.retention.ms", 0);
-        config.set("group.hand.over.timeout.ms", 30_000);
-        config.prepare_segments = false;
-        config.primary_balance_delay = None;
-        config.segment_age = None;
-        config.orphans = broker::OrphanPolicy::Delete;
         config.kafka.address = Some("localhost:9092".into());
         for name in ["admin", "producer", "consumer", "nobody"] {
             let [admin, produce, consume] = ["admin", "producer", "consumer"].map(|it| it == name);

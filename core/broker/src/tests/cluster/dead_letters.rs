@@ -640,7 +640,6 @@ fn waiting_records_are_found_after_a_restart_an_undelete_and_a_reshard() {
             it.cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
         },
         |it| {
-            it.cluster.enable_trash();
             it.succeed(delete());
             it.cluster.advance(12 * SECOND);
             it.succeed(undelete());

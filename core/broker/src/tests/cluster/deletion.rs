@@ -130,7 +130,6 @@ fn seal_that_cannot_fence_a_primary_says_so() {
 #[test]
 fn node_confirms_only_the_deletion_that_it_has_applied() {
     let (mut cluster, leader, _) = with_record(3, 3);
-    cluster.enable_trash();
     let topic = cluster.nodes[leader].root_range().topic;
     let confirms = |cluster: &Cluster, undeletes| {
         crate::maintenance::confirm_closed(&cluster.nodes[leader].node.ctx, topic, undeletes)
@@ -180,6 +179,7 @@ fn deletion_takes_no_replica_request_however_many_ranges_there_are() {
     cluster.advance(SECOND);
     cluster.rpc_log.clear();
     let started = cluster.nodes[leader].now;
+    cluster.disable_trash();
     assert_eq!(cluster.call(leader, delete()), Reply::DONE);
     assert!(cluster.nodes[leader].now.since(started) < SECOND / 5);
     let sent =
@@ -191,8 +191,8 @@ fn deletion_takes_no_replica_request_however_many_ranges_there_are() {
 fn stale_node_does_not_answer_for_the_old_topic() {
     for (case, keeps) in (0..6).flat_map(|case| [(case, false), (case, true)]) {
         let (mut cluster, leader, set) = with_record(3, 3);
-        if keeps {
-            cluster.enable_trash();
+        if !keeps {
+            cluster.disable_trash();
         }
         let cursor = fetch_page(&mut cluster, set[1], &fetch("t")).cursor;
         lag(&mut cluster, set[1]);
@@ -230,6 +230,7 @@ fn stale_primary_cannot_create_a_first_replica_after_the_deletion() {
     let stale = primary(&mut cluster, topic);
     let segment = cluster.segments(0, topic)[0].0;
     lag(&mut cluster, stale);
+    cluster.disable_trash();
     assert_eq!(cluster.call(0, R::DeleteTopic { topic: name(topic) }), Reply::DONE);
     cluster.advance(SECOND);
     cluster.restart(observer);

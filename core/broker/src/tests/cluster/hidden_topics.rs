@@ -48,7 +48,6 @@ fn tiering_does_not_name_the_hidden_topic_that_uses_the_location() {
 #[test]
 fn preview_that_concerns_a_hidden_topic_is_refused_also_in_the_trash() {
     let mut cluster = with_sealed_segment(InMemory, 3, 3);
-    cluster.enable_trash();
     let assert_refused = |cluster: &mut Cluster| {
         let settings = SettingChanges(vec![(RETENTION_MS.into(), name("1"))]);
         let request = wire::Request::PreviewConfigure { scope: ConfigScope::Cluster, settings };

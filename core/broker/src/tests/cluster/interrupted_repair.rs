@@ -65,6 +65,7 @@ fn restart_of_the_target_is_no_failure() {
 #[test]
 fn repair_of_a_deleted_segment_ends_without_a_failure_or_a_new_replica() {
     let (mut cluster, segment, leader, slow) = with_held_repair();
+    cluster.disable_trash();
     assert_eq!(cluster.call(leader, wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
     cluster.release();
     cluster.advance(Duration::from_secs(1));

@@ -61,7 +61,6 @@ fn node_that_has_missed_a_split_serves_no_new_reader_until_it_knows() {
 #[test]
 fn node_that_has_missed_a_recreation_does_not_answer_from_the_trash() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.enable_trash();
     cluster.succeed(0, create("t"));
     assert_eq!(cluster.call(0, produce("t", &["old"])), produced(1));
     let leader = cluster.leader(FIRST_VNODE).unwrap();

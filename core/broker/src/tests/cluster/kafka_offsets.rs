@@ -455,7 +455,6 @@ fn empty_group_is_only_for_the_consumers_of_its_topics() {
 #[test]
 fn offsets_in_the_trash_keep_strangers_out_of_their_group() {
     let mut cluster = cluster_with_outsider();
-    cluster.enable_trash();
     let owner = Permissions::default();
     let stranger = Permissions { produce: true, ..Permissions::default() };
     for (user, topic) in [(owner, "t"), (stranger, "u")] {

@@ -59,6 +59,8 @@ fn transactional(base_sequence: i32, value: &str) -> Request {
 impl Fixture {
     fn new() -> Self {
         let mut cluster = Cluster::with_nodes(3);
+        // Leadership first moves to the vnode's preferred member. A primary that leads would ask no other node.
+        cluster.advance(Duration::from_secs(15));
         let leader = cluster.leader(FIRST_VNODE).unwrap();
         // Placement depends on the topic's random id.
         loop {

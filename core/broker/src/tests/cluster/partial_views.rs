@@ -145,6 +145,7 @@ fn node_behind_the_journal_learns_of_a_deletion() {
     assert_eq!(cluster.call(outsider, create("t")), Reply::DONE);
     let topic = cluster.nodes[outsider].node.ctx.meta.topic(&"t".into()).unwrap();
     cluster.isolate(outsider);
+    cluster.disable_trash();
     assert_eq!(cluster.call(leader, wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
     for number in 0..520 {
         assert_eq!(cluster.call(leader, create(format!("{number:0200}").leak())), Reply::DONE);
@@ -206,6 +207,7 @@ fn loaded_name_follows_a_recreated_topic() {
     assert_eq!(cluster.call(outsider, create("t")), Reply::DONE);
     let old = id_on(&mut cluster, outsider).unwrap();
     cluster.hold(|_, _, message| matches!(message, Message::FollowReply(_)));
+    cluster.disable_trash();
     assert_eq!(cluster.call(leader, wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
     assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
     cluster.release();

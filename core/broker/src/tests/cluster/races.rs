@@ -178,7 +178,6 @@ fn with_stale_source() -> (Cluster, usize) {
 #[test]
 fn cursor_survives_a_deletion_that_is_seen_before_the_topics_departure() {
     let (mut cluster, observer) = with_stale_source();
-    cluster.enable_trash();
     let topic = moved_topic(&cluster);
     let deleted = topic_id(&cluster, topic);
     let cursor = fetch_page(&mut cluster, 0, &fetch(topic)).cursor;
@@ -197,6 +196,7 @@ fn topic_whose_deletion_is_seen_before_its_departure_is_forgotten() {
     let (mut cluster, observer) = with_stale_source();
     let topic = moved_topic(&cluster);
     let deleted = topic_id(&cluster, topic);
+    cluster.disable_trash();
     assert_eq!(cluster.call(0, wire::Request::DeleteTopic { topic: name(topic) }), Reply::DONE);
     // The restarted node learns the destination's final state first, and then replays the source's log.
     cluster.restart(observer);

@@ -172,6 +172,7 @@ fn pieces_are_absorbed_and_old_packs_are_replaced_and_swept() {
     let old = location::store().objects().clone();
     (0..12).for_each(|_| assert_eq!(verified(&back_up(&mut cluster)), (8, 0)));
     assert!(location::store().objects().keys().all(|path| !old.contains_key(path)));
+    cluster.disable_trash();
     cluster.succeed(0, deletion::delete());
     (0..3).for_each(|_| drop(back_up(&mut cluster)));
     assert_eq!(location::store().objects().len(), 4, "three manifests and their empty exports");
@@ -189,7 +190,6 @@ fn sweep_keeps_the_uploads_of_trashed_and_untiered_topics() {
     let mut cluster = with_upload();
     cluster.configure_topic(REMOTE_STORAGE, "false");
     write(&mut cluster, "t", 2);
-    cluster.enable_trash();
     cluster.succeed(0, deletion::delete());
     (0..5).for_each(|_| assert_eq!(verified(&back_up(&mut cluster)), (3, 0)));
     assert_refused(&mut cluster, Step::Disable, "trash");

@@ -38,8 +38,8 @@ fn stream_starts_when_a_snapshot_creates_its_topic() {
 fn stream_ends_when_a_snapshot_deletes_its_topic() {
     for keeps in [false, true] {
         let mut cluster = cluster_with_four_ranges(InMemory);
-        if keeps {
-            cluster.enable_trash();
+        if !keeps {
+            cluster.disable_trash();
         }
         let stream = open(&mut cluster, 2, None);
         apply_via_snapshot(&mut cluster, Request::Wire(wire::Request::DeleteTopic { topic: name("t") }));

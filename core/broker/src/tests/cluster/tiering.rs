@@ -608,7 +608,6 @@ fn active_segments_that_fill_the_volume_are_sealed_and_evicted() {
 #[test]
 fn node_byte_limit_evicts_the_trash_instead_of_purging_it() {
     let mut cluster = Cluster::tiered(InMemory, 1, |config| config.set("retention.node.bytes", 1));
-    cluster.enable_trash();
     write(&mut cluster, &["a"]);
     location::refuse(|_| true);
     cluster.succeed(0, super::deletion::delete());

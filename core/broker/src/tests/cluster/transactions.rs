@@ -289,7 +289,6 @@ fn transaction_ends_without_its_producer_or_its_topic() {
 #[test]
 fn offsets_that_are_committed_in_the_trash_come_back() {
     let (mut it, producer) = Fixture::new();
-    it.cluster.enable_trash();
     it.send_offset(producer, 2);
     it.cluster.succeed(it.leader, deletion::delete());
     it.call(end(producer, true)).unwrap();

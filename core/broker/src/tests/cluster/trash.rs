@@ -16,7 +16,12 @@ use crate::api::event::{Volume, VolumeSpace};
 const PERIOD: Duration = Duration::from_secs(3600);
 
 impl Cluster {
-    pub(super) fn enable_trash(&mut self) {
+    /// Makes deletions final on the running nodes.
+    pub(super) fn disable_trash(&mut self) {
+        self.nodes.iter_mut().for_each(TestBroker::disable_trash);
+    }
+
+    fn shorten_trash(&mut self) {
         self.nodes.iter_mut().for_each(|it| it.node.ctx.rt.config.set_period("trash.retention.ms", PERIOD));
     }
 
@@ -68,7 +73,7 @@ fn with_trash() -> TestBroker {
 #[test]
 fn undeleted_topic_continues_on_every_node_after_a_namesake_and_a_reshard() {
     let (mut cluster, leader, outsider) = with_non_member();
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.succeed(leader, create("t"));
     assert_eq!(offset(cluster.call(leader, numbered(0, &["a"]))), Ok(0));
     let cursor = fetch_page(&mut cluster, outsider, &fetch("t")).cursor;
@@ -103,7 +108,7 @@ fn undeleted_topic_continues_on_every_node_after_a_namesake_and_a_reshard() {
 #[test]
 fn view_that_loads_a_name_gets_its_trash() {
     let (mut cluster, leader, outsider) = with_non_member();
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.succeed(leader, create("t"));
     cluster.succeed(leader, delete());
     cluster.succeed(outsider, undelete());
@@ -115,7 +120,7 @@ fn view_that_loads_a_name_gets_its_trash() {
 #[test]
 fn transactions_keep_the_outcome_that_they_got_in_the_trash() {
     let (mut cluster, leader, _) = with_record(3, 3);
-    cluster.enable_trash();
+    cluster.shorten_trash();
     let [commits, aborts, outlasts] = ["commits", "aborts", "outlasts"].map(|id| {
         let client = Client::new(&mut cluster, id);
         client.write(&mut cluster, "t", 0, id);
@@ -138,7 +143,7 @@ fn transactions_keep_the_outcome_that_they_got_in_the_trash() {
 #[test]
 fn primary_that_missed_the_deletion_aborts_no_committed_transaction() {
     let (mut cluster, leader, set) = with_record(3, 1);
-    cluster.enable_trash();
+    cluster.shorten_trash();
     let client = Client::new(&mut cluster, "x");
     let primary = set[0];
     client.write(&mut cluster, "t", 0, "new");
@@ -159,7 +164,7 @@ fn primary_that_missed_the_deletion_aborts_no_committed_transaction() {
 #[test]
 fn forced_deletion_is_undone_once_its_segments_can_be_sealed() {
     let (mut cluster, leader, set) = with_record(3, 1);
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.isolate(set[0]);
     cluster.succeed(leader, R::ForceDeleteTopic { topic: name("t") });
     assert_eq!(cluster.call(leader, undelete()), failed(Reason::TopicDeleting));
@@ -192,7 +197,7 @@ fn each_shortage_purges_only_the_oldest_trash_that_helps() {
 #[test]
 fn any_node_names_those_that_would_purge_a_topic_at_once() {
     let (mut cluster, _, set) = with_record(3, 1);
-    cluster.enable_trash();
+    cluster.shorten_trash();
     let holder = set[0];
     let other = (holder + 1) % 3;
     let full_nodes = |cluster: &mut Cluster| {
@@ -273,7 +278,7 @@ fn deleted_policy_stays_defined_while_a_trashed_topic_has_it() {
 #[test]
 fn preview_of_a_policy_counts_what_the_trash_would_lose() {
     let (mut cluster, leader, outsider) = with_non_member();
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.succeed(leader, Request::DefinePolicy { name: "p".into(), policy: Default::default() });
     cluster.succeed(leader, create("t"));
     cluster.succeed(leader, R::BindTopicPolicy { topic: name("t"), name: name("p") });
@@ -292,7 +297,7 @@ fn preview_of_a_policy_counts_what_the_trash_would_lose() {
 #[test]
 fn purge_outlasts_its_request_but_not_a_restore() {
     let (mut cluster, leader, set) = with_record(3, 1);
-    cluster.enable_trash();
+    cluster.shorten_trash();
     let topic = cluster.nodes[leader].root_range().topic;
     cluster.isolate(set[0]);
     let purge = R::PurgeTopic { topic: name("t"), id: None, force: false };
@@ -308,8 +313,8 @@ fn purge_outlasts_its_request_but_not_a_restore() {
 /// Deletes a topic with one unread record while `request` waits for the only replica. Returns the request's node.
 fn delete_under(request: Request, has_trash: bool) -> (Cluster, usize, RequestId) {
     let (mut cluster, leader, _) = with_record(3, 1);
-    if has_trash {
-        cluster.enable_trash();
+    if !has_trash {
+        cluster.disable_trash();
     }
     let start = cluster.call(leader, R::SeekTime { topic: name("t"), at_ms: 0 });
     let Reply::Ok(Payload::Cursor(start)) = start else { panic!("{start:?}") };
@@ -366,7 +371,7 @@ fn stream_is_not_told_of_an_end_if_its_topic_is_deleted_under_it() {
 #[test]
 fn stored_kafka_batch_is_acknowledged_even_if_its_topic_is_trashed_by_then() {
     let (mut cluster, leader, _) = with_record(3, 3);
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.hold(|_, _, message| matches!(message, peer::Message::AppendReply(_)));
     let racing = cluster.nodes[leader].send(numbered(0, &["a"]));
     cluster.wait_until("the batch is stored", |cluster| !cluster.held.is_empty());
@@ -378,7 +383,7 @@ fn stored_kafka_batch_is_acknowledged_even_if_its_topic_is_trashed_by_then() {
 #[test]
 fn only_the_metadata_that_would_have_a_topic_says_that_it_is_gone() {
     let (mut cluster, leader, outsider) = with_non_member();
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.succeed(leader, create("t"));
     let topic = cluster.nodes[leader].root_range().topic;
     let absence = |cluster: &Cluster, node: usize| {
@@ -397,7 +402,7 @@ fn only_the_metadata_that_would_have_a_topic_says_that_it_is_gone() {
 #[test]
 fn long_poll_stops_reading_a_topic_that_is_deleted_under_it() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.enable_trash();
+    cluster.shorten_trash();
     compaction::configure(&mut cluster, |config| config.set("replication.factor", 1));
     cluster.succeed(0, create("t"));
     assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
@@ -436,7 +441,7 @@ fn undelete_is_refused_once_a_kafka_group_was_told_of_no_offset() {
         };
         Some(it.topics["t"].get(&0).map(|it| it.offset))
     };
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.succeed(leader, create("t"));
     assert_eq!(offset(cluster.call(leader, numbered(0, &["a"]))), Ok(0));
     let cursor = fetch_page(cluster, leader, &fetch("t")).cursor;
@@ -457,7 +462,7 @@ fn undelete_is_refused_once_a_kafka_group_was_told_of_no_offset() {
 #[test]
 fn undelete_is_refused_once_a_kafka_group_may_have_read_a_successor() {
     let (mut cluster, leader, _) = super::kafka_offsets::cluster_with_remote_coordinator();
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.succeed(leader, delete());
     cluster.succeed(leader, create("t"));
     cluster.succeed(leader, R::PurgeTopic { topic: name("t"), id: None, force: false });
@@ -473,7 +478,7 @@ fn undelete_is_refused_while_another_node_serves_a_kafka_reader_of_a_successor()
         cluster.await_reply(node, id);
         id.connection
     };
-    cluster.enable_trash();
+    cluster.shorten_trash();
     cluster.succeed(0, create("t"));
     begin_reading(&mut cluster, 1);
     cluster.succeed(0, delete());
