@@ -600,6 +600,7 @@ fn body_shorter_than_the_envelope_is_rejected() {
 fn every_vector_is_checked_above() {
     let checked = concat!(
         include_str!("golden.rs"),
+        include_str!("golden/backups.rs"),
         include_str!("golden/consumers.rs"),
         include_str!("golden/operators.rs")
     );
