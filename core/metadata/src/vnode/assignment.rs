@@ -253,6 +253,7 @@ impl Tables {
             }
         }
         for (seq, change) in changes {
+            self.automatic.remove(RangeId { topic, seq });
             self.ranges.set_assignment(RangeId { topic, seq }, Some(Arc::new(change.new)));
         }
         if let Some(factor) = self.common_factor(topic) {

@@ -76,6 +76,11 @@ pub enum Command {
     /// Replaces the assignments of partitions, unless one of them has changed since the proposer read it.
     Assign { topic: TopicId, changes: types::collections::SortedMap<RangeSeq, super::AssignmentChange> } =
         190,
+    /// Sets or replaces the automatic assignments of ranges. Refused if it would change none of them.
+    AssignAutomatically {
+        topic: TopicId,
+        changes: types::collections::SortedMap<RangeSeq, super::AutoChange>,
+    } = 191,
     /// Merges two active buddy ranges into one.
     MergeRanges { a: RangeId, b: RangeId } = 9,
     /// An automatic split. Its children are eligible for `MergeByLoad`.
@@ -194,6 +199,7 @@ impl Command {
     #[must_use]
     pub fn read(entry: &Bytes) -> Option<Self> {
         let mut entry = entry.clone();
+        super::layout::take_layout(&mut entry);
         super::footprint::take_ceiling(&mut entry);
         Self::decode(Envelope::decode(&entry).ok()?).ok()
     }
@@ -214,7 +220,9 @@ impl Command {
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),
             Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
-            Self::GrowTopic { .. } | Self::DeleteGroup { .. } => Version::RELEASE_0_6,
+            Self::GrowTopic { .. } | Self::DeleteGroup { .. } | Self::AssignAutomatically { .. } => {
+                Version::RELEASE_0_6
+            }
             _ => Version::FIRST,
         }
     }

@@ -30,6 +30,7 @@
 
 mod added_partitions;
 mod assignment;
+mod automatic;
 mod chain;
 mod command;
 mod compaction;
@@ -45,6 +46,7 @@ mod group_deletion;
 mod import;
 mod kafka_offsets;
 mod kind;
+mod layout;
 mod ledger;
 mod life;
 mod live;
@@ -96,6 +98,7 @@ use types::collections::SortedMap;
 use types::{FenceToken, RaftIndex, TopicId, cursor};
 
 pub use assignment::{Assignment, AssignmentChange, Reassignment};
+pub use automatic::{AssignedCounts, AutoAssignment, AutoChange};
 pub use chain::{Chain, Link};
 pub use command::Command;
 pub use compaction::{Compaction, CompactionStep, Replacement, Stall};
@@ -111,6 +114,7 @@ pub use group_deletion::GroupBasis;
 pub use import::Origin;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
 pub use kind::{Attribution, RangeKind};
+pub use layout::Layout;
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use life::{Former, Life, LifeProgress};
 pub use live::{Absent, Live};
@@ -234,6 +238,9 @@ impl Vnode {
             return Reply::Refused(Refusal::AlreadyApplied);
         }
         let mut entry = entry.clone();
+        // An earlier version does not know layouts, and refuses the entry as an unknown command.
+        let layout =
+            if self.version >= Version::RELEASE_0_6 { layout::take_layout(&mut entry) } else { None };
         let ceiling = footprint::take_ceiling(&mut entry);
         let command = self.decode(&entry);
         if let Ok(Command::Upgrade { to }) = command
@@ -245,7 +252,14 @@ impl Vnode {
         self.applied = index;
         let name_taker = command.as_ref().ok().and_then(Command::name_taker);
         let was_trashed = name_taker.is_some_and(|topic| self.is_trashed(topic));
+        let new_ranges = match (&command, &layout) {
+            (Ok(command), Some(_)) => self.tables.new_ranges_of(command),
+            _ => None,
+        };
         let result = command.and_then(|command| self.execute_within(command, ceiling));
+        if let (Ok(_), Some(new_ranges), Some(layout)) = (&result, new_ranges, &layout) {
+            self.tables.lay_out(new_ranges, layout);
+        }
         if let (Ok(_), Some(topic)) = (&result, name_taker) {
             self.on_name_taken(topic, was_trashed);
         }
@@ -339,6 +353,9 @@ impl Vnode {
             }
             Command::MakeElastic { topic } => self.writable_tables(topic)?.make_elastic(topic),
             Command::Assign { topic, changes } => self.writable_tables(topic)?.assign(topic, changes),
+            Command::AssignAutomatically { topic, changes } => {
+                self.writable_tables(topic)?.assign_automatically(topic, changes)
+            }
             Command::AddPartitions { topic, total, by, assignments } => {
                 let reply =
                     self.writable_tables(topic)?.add_partitions(topic, total.into(), by, assignments)?;

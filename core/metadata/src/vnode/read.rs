@@ -62,7 +62,7 @@ impl Vnode {
     #[must_use]
     pub fn topics_digest(&self) -> u128 {
         self.tables.topics.id_digest.wrapping_add(self.leaf_count() as u128)
-            ^ u128::from(self.tables.ranges.assignments_digest)
+            ^ u128::from(self.tables.ranges.assignments_digest ^ self.tables.automatic.digest)
     }
 
     /// All topic ids, in ascending order. Faster than [`Vnode::all_topics`].

@@ -79,9 +79,10 @@ impl Command {
             Self::SkipRecord(skip) => Scope::Client(skip.topic),
             Self::StoreGroup(store) => Scope::Client(store.topic),
 
-            Self::Trash { topic, .. } | Self::Assign { topic, .. } | Self::RemoveRanges { topic, .. } => {
-                Scope::Upkeep(*topic)
-            }
+            Self::Trash { topic, .. }
+            | Self::Assign { topic, .. }
+            | Self::AssignAutomatically { topic, .. }
+            | Self::RemoveRanges { topic, .. } => Scope::Upkeep(*topic),
             Self::SplitByLoad { range }
             | Self::MergeByLoad { a: range, .. }
             | Self::Compact { range, .. }

@@ -58,6 +58,7 @@ impl Tables {
         let half = |span| Range { load_splits, ..Range::new(span, vec![id.seq]) };
         let left = self.add_range(id.topic, half(low));
         let right = self.add_range(id.topic, half(high));
+        self.automatic.pass_on(&[id], &[left, right]);
         Ok(Reply::RangeSplit { left, right })
     }
 
@@ -84,6 +85,7 @@ impl Tables {
         self.retire(high);
         let child = Range { load_splits, ..Range::new(span, vec![low.seq, high.seq]) };
         let child = self.add_range(a.topic, child);
+        self.automatic.pass_on(&[low, high], &[child]);
         Ok(Reply::RangesMerged { child })
     }
 

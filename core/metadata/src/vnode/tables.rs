@@ -10,6 +10,7 @@ use types::codec::Reader;
 use types::collections::SharedSort;
 use types::{RangeId, SegmentId, TopicId, limits};
 
+use super::automatic::AutoAssignments;
 use super::overlay::is_canonical;
 use super::pending_offsets::PendingOffsets;
 use super::position::{GroupPositions, Positions};
@@ -97,6 +98,7 @@ tables! {
     segments: Segments,
     positions: Positions,
     pending_offsets: PendingOffsets,
+    automatic: AutoAssignments,
 }
 
 impl Tables {

@@ -164,6 +164,7 @@ impl Model {
             | Command::AcceptLoss { .. }
             | Command::SetPin { .. }
             | Command::Assign { .. }
+            | Command::AssignAutomatically { .. }
             | Command::MakeFixed { .. }
             | Command::MakeElastic { .. }
             | Command::FinishImport { .. }
