@@ -14,7 +14,7 @@ pub(crate) fn base(node: NodeId, seed: u128) -> Config {
     config.set_period("group.hand.over.timeout.ms", Duration::from_secs(30));
     // The worlds that check these turn them on.
     config.prepare_segments = false;
-    config.primary_balance_delay = None;
+    config.set_balance_delay(Duration::ZERO);
     config.segment_age = None;
     // The policy that deletes the most.
     config.orphans = OrphanPolicy::Delete;

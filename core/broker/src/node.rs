@@ -704,6 +704,7 @@ impl Node {
             ctx.log(LogEvent::Health(HealthLogEvent::StartedPartially { unloaded }));
         }
         ctx.rt.phase = Phase::Serving;
+        ctx.rt.serving_since = Some(ctx.rt.now);
         ctx.rt.out.push(Action::Ready);
         Some(Completion::Event(InternalEvent::Serving))
     }

@@ -7,6 +7,7 @@ pub mod balance;
 pub mod domains;
 pub mod leaders;
 pub mod lease;
+pub mod load;
 pub mod place;
 pub mod rank;
 pub mod rebalance;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metadata::vnode::Assignment;
+use metadata::vnode::{Assignment, AutoAssignment};
 use types::settings::{AUTO_LEADER_REBALANCE, Source, TopicConfig};
 use types::{NodeId, RangeId};
 use wire::Reason;
@@ -10,8 +10,14 @@ use wire::Reason;
 use super::{Catalog, placement_rules};
 use crate::runtime::Runtime;
 
+/// The range's manual assignment.
 pub(crate) fn of(meta: &Catalog, range: RangeId) -> Option<&Assignment> {
     meta.state_for(range.topic).assignment(range)
+}
+
+/// The nodes that the cluster has chosen for the range's new segments. A range never has both kinds of assignment.
+pub(crate) fn automatic(meta: &Catalog, range: RangeId) -> Option<&AutoAssignment> {
+    meta.state_for(range.topic).auto_assignment(range)
 }
 
 /// The assignment that segments follow. One that breaks a newer hard rule has no effect until it is rewritten.
@@ -67,5 +73,5 @@ pub(crate) fn can_lead(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
 
 /// How long a preferred leader is available before it takes over. `None` if only elections move leaders.
 pub(crate) fn rebalance_delay(rt: &Runtime, meta: &Catalog) -> Option<Duration> {
-    rt.config.primary_balance_delay.filter(|_| meta.defaults().is_on(AUTO_LEADER_REBALANCE))
+    rt.config.balance_delay().filter(|_| meta.defaults().is_on(AUTO_LEADER_REBALANCE))
 }

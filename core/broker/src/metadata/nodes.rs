@@ -61,6 +61,15 @@ pub(crate) fn node_view(rt: &Runtime, meta: &Catalog) -> NodeView {
     view
 }
 
+/// Whether `node` is active, and has been healthy for the balance delay. Only such a node gets work back, or more of it.
+pub(crate) fn is_settled(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
+    let delay = rt.config.balance_delay().unwrap_or_default();
+    let is_active = meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Active);
+    let has_just_started =
+        node == rt.config.node && rt.serving_since.is_none_or(|since| rt.now.since(since) < delay);
+    is_active && !has_just_started && rt.liveness.is_healthy_for(node, rt.now, delay)
+}
+
 /// Whether this node, or a connected one, has no disk space for records.
 pub(crate) fn is_full(rt: &Runtime, node: NodeId) -> bool {
     if node == rt.config.node {

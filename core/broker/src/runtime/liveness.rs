@@ -211,7 +211,12 @@ impl Liveness {
 
     /// Whether `node` has been usable without a break for [`STEADY_AFTER`], and its disk is not slow.
     pub(crate) fn is_steady(&self, node: NodeId, now: Instant) -> bool {
-        let has_changed = self.peers.get(&node).is_some_and(|peer| now.since(peer.changed_at) < STEADY_AFTER);
+        self.is_healthy_for(node, now, STEADY_AFTER)
+    }
+
+    /// Like [`is_steady`](Self::is_steady), for any `period`. This node's own age plays no part.
+    pub(crate) fn is_healthy_for(&self, node: NodeId, now: Instant, period: Duration) -> bool {
+        let has_changed = self.peers.get(&node).is_some_and(|peer| now.since(peer.changed_at) < period);
         self.is_usable(node) && !self.is_slow(node) && !has_changed
     }
 

@@ -11,6 +11,7 @@ mod event;
 mod full_tables;
 mod kafka_readers;
 pub(crate) mod liveness;
+pub(crate) mod loads;
 mod rpc;
 pub(crate) mod scan;
 mod space;
@@ -67,6 +68,9 @@ pub(crate) struct Runtime {
     pub(crate) clock: Option<ClockStatus>,
     pub(crate) phase: Phase,
     pub(crate) liveness: liveness::Liveness,
+    pub(crate) loads: loads::Loads,
+    /// When this process began to serve.
+    pub(crate) serving_since: Option<Instant>,
     pub(crate) abandonment: abandonment::Abandonment,
     pub(crate) space: space::Space,
     pub(crate) changes: changes::Changes,
@@ -102,6 +106,8 @@ impl Runtime {
             clock: None,
             phase: Phase::Recovering { replicas: None, metadata: false },
             liveness: liveness::Liveness::new(config.node),
+            loads: loads::Loads::default(),
+            serving_since: None,
             abandonment: abandonment::Abandonment::default(),
             space: space::Space::default(),
             changes: changes::Changes::default(),

@@ -292,6 +292,17 @@ impl Config {
         self.set(name, period.as_millis());
     }
 
+    /// How long balancing waits for a node or a load. `None` if it is off.
+    #[must_use]
+    pub fn balance_delay(&self) -> Option<Duration> {
+        self.primary_balance_delay
+    }
+
+    /// Zero turns balancing off.
+    pub fn set_balance_delay(&mut self, delay: Duration) {
+        self.primary_balance_delay = Some(delay).filter(|delay| !delay.is_zero());
+    }
+
     /// Like [`set`](Self::set), for a limit. `None` turns it off.
     pub fn set_limit(&mut self, name: &str, limit: Option<u64>) {
         match limit {

@@ -275,7 +275,7 @@ impl Records {
         config.orphan_sweep.min_age = Duration::from_secs(10);
         config.orphan_sweep.passes_min = 2;
         config.segment_age = settings.segment_age;
-        config.primary_balance_delay = Some(settings.primary_balance_delay);
+        config.set_balance_delay(settings.primary_balance_delay);
         config.follower_lag_max = settings.follower_lag_max;
         config.store.tail_cache_bytes = settings.tail_cache_bytes;
         config.store.journal_bytes = settings.journal_bytes;

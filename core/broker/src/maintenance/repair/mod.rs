@@ -79,7 +79,6 @@ pub(crate) struct Repair {
     limits: sealed_segment::Limits,
     /// When each disconnected peer was lost.
     disconnected: SortedMap<NodeId, Instant>,
-    serving_since: Option<Instant>,
     local_ranges: Scan<RangeId>,
     active_segments: Scan<(VnodeId, SegmentId)>,
     /// A primary may have been lost since the scan of active segments began.
@@ -122,7 +121,6 @@ impl Repair {
         let now = ctx.rt.now;
         match *event {
             InternalEvent::Serving => {
-                self.serving_since = Some(now);
                 ctx.rt.timers.set(RepairTimer::Pass, now);
                 ctx.rt.timers.set(RepairTimer::LostPrimaries, now);
             }
@@ -358,7 +356,7 @@ impl Repair {
         match self.disconnected.get(&node) {
             Some(since) => has_elapsed(Some(*since), FAILOVER_DELAY),
             None if ctx.meta.cluster().is_node_removed(node) => true,
-            None => has_elapsed(self.serving_since, STARTUP_FAILOVER_DELAY),
+            None => has_elapsed(ctx.rt.serving_since, STARTUP_FAILOVER_DELAY),
         }
     }
 }

@@ -20,7 +20,7 @@ fn displaced() -> (Cluster, usize, usize) {
     for node in &mut cluster.nodes {
         // The segment must not roll for its missing replica.
         node.node.ctx.rt.config.follower_lag_max = Duration::from_secs(3600);
-        node.node.ctx.rt.config.primary_balance_delay = Some(Duration::from_secs(5));
+        node.node.ctx.rt.config.set_balance_delay(Duration::from_secs(5));
     }
     cluster.reconnect(preferred);
     (cluster, preferred, substitute)

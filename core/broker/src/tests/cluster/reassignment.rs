@@ -225,7 +225,7 @@ fn leader_changes_by_election_or_failure_and_not_with_the_order() {
     cluster.advance(TWO_REPAIR_PASSES);
     assert_eq!(described(&mut cluster).leader, Some(0));
     for node in &mut cluster.nodes {
-        node.node.ctx.rt.config.primary_balance_delay = Some(Duration::from_secs(1));
+        node.node.ctx.rt.config.set_balance_delay(Duration::from_secs(1));
     }
     cluster.advance(TWO_REPAIR_PASSES);
     assert_eq!(described(&mut cluster).leader, Some(2));

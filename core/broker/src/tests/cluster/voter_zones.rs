@@ -21,7 +21,7 @@ impl Zoned {
     fn new(layout: &'static str, configure: fn(&mut Config)) -> Self {
         let configure_node = |node: usize, config: &mut Config| {
             config.identity.attributes = [(Arc::from("zone"), Arc::from(&layout[node..=node]))].into();
-            config.primary_balance_delay = None;
+            config.set_balance_delay(Duration::ZERO);
             if let BootstrapMode::Create { vnodes } = &mut config.bootstrap {
                 *vnodes = 2;
             }

@@ -1,0 +1,19 @@
+//! This node's copy of every node's load, as the leader of the cluster Raft group last sent it.
+//!
+//! It is a few seconds old, and empty until the first one arrives. It may steer a choice, but no rule of safety.
+
+use placement::load::NodeLoad;
+use types::NodeId;
+use types::collections::SortedMap;
+
+#[derive(Debug, Default)]
+pub(crate) struct Loads {
+    pub(crate) nodes: SortedMap<NodeId, NodeLoad>,
+}
+
+impl Loads {
+    /// A node that has not been reported carries nothing.
+    pub(crate) fn of(&self, node: NodeId) -> NodeLoad {
+        self.nodes.get(&node).copied().unwrap_or_default()
+    }
+}

@@ -1,0 +1,42 @@
+//! What each node carries. The balancer, the placement of new topics and the operator's views all use these figures.
+
+use types::Codec;
+
+/// One node's share of the cluster's work, by the assignments that name it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub struct NodeLoad {
+    /// The ranges of which it is the preferred leader.
+    pub leaders: u64,
+    /// The ranges of which it is the preferred leader or a follower.
+    pub replicas: u64,
+    /// The bytes per second that it appends as a leader or a follower, and serves to clients, plus the requests' cost.
+    pub load: u64,
+    /// The part of `load` that comes from the ranges that it leads.
+    pub leader_load: u64,
+    /// `None` if its log volume reports no size.
+    pub disk: Option<DiskUse>,
+}
+
+/// The space of a node's log volume, without the headroom into which no segment may grow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct DiskUse {
+    pub used_bytes: u64,
+    pub capacity_bytes: u64,
+}
+
+impl DiskUse {
+    /// From this many thousandths on, a node gives up the ranges that another can take, and gets no sealed segments.
+    pub const NEARLY_FULL: u64 = 900;
+
+    /// The used fraction in thousandths, at most 1,000. A volume without capacity is full.
+    #[must_use]
+    pub fn thousandths(self) -> u64 {
+        let used = u128::from(self.used_bytes.min(self.capacity_bytes));
+        (used * 1000).checked_div(self.capacity_bytes.into()).map_or(1000, |fraction| fraction as u64)
+    }
+
+    #[must_use]
+    pub fn is_nearly_full(self) -> bool {
+        self.thousandths() >= Self::NEARLY_FULL
+    }
+}
