@@ -12,11 +12,10 @@ use super::replication::MOVES_PER_CHECK;
 use super::{RangeWriter, Ranges, placement};
 use crate::api::action::SealCause;
 use crate::context::Context;
-use crate::metadata::{assignments, placement_rules};
+use crate::metadata::placement_rules;
 use crate::probe::probe;
+use crate::write::placement::ReturnRule;
 
-/// Limit per placement check. Each move pauses a range, and its new primary must recover the producer state.
-const MOVES_MAX: usize = 4;
 /// How long the preferred node has to open the next segment. The producers' nodes may be unable to reach it.
 const YIELD_DURATION: Duration = Duration::from_secs(1);
 /// The delay before a range follows the leader of its assignment, whose election has had its own.
@@ -73,22 +72,15 @@ impl Ranges {
     /// Moves those of `ids` that are due. `eligible` is the number of nodes that can take replicas.
     pub(super) fn balance_primaries(&mut self, ctx: &mut Context, ids: &[RangeId], eligible: usize) {
         let now = ctx.rt.now;
-        let rebalance_delay = assignments::rebalance_delay(&ctx.rt, &ctx.meta);
         for &id in ids {
-            let is_elected = placement::assigned_primary(ctx, id).is_some();
-            let delay = if is_elected { Some(ELECTED_DELAY) } else { rebalance_delay };
-            let Some(delay) = delay else { continue };
-            let moves_max = if is_elected { MOVES_PER_CHECK } else { MOVES_MAX };
             let range = self.writers.get_mut(&id).expect("the range was listed in this step");
+            let width = range.replica_set.as_ref().map_or(0, |set| set.replicas.len());
+            let Some(ReturnRule { delay, moves_max, keeps_replicas }) = return_rule(ctx, id, width, eligible)
+            else {
+                continue;
+            };
             let is_primary = range.is_writing() || range.segment().is_some();
             let preferred = is_primary.then(|| placement::preferred_primary(ctx, id));
-            let width = range.replica_set.as_ref().map_or(0, |set| set.replicas.len());
-            let keeps_replicas = if is_elected {
-                width.min(placement_rules::replication_factor(&ctx.meta, id)) <= eligible
-            } else {
-                // With one replica, a move would make the range depend on two nodes.
-                (2..=eligible).contains(&width)
-            };
             if range.balance.is_due(now, delay, preferred.filter(|node| *node != ctx.rt.config.node))
                 && keeps_replicas
                 && range.open().is_some()
@@ -103,6 +95,15 @@ impl Ranges {
             }
         }
     }
+}
+
+/// `width` is the number of replicas in the range's segment.
+fn return_rule(ctx: &Context, id: RangeId, width: usize, eligible: usize) -> Option<ReturnRule> {
+    if placement::assigned_primary(ctx, id).is_none() {
+        return placement::legacy::return_rule(ctx, width, eligible);
+    }
+    let keeps_replicas = width.min(placement_rules::replication_factor(&ctx.meta, id)) <= eligible;
+    Some(ReturnRule { delay: ELECTED_DELAY, moves_max: MOVES_PER_CHECK, keeps_replicas })
 }
 
 #[cfg(test)]

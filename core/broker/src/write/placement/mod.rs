@@ -2,11 +2,13 @@
 //!
 //! This module decides which nodes are eligible. `core/placement` ranks them and applies the topic's rules.
 
+pub(super) mod legacy;
+
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
 use metadata::vnode::Assignment;
-use placement::rank::{Item, rank, ring_from, round_robin};
+use placement::rank::Item;
 use placement::rules::Rules;
 use types::collections::SharedSort;
 use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
@@ -21,9 +23,15 @@ const AVOID_DURATION: Duration = Duration::from_secs(60);
 /// How long placement avoids a node that said that it is not serving.
 const NOT_SERVING_AVOID_DURATION: Duration = Duration::from_secs(1);
 
-/// A range's segments draw their followers from this many more nodes than they need. Every node with a
-/// replica keeps the topic's metadata, so drawing from all nodes would give them every long-lived topic.
-const SPARE_FOLLOWERS: usize = 1;
+/// When a range without an automatic assignment returns to its preferred primary.
+pub(super) struct ReturnRule {
+    /// How long that node must have been preferred.
+    pub(super) delay: Duration,
+    /// Limit per placement check.
+    pub(super) moves_max: usize,
+    /// Whether the move would leave the range as safe as it is.
+    pub(super) keeps_replicas: bool,
+}
 
 /// Temporarily prefers other nodes, if there are any, over one whose replica failed or lagged.
 pub(crate) fn avoid(ctx: &mut Context, node: NodeId) {
@@ -41,19 +49,7 @@ pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
 
 /// The node that should open a range's next segment. Nodes with the same view of the cluster agree on it.
 pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
-    if let Some(node) = assigned_primary(ctx, id) {
-        return node;
-    }
-    let candidates = primary_candidates(ctx, id.topic);
-    if ctx.meta.stored(id.topic).is_some_and(metadata::vnode::Topic::is_fixed) {
-        // Nodes that are down keep their turns, so that an outage moves no other range.
-        let active = ctx.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active);
-        let active: Vec<_> = active.map(|(node, _)| node).collect();
-        if let Some(node) = round_robin(id, &active).filter(|node| candidates.contains(node)) {
-            return node;
-        }
-    }
-    rank(range_item(id), &candidates).first().copied().unwrap_or(ctx.rt.config.node)
+    assigned_primary(ctx, id).unwrap_or_else(|| legacy::primary(ctx, id))
 }
 
 /// The leader of the range's assignment, or the next of its nodes that could open a segment.
@@ -165,11 +161,7 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     let rules = placement_rules::segment_rules(&ctx.meta, topic);
     let factor = placement_rules::replication_factor(&ctx.meta, segment.range);
     let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
-    let mut nodes = rank_followers(ctx, segment.range, &rules);
-    nodes.retain(is_follower);
-    let pool = nodes.len().min(factor.saturating_sub(1) + SPARE_FOLLOWERS);
-    let rotated = rank(Item::Segment(segment), &nodes[..pool]);
-    nodes[..pool].copy_from_slice(&rotated);
+    let mut nodes = legacy::followers(ctx, segment, &rules, factor);
     let assignment = assignments::in_force(&ctx.meta, segment.range);
     if let Some(assignment) = assignment {
         nodes.shared_sort_by_key(|node| assignment.rank(*node));
@@ -200,20 +192,6 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
 /// Whether `nodes` begins with `count` of the assigned ones.
 fn starts_with_assigned(nodes: &[NodeId], assignment: &Assignment, count: usize) -> bool {
     nodes.get(..count).is_some_and(|first| first.iter().all(|node| assignment.replicas.contains(node)))
-}
-
-/// The eligible nodes, in the order in which this primary prefers them for the range.
-fn rank_followers(ctx: &Context, range: RangeId, rules: &Rules) -> Vec<NodeId> {
-    let mut nodes = eligible_nodes(ctx);
-    nodes.retain(|node| rules.allows(*node));
-    if let Some(domains) = &rules.domains
-        && rules.penalties.is_empty()
-        && ctx.meta.stored(range.topic).is_some_and(metadata::vnode::Topic::is_fixed)
-        && let Some(ring) = ring_from(ctx.rt.config.node, range, &nodes, domains)
-    {
-        return ring;
-    }
-    rank(range_item(range), &nodes)
 }
 
 /// The nodes that could store a new segment now, those that failed recently last.
@@ -254,7 +232,7 @@ pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bo
 pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
     let assignment = assignments::in_force(&ctx.meta, segment.range);
     if assignment.is_none() && !ctx.meta.config(segment.range.topic).has_constraints {
-        return can_span_more_zones(ctx, segment, replicas);
+        return legacy::can_span_more_zones(ctx, segment, replicas);
     }
     let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
     let factor = placement_rules::replication_factor(&ctx.meta, segment.range);
@@ -271,21 +249,4 @@ pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId
     !rules.accepts(replicas)
         || replicas.len() > assignments::stand_in_factor(&ctx.meta, segment.range)
         || choose_replicas(ctx, segment).is_some_and(is_better)
-}
-
-/// Whether a new segment would use more zones than this one, which may have opened while a zone was away. A quiet
-/// range would otherwise keep its majority in one zone for as long as its segment stays open.
-fn can_span_more_zones(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
-    let config = ctx.meta.config(segment.range.topic);
-    let Some(key) = config.spread_by.value.as_deref() else { return false };
-    let zone_of = |node: &NodeId| ctx.meta.cluster().node(*node)?.attributes.get(key);
-    let zone_count =
-        |set: &[NodeId]| set.iter().map(zone_of).collect::<types::collections::SortedSet<_>>().len();
-    if zone_count(replicas) == replicas.len() {
-        return false;
-    }
-    let is_settled = |node: &NodeId| replicas.contains(node) || ctx.rt.liveness.is_steady(*node, ctx.rt.now);
-    choose_replicas(ctx, segment).is_some_and(|set| {
-        set.len() >= replicas.len() && zone_count(&set) > zone_count(replicas) && set.iter().all(is_settled)
-    })
 }
