@@ -467,6 +467,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::Assign { topic, changes } if changes.values().any(AssignmentChange::changes_replicas) => {
             InternalEvent::Reassigned(topic)
         }
+        Command::AssignAutomatically { topic, changes } => {
+            InternalEvent::AutoAssigned { topic, ranges: changes.into_keys().collect() }
+        }
         Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
         Command::ResetGroup(to) if to.positions.is_empty() => {
             InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }

@@ -9,7 +9,7 @@ use peer::Message;
 use peer::message::group::GroupKey;
 use replication::source::Source;
 use storage::store;
-use types::{GroupName, NodeId, RangeId, SegmentId, TopicId, VnodeId};
+use types::{GroupName, NodeId, RangeId, RangeSeq, SegmentId, TopicId, VnodeId};
 
 use super::tags;
 use crate::api::action::{SealCause, StopReason};
@@ -81,6 +81,11 @@ pub(crate) enum InternalEvent {
     CompactionPaused(TopicId),
     /// Some partitions of the topic are assigned to other nodes than before.
     Reassigned(TopicId),
+    /// The automatic assignments of these ranges may have changed.
+    AutoAssigned {
+        topic: TopicId,
+        ranges: Vec<RangeSeq>,
+    },
     GroupDeleted {
         topic: TopicId,
         group: GroupName,

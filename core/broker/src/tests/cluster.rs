@@ -42,6 +42,7 @@ mod many_ranges;
 mod member_progress;
 mod members;
 mod missing_replicas;
+mod moves;
 mod offsets;
 mod operator;
 mod partial_orphans;

@@ -12,6 +12,7 @@ use crate::api::append::{Appended, Failure};
 use crate::api::event::CallId;
 use crate::api::trace::Requester;
 use crate::context::Context;
+use crate::metadata::assignments;
 use crate::payload::Records;
 use crate::probe::probe;
 use crate::runtime::abandonment::{Receipt, Stage};
@@ -79,7 +80,10 @@ impl Writer {
             return Err(Refusal::NotPrimary { hint: primary });
         }
         if primary.is_none() && placement::declines_primary(ctx, range) {
-            return Err(Refusal::NotPrimary { hint: Some(placement::preferred_primary(ctx, range)) });
+            // With an automatic assignment, a hint means only that the two nodes are at different points of a move.
+            let is_automatic = assignments::automatic(&ctx.meta, range).is_some();
+            let hint = (!is_automatic).then(|| placement::preferred_primary(ctx, range));
+            return Err(Refusal::NotPrimary { hint });
         }
         if primary.is_none() && self.ranges.get(range).is_some_and(|writer| writer.is_yielding(ctx)) {
             // After `NotPrimary`, the sender would avoid this node for all its ranges.

@@ -118,6 +118,7 @@ impl Writer {
         response: Option<Message>,
     ) {
         self.forwarders.on_response(ctx, &mut self.admission, id, rpc, response);
+        self.forwarders.resume_if_moved(ctx, &self.ranges, id);
         self.drive_forwarder(ctx, id);
         self.drain(ctx);
     }

@@ -8,6 +8,8 @@ pub(crate) enum WriteTimer {
     Forward,
     CheckFollowers,
     ImprovePlacement,
+    /// Seals the next few segments that must follow their automatic assignments.
+    Move,
     /// Rolls old segments and expires idle producers.
     CheckAges,
     /// A step of the pass that counts and expires Kafka producers.

@@ -28,7 +28,7 @@ use crate::api::event::RpcId;
 use crate::api::trace::TraceEvent;
 use crate::arrival::PAUSE_THRESHOLD;
 use crate::context::Context;
-use crate::metadata::Catalog;
+use crate::metadata::{Catalog, assignments};
 use crate::payload::Records;
 use crate::probe::probe;
 use crate::runtime::Runtime;
@@ -46,6 +46,10 @@ const NO_QUORUM_QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 /// Backoff after a refusal, and the interval between checks of the queues.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The first backoff after a new leader has refused because it has yet to learn of its predecessor's seal.
+const HANDOVER_RETRY_MIN: Duration = Duration::from_millis(2);
+/// How long it may take to learn that, before another node gets the range.
+const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The forwarding state of all ranges.
 #[derive(Debug, Default)]
@@ -105,6 +109,14 @@ struct Forwarder {
     resume_at: Instant,
     /// When the range last had no primary to send to, or one that refused.
     unrouted_at: Option<Instant>,
+    handover: Option<Handover>,
+}
+
+/// A node that should open a range's next segment, but says that another node has one open.
+#[derive(Clone, Copy, Debug)]
+struct Handover {
+    to: NodeId,
+    since: Instant,
 }
 
 #[derive(Debug)]
@@ -472,6 +484,21 @@ impl Forwarder {
         overtaken
     }
 
+    /// The time since the target began to name another primary, which may be now.
+    fn note_handover(&mut self, now: Instant, to: NodeId) -> Duration {
+        let handover = self.handover.filter(|known| known.to == to).unwrap_or(Handover { to, since: now });
+        self.handover = Some(handover);
+        now.since(handover.since)
+    }
+
+    /// During a handover it starts short and doubles, because the target is usually one message behind.
+    fn backoff(&self, now: Instant) -> Duration {
+        match self.handover {
+            Some(handover) => now.since(handover.since).clamp(HANDOVER_RETRY_MIN, RETRY_INTERVAL),
+            None => RETRY_INTERVAL,
+        }
+    }
+
     /// Moves refused sub-batches to the front of the queue once everything sent has an outcome.
     fn requeue_refused(&mut self, resume_at: Instant) {
         if !self.refused || self.sent.iter().any(|sent| !sent.refused) {
@@ -648,17 +675,32 @@ impl Forwarders {
             self.learn_from(ctx, id, &outcome);
             self.range_mut(id).on_outcome(ctx, admission, index, &outcome);
         }
-        self.range_mut(id).requeue_refused(ctx.rt.now.plus(RETRY_INTERVAL));
+        let backoff = self.range_mut(id).backoff(ctx.rt.now);
+        self.range_mut(id).requeue_refused(ctx.rt.now.plus(backoff));
         if self.prune(id) {
             // Sub-batches for this range's children may now be sent.
             self.retry_soon(&mut ctx.rt);
+        }
+        self.retry_within(&mut ctx.rt, backoff);
+    }
+
+    /// Ends the backoff after a refusal if the range has moved on from the node that refused.
+    pub(super) fn resume_if_moved(&mut self, ctx: &Context, ranges: &Ranges, id: RangeId) {
+        let Some(forwarder) = self.ranges.get_mut(&id) else { return };
+        if forwarder.resume_at > ctx.rt.now
+            && forwarder.target.map(PrimaryLocation::Remote) != Some(ranges.primary_of(ctx, id))
+        {
+            forwarder.resume_at = ctx.rt.now;
         }
     }
 
     /// Notes what an outcome reveals about the range, the local clock or the target.
     fn learn_from(&mut self, ctx: &mut Context, id: RangeId, outcome: &Outcome) {
         match *outcome {
-            Outcome::Stored { .. } => self.stuck.on_progress(id),
+            Outcome::Stored { .. } => {
+                self.stuck.on_progress(id);
+                self.range_mut(id).handover = None;
+            }
             Outcome::NotStored(Refusal::ClockAhead { now_ms }) => {
                 self.record_clock_skew(ctx.rt.now, ctx.rt.wall.0.saturating_sub(now_ms));
             }
@@ -672,6 +714,11 @@ impl Forwarders {
                 }
                 if hint.is_none() {
                     placement::avoid_not_serving(ctx, target);
+                } else if assignments::automatic(&ctx.meta, id).is_some() {
+                    // The target is healthy, and one of the two nodes is about to learn more.
+                    if self.range_mut(id).note_handover(ctx.rt.now, target) >= HANDOVER_WAIT_MAX {
+                        placement::avoid_not_serving(ctx, target);
+                    }
                 } else if !ctx.raft.is_topic_in_doubt(&ctx.meta, id.topic) {
                     placement::avoid(ctx, target);
                 }

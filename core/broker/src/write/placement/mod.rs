@@ -1,7 +1,9 @@
 //! Chooses the replica set for a new segment whose primary is this node.
 //!
-//! This module decides which nodes are eligible. `core/placement` ranks them and applies the topic's rules.
+//! This module decides which nodes are eligible, and follows manual assignments. [`automatic`] follows the cluster's
+//! own, and [`legacy`] places the ranges that have neither. `core/placement` ranks nodes and applies the topic's rules.
 
+pub(crate) mod automatic;
 pub(super) mod legacy;
 
 use std::time::Duration;
@@ -40,7 +42,7 @@ pub(crate) fn avoid(ctx: &mut Context, node: NodeId) {
     }
 }
 
-/// Lets another node open the next segment, because `node` is connected but still starting, or suspended.
+/// Lets another node open the next segment, because `node` is connected but does not open it.
 pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
     if ctx.replicas.avoided_until(ctx.rt.now, node).is_none() {
         ctx.replicas.avoid(ctx.rt.now, node, NOT_SERVING_AVOID_DURATION);
@@ -49,10 +51,13 @@ pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
 
 /// The node that should open a range's next segment. Nodes with the same view of the cluster agree on it.
 pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
+    if let Some(assignment) = assignments::automatic(&ctx.meta, id) {
+        return automatic::primary(ctx, id, assignment);
+    }
     assigned_primary(ctx, id).unwrap_or_else(|| legacy::primary(ctx, id))
 }
 
-/// The leader of the range's assignment, or the next of its nodes that could open a segment.
+/// The leader of the range's manual assignment, or the next of its nodes that could open a segment.
 pub(super) fn assigned_primary(ctx: &Context, id: RangeId) -> Option<NodeId> {
     let assignment = assignments::in_force(&ctx.meta, id)?;
     let candidates = able_primaries(ctx, id.topic);
@@ -149,6 +154,9 @@ pub(crate) fn declines_primary(ctx: &Context, range: RangeId) -> bool {
     // An assignment outranks a soft constraint.
     let eligible = match assignments::of(&ctx.meta, range) {
         Some(_) => able_primaries(ctx, range.topic),
+        None if assignments::automatic(&ctx.meta, range).is_some() => {
+            automatic::able_leaders(ctx, range.topic)
+        }
         None => primary_candidates(ctx, range.topic),
     };
     is_decommissioning(ctx) || !eligible.is_empty() && !eligible.contains(&local)
@@ -156,6 +164,9 @@ pub(crate) fn declines_primary(ctx: &Context, range: RangeId) -> bool {
 
 /// Chooses a replica set with this node first, or `None` if the topic's hard rules cannot be met.
 pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<NodeId>> {
+    if let Some(assignment) = assignments::automatic(&ctx.meta, segment.range) {
+        return automatic::choose_replicas(ctx, segment.range, assignment);
+    }
     let local = ctx.rt.config.node;
     let topic = segment.range.topic;
     let rules = placement_rules::segment_rules(&ctx.meta, topic);
@@ -228,7 +239,16 @@ pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bo
     is_met && acceptable_set(&ctx.meta, &rules, &nodes, factor).is_none()
 }
 
-/// Whether the assignment or the policy calls for another replica set than this one, whose primary is this node.
+/// Whether a segment that this node has prepared with `replicas` should be discarded for a better one.
+pub(super) fn is_outdated(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
+    match assignments::automatic(&ctx.meta, segment.range) {
+        Some(assignment) => automatic::is_outdated(ctx, segment, replicas, assignment),
+        None => is_misplaced(ctx, segment, replicas),
+    }
+}
+
+/// Whether a manual assignment or the policy calls for another replica set than this one, whose primary is this node.
+/// A range with an automatic assignment has [`automatic::should_roll`] instead.
 pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
     let assignment = assignments::in_force(&ctx.meta, segment.range);
     if assignment.is_none() && !ctx.meta.config(segment.range.topic).has_constraints {

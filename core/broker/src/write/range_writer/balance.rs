@@ -3,6 +3,8 @@
 //!
 //! The primary seals its segment, and briefly declines to open the next. Requests then reach the preferred node
 //! in order, as when a node is drained. All nodes rank a range's candidates alike, so it does not move back.
+//!
+//! For a range with an automatic assignment, [`moves`](super::moves) decides when that happens.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use super::replication::MOVES_PER_CHECK;
 use super::{RangeWriter, Ranges, placement};
 use crate::api::action::SealCause;
 use crate::context::Context;
-use crate::metadata::placement_rules;
+use crate::metadata::{assignments, placement_rules};
 use crate::probe::probe;
 use crate::write::placement::ReturnRule;
 
@@ -47,14 +49,18 @@ impl Balance {
     }
 
     /// Notes the preferred node, and returns whether it has been that for long enough.
-    fn is_due(&mut self, now: Instant, delay: Duration, node: Option<NodeId>) -> bool {
+    pub(super) fn is_due(&mut self, now: Instant, delay: Duration, node: Option<NodeId>) -> bool {
         self.preferred =
             node.map(|node| self.preferred.filter(|(known, _)| *known == node).unwrap_or((node, now)));
         self.preferred.is_some_and(|(_, since)| now.since(since) >= delay * self.backoff(now, delay))
     }
 
-    fn on_move(&mut self, now: Instant, delay: Duration) {
+    pub(super) fn on_move(&mut self, now: Instant, delay: Duration) {
         self.last_move = Some((now, BACKOFF_MAX.min(2 * self.backoff(now, delay))));
+        self.yield_after_seal();
+    }
+
+    pub(super) fn yield_after_seal(&mut self) {
         self.preferred = None;
         self.is_sealing = true;
     }
@@ -73,6 +79,10 @@ impl Ranges {
     pub(super) fn balance_primaries(&mut self, ctx: &mut Context, ids: &[RangeId], eligible: usize) {
         let now = ctx.rt.now;
         for &id in ids {
+            if assignments::automatic(&ctx.meta, id).is_some() {
+                self.update(ctx, id, RangeWriter::queue_move_if_due);
+                continue;
+            }
             let range = self.writers.get_mut(&id).expect("the range was listed in this step");
             let width = range.replica_set.as_ref().map_or(0, |set| set.replicas.len());
             let Some(ReturnRule { delay, moves_max, keeps_replicas }) = return_rule(ctx, id, width, eligible)

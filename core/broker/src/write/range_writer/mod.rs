@@ -16,6 +16,7 @@ mod in_sync;
 #[cfg(any(test, feature = "test-hooks"))]
 mod invariants;
 mod meter;
+mod moves;
 mod open;
 mod pacing;
 mod prepared_segment;
@@ -103,6 +104,7 @@ struct Shared {
     /// No segment is opened before this instant, because the volume was recently full.
     disk_full_until: Instant,
     pacer: pacing::Pacer,
+    moves: moves::MoveQueue,
     quorum_checks: idempotence::QuorumChecks,
     kafka_limit: idempotence::KafkaLimit,
     newcomers: idempotence::Newcomers,
@@ -231,6 +233,11 @@ impl Ranges {
                     }
                 }
             }
+            E::AutoAssigned { topic, ref ranges } => {
+                for &seq in ranges {
+                    self.update(ctx, RangeId { topic, seq }, RangeWriter::queue_move_if_due);
+                }
+            }
             E::LedgerChanged(id) => self.update(ctx, id, RangeWriter::append_waiting),
             E::TopicMigrated(topic) => self.reconcile(ctx, self.ids_of(topic)),
             E::SnapshotInstalled(vnode) => {
@@ -266,6 +273,7 @@ impl Ranges {
             WriteTimer::ScanProducers => self.start_snapshot_scans(ctx),
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
+            WriteTimer::Move => self.step_moves(ctx),
             WriteTimer::RollByAge(id) => self.update(ctx, id, RangeWriter::roll_if_aged),
             WriteTimer::AwaitLedger(id) => self.update(ctx, id, RangeWriter::on_ledger_timeout),
             WriteTimer::RetrySeal(id) => self.update(ctx, id, RangeWriter::retry_seal),

@@ -167,6 +167,7 @@ impl RangeWriter {
         self.init_producer_state(env.ctx, segment, base);
         self.transactions.start_segment(segment);
         env.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });
+        self.compare_with_assignment(env, segment);
         self.rewind_if_ahead(env);
         self.append_waiting(env);
         probe!("write: a segment opens in a retired range", !env.ctx.meta.is_range_active(self.id));

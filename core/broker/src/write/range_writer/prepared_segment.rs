@@ -85,7 +85,7 @@ impl PreparedSegment {
             && replicas.len() >= placement_rules::replicas_min(&ctx.meta, factor)
             && replicas.first() == Some(&ctx.rt.config.node)
             && replicas.iter().all(|node| eligible.contains(node))
-            && !placement::is_misplaced(ctx, segment, &replicas)
+            && !placement::is_outdated(ctx, segment, &replicas)
             && placement::choose_replicas(ctx, segment)?.len() == replicas.len();
         if !is_usable {
             return None;

@@ -43,6 +43,7 @@ pub(crate) struct RangeWriter {
     /// Write load, for auto split.
     pub(crate) meter: Meter,
     pub(super) balance: super::balance::Balance,
+    pub(super) deviation: super::moves::Deviation,
     pub(super) summary: Option<Box<super::summary::RunningSummary>>,
     pub(crate) transactions: super::transactions::Transactions,
 }
@@ -181,6 +182,7 @@ impl RangeWriter {
             replica_set: None,
             waiting: VecDeque::new(),
             balance: Default::default(),
+            deviation: Default::default(),
             summary: None,
             transactions: Default::default(),
             appended_at: append_times::recorded_floor(ctx, id),

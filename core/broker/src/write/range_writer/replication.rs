@@ -413,14 +413,18 @@ impl RangeWriter {
             primary.lagging_followers(ctx.rt.now, config.follower_lag_max, config.follower_lag_bytes_max);
         let lagging: Vec<_> = slow.map(|follower| replicas[follower]).collect();
         // Roll only if the new set would be larger without counting the lagging nodes.
-        let healthy = || eligible.iter().filter(|node| !lagging.contains(node));
+        let is_automatic = assignments::automatic(&ctx.meta, self.id).is_some();
+        let is_passed_over = |node: NodeId| {
+            is_automatic && node != config.node && placement::automatic::lacks_space(ctx, node)
+        };
+        let healthy = || eligible.iter().filter(|node| !lagging.contains(node) && !is_passed_over(**node));
         let rules =
             ctx.meta.config(topic).has_constraints.then(|| placement_rules::segment_rules(&ctx.meta, topic));
         let usable = healthy().filter(|node| rules.as_ref().is_none_or(|rules| rules.allows(**node))).count();
         let current = healthy().filter(|node| replicas.contains(node)).count();
         let should_move = usable.min(placement_rules::replication_factor(&ctx.meta, self.id)) > current
             || placement::declines_primary(ctx, self.id)
-            || placement::is_misplaced(ctx, open.segment, replicas);
+            || (!is_automatic && placement::is_misplaced(ctx, open.segment, replicas));
         should_move.then_some(lagging)
     }
 }
@@ -459,6 +463,7 @@ impl Ranges {
             has_choice
                 || ctx.meta.config(id.topic).has_constraints
                 || assignments::of(&ctx.meta, *id).is_some()
+                || assignments::automatic(&ctx.meta, *id).is_some()
         });
         let moves = ids.filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
         let moves: Vec<_> = moves.take(MOVES_PER_CHECK - self.moved).collect();

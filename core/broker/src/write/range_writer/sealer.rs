@@ -443,6 +443,10 @@ impl RangeWriter {
             None => SealOutcome { end: Offset(u64::MAX), is_on_quorum: false, replicas },
         };
         self.resolve_in_flight(env, in_flight, outcome);
+        // The segment may have been sealed for another reason before its turn to move.
+        if self.must_give_way(env.ctx, segment) {
+            self.balance.yield_after_seal();
+        }
         self.balance.on_sealed(env.ctx.rt.now);
         if let Some(next) = next {
             self.activate_prepared(env, *next);
