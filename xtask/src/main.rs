@@ -175,8 +175,23 @@ fn fuzz_http() -> Result {
         .args(variable("CASES").map(|cases| format!("--max-examples={cases}"))))
 }
 
+/// A script, because it shares the nodes and Kafka's clients with `compat/`.
+fn bench_elastic() -> Result {
+    let binary = match variable("BINARY") {
+        Some(binary) => binary,
+        None => {
+            run(&mut cargo("build --profile dist --locked -p malachi-cli --bin malachi"))?;
+            format!("{}/dist/malachi", target_dir()?)
+        }
+    };
+    run(command("python3", "-B bench/elastic/main.py").env("BINARY", binary))
+}
+
 /// Builds with the `dist` profile, so that published figures describe the binary that is shipped.
 fn bench(name: &str, arguments: &[&str]) -> Result {
+    if name == "elastic" {
+        return bench_elastic();
+    }
     let program = if name == "compare" { "malachi-compare" } else { "malachi-bench" };
     let prebuilt = variable("BINARY");
     let broker = if prebuilt.is_some() { "" } else { " -p malachi-cli --bin malachi" };

@@ -1,0 +1,38 @@
+"""Shows a cluster that balances itself: `make bench NAME=elastic`. See docs/performance/elastic.md.
+
+ONLY selects among timeline (the default), moves, repair and copies. BINARY names an optimized build.
+DELAY_SECONDS (10) is the balance delay, and SCALE divides the loads. It exits with 1 if a target is missed.
+"""
+
+# ruff: noqa: E402
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "compat"))
+
+import copying
+import moves
+import timeline
+
+PARTS = {"timeline": timeline.run, "moves": moves.run, "repair": copying.repair, "copies": copying.copies}
+
+
+def main() -> int:
+    chosen = (os.environ.get("ONLY") or "timeline").split(",")
+    if not os.environ.get("BINARY") or not set(chosen) <= set(PARTS):
+        sys.exit(__doc__)
+    results = []
+    for name in chosen:
+        print(f"== {name}")
+        results.append(PARTS[name]())
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.stdout.reconfigure(line_buffering=True)
+    # The nodes have their own sessions, so only the `with` blocks end them.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    sys.exit(main())
