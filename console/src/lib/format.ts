@@ -31,6 +31,9 @@ export const formatBytes = formatter((bytes) => {
 /** "1.5 MiB/s" */
 export const formatByteRate = formatter((perSecond) => `${formatBytes(perSecond)}/s`);
 
+/** "41.5%" */
+export const formatPercent = formatter((fraction) => `${(fraction * 100).toFixed(1)}%`);
+
 /** Formats milliseconds: "0.25 ms", "1.5 s", "3 h 20 min". */
 export const formatDuration = formatter((ms) => {
   if (ms < 1000) return `${short.format(ms)} ms`;

@@ -229,6 +229,8 @@ operations! {
     52 "list_users_page" ListUsersPage { after: Str, max: u32 } -> UserPage, Reads, ADMIN;
     /// Returns the cluster's status and one page of nodes, sorted by id.
     53 "cluster_status" ClusterStatus { after: Option<NodeId>, max: u32 } -> ClusterStatus, Reads, ADMIN;
+    /// Returns what each node carries, as far as the responder knows.
+    219 "node_loads" NodeLoads -> NodeLoads, Reads, ADMIN;
     /// Drains, undrains or removes a node.
     54 "change_node" ChangeNode { node: NodeId, change: NodeChange, dry_run: bool } -> NodeChanged, Writes, ADMIN;
     /// Lists the ring's vnodes, sorted by token.
@@ -588,6 +590,7 @@ mod tests {
                 .chain(192..=196)
                 .chain(200..=202)
                 .chain(210..=213)
+                .chain([219])
                 .collect::<Vec<_>>()
         );
     }

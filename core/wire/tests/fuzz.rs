@@ -192,6 +192,7 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
             Request::NextRecords { topic: a, group: b, ranges: vec![x], from_range: n.into() }
         }
         ApiKey::SkipRecord => Request::SkipRecord { topic: a, group: b, id: c },
+        ApiKey::NodeLoads => Request::NodeLoads,
         ApiKey::NodeNames => Request::NodeNames,
         ApiKey::ClusterTime => Request::ClusterTime,
         ApiKey::ListPartitions => Request::ListPartitions { topic: a, from: n, max: m },

@@ -474,6 +474,15 @@ const ONE: NodeId = NodeId(0x11);
 const TWO: NodeId = NodeId(0x22);
 
 #[test]
+fn node_loads() {
+    check_request("NL1", 18, Request::NodeLoads);
+    let load =
+        wire::response::NodeLoadInfo { node: ONE, leaders: 7, load: 2048, disk_thousandths: Some(415) };
+    let loads = vec![load, wire::response::NodeLoadInfo { node: TWO, disk_thousandths: None, ..load }];
+    check_response("NL2", 18, ApiKey::NodeLoads, Response::Ok(Payload::NodeLoads(loads)));
+}
+
+#[test]
 fn cluster_requests() {
     check_request("H35", 18, Request::ClusterStatus { after: None, max: 0 });
     check_request("H36", 18, Request::ClusterStatus { after: Some(ONE), max: 10 });

@@ -86,6 +86,20 @@ impl Table {
         self.rows.push(fields.iter().map(|field| printable(field)).collect());
     }
 
+    /// A table of the named columns, without those in which every field is empty.
+    pub(crate) fn filled_columns(&self, headings: &[&str]) -> Self {
+        let columns: Vec<usize> = headings
+            .iter()
+            .filter_map(|wanted| self.headings.iter().position(|heading| heading == wanted))
+            .filter(|column| self.rows.iter().any(|row| !row[*column].is_empty()))
+            .collect();
+        let fields = |row: &Vec<String>| columns.iter().map(|column| row[*column].clone()).collect();
+        Self {
+            headings: columns.iter().map(|column| self.headings[*column]).collect(),
+            rows: self.rows.iter().map(fields).collect(),
+        }
+    }
+
     /// Prints the table. On a terminal, an empty table prints `placeholder`.
     pub(crate) fn print(&self, placeholder: &str) -> io::Result<()> {
         let text =
@@ -162,6 +176,14 @@ mod tests {
         let aligned = table().render_aligned("(none)");
         assert_eq!(aligned, "NAME    STATE\norders  active\né       x\\ty\\u{1b}[2J\n");
         assert_eq!(table().render_tsv(), "orders\tactive\né\tx\\ty\\u{1b}[2J\n");
+    }
+
+    #[test]
+    fn selected_columns_leave_out_the_empty_ones() {
+        let mut table = Table::new(&["NAME", "ZONE", "STATE", "ID"]);
+        table.row(["n1", "", "active", "7"].map(str::to_owned).to_vec());
+        let selected = table.filled_columns(&["ID", "ZONE", "NAME"]);
+        assert_eq!(selected.render_aligned(""), "ID  NAME\n7   n1\n");
     }
 
     #[test]

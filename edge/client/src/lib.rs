@@ -67,9 +67,9 @@ pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,
     GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupState, Headroom, HeadroomCause, Hello,
     ImportInfo, KafkaGroup, KafkaMember, LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords,
-    NodeBuild, NodeChanged, NodeHealth, NodeState, Page, Preview, RaftGroupStatus, RaftMemberInfo,
-    RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth, ReplicaInfo,
-    Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, ShareGroup, TopicInfo, TopicState,
+    NodeBuild, NodeChanged, NodeHealth, NodeLoadInfo, NodeState, Page, Preview, RaftGroupStatus,
+    RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth,
+    ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, ShareGroup, TopicInfo, TopicState,
     TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage, UserPage,
     UserV2, Verdict, VnodeInfo, VnodeMove,
 };

@@ -230,6 +230,10 @@ impl views::Source for Remote {
         self.0.cluster().await
     }
 
+    async fn node_loads(&mut self) -> Vec<client::NodeLoadInfo> {
+        self.0.node_loads().await.unwrap_or_default()
+    }
+
     async fn ring(&mut self) -> Result<RingPage, Error> {
         self.0.ring().await
     }

@@ -552,6 +552,7 @@ impl Change {
             | Wire::FetchSpan(_)
             | Wire::ClusterTime
             | Wire::NodeNames
+            | Wire::NodeLoads
             | Wire::PreviewRetention(_)
             | Wire::PreviewPolicy { .. }
             | Wire::DescribeConfig { .. }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use types::{ControlPlaneId, NodeId};
 use utoipa::ToSchema;
 use wire::request::Subject;
-use wire::response::{self, ClusterNode, ClusterStatus, RingPage};
+use wire::response::{self, ClusterNode, ClusterStatus, NodeLoadInfo, RingPage};
 
 use crate::explain::{Explanation, facts};
 use crate::ring::{RaftGroup, RingStep};
@@ -60,7 +60,7 @@ pub struct Cluster {
     /// Connected peers that are new, were removed, or have a duplicate name.
     pub unregistered: Vec<String>,
     /// All nodes, sorted by id.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<NodeWithLoad>,
 }
 
 impl Cluster {
@@ -72,6 +72,7 @@ impl Cluster {
     ) -> Result<Self, S::Error> {
         // A cluster that is still bootstrapping has no ring.
         let ring = if status.vnodes == 0 { RingPage::default() } else { source.ring().await? };
+        let loads = source.node_loads().await;
         let sick = describe_sick(source, status).await;
         let mut warnings = warnings(source, status).await;
         warnings.extend(crate::zones::warnings(status, &ring));
@@ -95,7 +96,7 @@ impl Cluster {
             pending: status.pending.map(RingStep::from),
             lease_holder: status.lease.map(|node| node.to_string()),
             unregistered: status.unlisted.iter().map(ToString::to_string).collect(),
-            nodes: status.nodes.iter().map(Node::from).collect(),
+            nodes: status.nodes.iter().map(|node| NodeWithLoad::new(node, status, &ring, &loads)).collect(),
         })
     }
 }
@@ -160,6 +161,9 @@ pub struct Node {
     pub client: Option<String>,
     /// Increases with every restart.
     pub incarnation: u64,
+    /// The zone by which copies and Raft groups are spread; null if the node has none.
+    #[schema(required)]
+    pub zone: Option<String>,
     /// Placement attributes, such as the rack.
     pub attributes: BTreeMap<String, String>,
     /// Absent if the node has no Kafka listener.
@@ -198,8 +202,50 @@ impl From<&ClusterNode> for Node {
             peer: lossy(&node.peer),
             client: node.client.as_deref().map(lossy),
             incarnation: node.incarnation,
+            zone: crate::zones::zone_of(node),
             attributes,
             kafka,
+        }
+    }
+}
+
+/// A node and what it carries. Its leaders, load and disk use are a few seconds old. They are null until
+/// they have been measured, which needs a cluster that is finalized at release 0.6.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct NodeWithLoad {
+    #[serde(flatten)]
+    pub node: Node,
+    /// Number of ranges and partitions of which it is the preferred leader.
+    #[schema(required)]
+    pub leaders: Option<u64>,
+    /// The bytes that it appends and serves to clients, plus a cost for each request. Repairs do not count.
+    #[schema(required)]
+    pub load_bytes_per_s: Option<u64>,
+    /// The used part of the space that segments may take on its log volume, from 0 to 1.
+    #[schema(required)]
+    pub disk_used_fraction: Option<f64>,
+    /// Number of Raft groups of which it is a member; null while the cluster Raft group's are unknown.
+    #[schema(required)]
+    pub raft_groups: Option<u32>,
+    /// Number of Raft groups that it is known to lead.
+    pub raft_groups_led: usize,
+}
+
+impl NodeWithLoad {
+    fn new(node: &ClusterNode, status: &ClusterStatus, ring: &RingPage, loads: &[NodeLoadInfo]) -> Self {
+        let load = loads.iter().find(|load| load.node == node.node);
+        let disk_thousandths = load.and_then(|load| load.disk_thousandths);
+        let members = &status.group.members;
+        let is_in_cluster_group = members.iter().any(|member| member.node == node.node);
+        let raft_groups = node.vnodes.saturating_add(is_in_cluster_group.into());
+        let raft_leaders = ring.vnodes.iter().map(|vnode| vnode.leader).chain([status.leader]);
+        Self {
+            node: node.into(),
+            leaders: load.map(|load| load.leaders),
+            load_bytes_per_s: load.map(|load| load.load),
+            disk_used_fraction: disk_thousandths.map(|thousandths| f64::from(thousandths) / 1000.0),
+            raft_groups: (!members.is_empty()).then_some(raft_groups),
+            raft_groups_led: raft_leaders.filter(|leader| *leader == Some(node.node)).count(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use wire::clients::{List, Query};
 use wire::request::{Depth, Subject};
 use wire::response::{
-    ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage, ShareGroup,
+    ClusterStatus, Explanation, GroupProgress, KafkaGroup, NodeLoadInfo, RingPage, SegmentPage, ShareGroup,
 };
 
 /// A way to query a broker: the CLI's connection, or the caller of an HTTP request.
@@ -12,6 +12,9 @@ pub trait Source: Send {
 
     /// The cluster's status with all its nodes.
     fn cluster(&mut self) -> impl Future<Output = Result<ClusterStatus, Self::Error>> + Send;
+
+    /// The nodes whose load is known. Empty if the broker did not answer, or is too old to measure it.
+    fn node_loads(&mut self) -> impl Future<Output = Vec<NodeLoadInfo>> + Send;
 
     /// All vnodes, sorted by token.
     fn ring(&mut self) -> impl Future<Output = Result<RingPage, Self::Error>> + Send;

@@ -85,7 +85,7 @@ pub fn small_vnodes(ring: &RingPage) -> usize {
     ring.vnodes.iter().filter(|vnode| GroupHealth::of_vnode(vnode).voters().len() < 5).count()
 }
 
-fn zone_of(node: &ClusterNode) -> Option<String> {
+pub(crate) fn zone_of(node: &ClusterNode) -> Option<String> {
     let attribute = node.attributes.iter().find(|(key, _)| key == ClusterNode::ZONE_ATTRIBUTE);
     attribute.map(|(_, zone)| lossy(zone))
 }

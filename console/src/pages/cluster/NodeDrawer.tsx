@@ -3,7 +3,7 @@ import { useQuery } from "@tanstack/react-query";
 import type { Schema } from "@/api/client";
 import { Facts, Loaded, Status, Verdict } from "@/components";
 import { useReturnFocus } from "@/lib/focus";
-import { formatBytes, humanize } from "@/lib/format";
+import { formatBytes, formatCount, humanize } from "@/lib/format";
 import { DISK_WARNING, usedShare } from "@/pages/overview/problems";
 import { isUp, nodeQuery } from "./queries";
 
@@ -26,6 +26,9 @@ export function NodeDrawer({ node, onClose }: { node: Schema<"Node">; onClose: (
                 ] as const)
               : []),
             ["Attributes", attributesOf(node).join(", ") || "None"],
+            ["Replicas", formatCount(detail.data?.replicas)],
+            ["Primaries", formatCount(detail.data?.primary_segments)],
+            ["Vnodes", formatCount(node.vnodes)],
             ...(detail.data?.disks ?? []).map(
               (disk) => [`${humanize(disk.directory)} disk`, <DiskBar disk={disk} />] as const,
             ),

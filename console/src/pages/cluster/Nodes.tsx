@@ -10,9 +10,10 @@ import { formatCount, humanize } from "@/lib/format";
 import { nodePath, useUrlState } from "@/lib/url";
 import { ChangeNode, type NodeChange } from "./ChangeNode";
 import { attributesOf, DiskBar, NodeDrawer, NodeStatus } from "./NodeDrawer";
+import { describeLoad } from "./load";
 import { isUp, nodeName, nodeQuery, useCluster } from "./queries";
 
-type Node = Schema<"Node">;
+type Node = Schema<"NodeWithLoad">;
 
 /** A cell from the node's own report. Only the nodes on the screen are asked. */
 function Reported({ node, show }: { node: Node; show: (detail: Schema<"NodeDetail">) => ReactNode }) {
@@ -36,6 +37,25 @@ const COLUMNS: ColumnDef<Node>[] = [
     ),
   },
   { header: "Status", accessorKey: "health", cell: ({ row }) => <NodeStatus node={row.original} /> },
+  { header: "Zone", accessorKey: "zone", cell: ({ row }) => row.original.zone ?? "–" },
+  {
+    header: "Leaders",
+    accessorKey: "leaders",
+    meta: { numeric: true },
+    cell: ({ row }) => describeLoad(row.original).leaders,
+  },
+  {
+    header: "Load",
+    accessorKey: "load_bytes_per_s",
+    meta: { numeric: true },
+    cell: ({ row }) => describeLoad(row.original).load,
+  },
+  {
+    header: "Disk used",
+    accessorKey: "disk_used_fraction",
+    meta: { numeric: true },
+    cell: ({ row }) => describeLoad(row.original).disk,
+  },
   {
     header: "Log disk",
     cell: ({ row }) => (
@@ -49,18 +69,11 @@ const COLUMNS: ColumnDef<Node>[] = [
     ),
   },
   {
-    header: "Replicas",
+    header: "Raft groups",
+    accessorKey: "raft_groups",
     meta: { numeric: true },
-    cell: ({ row }) => <Reported node={row.original} show={(detail) => formatCount(detail.replicas)} />,
+    cell: ({ row }) => describeLoad(row.original).raftGroups,
   },
-  {
-    header: "Primaries",
-    meta: { numeric: true },
-    cell: ({ row }) => (
-      <Reported node={row.original} show={(detail) => formatCount(detail.primary_segments)} />
-    ),
-  },
-  { header: "Vnodes", accessorKey: "vnodes", meta: { numeric: true } },
 ];
 
 export function Nodes() {

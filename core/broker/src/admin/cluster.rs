@@ -8,7 +8,7 @@ use types::collections::{SortedMap, SortedSet};
 use types::{Codec, NodeId, Ring, VnodeId};
 use wire::request::NodeChange;
 use wire::response::{
-    ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, RaftGroupStatus, RingStep,
+    ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeLoadInfo, NodeState, RaftGroupStatus, RingStep,
 };
 use wire::{Payload, Reason};
 
@@ -86,6 +86,17 @@ pub(crate) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
         nodes,
         more,
     })
+}
+
+/// Leaves out the nodes of which no load has arrived, so that they show as unknown and not as idle.
+pub(crate) fn node_loads(ctx: &Context) -> Vec<NodeLoadInfo> {
+    let loads = ctx.rt.loads.nodes.iter().map(|(node, load)| NodeLoadInfo {
+        node: *node,
+        leaders: load.leaders,
+        load: load.load,
+        disk_thousandths: load.disk.and_then(|disk| disk.thousandths().try_into().ok()),
+    });
+    loads.take(page::items_max(ctx, NodeLoadInfo::BYTES_MAX)).collect()
 }
 
 /// A drain or removal, with what the node hosts.

@@ -243,6 +243,7 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
             let status = Box::new(cluster::status_page(ctx, after, max)?);
             admin.add_raft_status(ctx, &node.health, id, PartialReply::Status(status))
         }
+        R::NodeLoads => ready(Payload::NodeLoads(cluster::node_loads(ctx))),
         R::DescribeRing { from_token, max } => admin.describe_ring(ctx, caller(&request), from_token, max),
         R::ChangeNode { node, change, dry_run } => admin.change_node(caller(&request), node, change, dry_run),
         R::Reshard { .. } | R::Rebalance { .. } => {

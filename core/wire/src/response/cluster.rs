@@ -75,6 +75,24 @@ impl ClusterNode {
     pub const ZONE_ATTRIBUTE: &'static str = "=zone";
 }
 
+/// What a node carries. The figures are a few seconds old.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct NodeLoadInfo {
+    /// The node that the figures describe.
+    pub node: NodeId,
+    /// Number of ranges of which it is the preferred leader.
+    pub leaders: u64,
+    /// The bytes per second that it appends and serves to clients, plus a cost for each request.
+    pub load: u64,
+    /// The used part of its log volume, in thousandths. `None` if the volume reports no size.
+    pub disk_thousandths: Option<u16>,
+}
+
+impl NodeLoadInfo {
+    /// The size of the longest encoding.
+    pub const BYTES_MAX: usize = Self::BYTES_MIN + u16::BYTES_MIN;
+}
+
 /// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum NodeState {

@@ -30,7 +30,8 @@ use types::codec::{Codec, Error, Format, Length, Reader, Variants, Writer};
 pub use crate::tier_status::TierState;
 pub use batches::{Batch, BatchPage};
 pub use cluster::{
-    ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, Resharding, RingPage, RingStep, VnodeInfo,
+    ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeLoadInfo, NodeState, Resharding, RingPage,
+    RingStep, VnodeInfo,
 };
 pub use groups::{
     GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupRows, GroupState, KafkaGroup, KafkaMember,
@@ -150,6 +151,8 @@ pub enum Payload {
     Clients(Box<crate::clients::List>),
     /// The cluster's status and one page of nodes.
     ClusterStatus(Box<ClusterStatus>),
+    /// The nodes whose load is known, sorted by id.
+    NodeLoads(Vec<NodeLoadInfo>),
     /// The result of a node change or its dry run.
     NodeChanged(NodeChanged),
     /// One page of the ring's vnodes.

@@ -55,7 +55,8 @@ fn single_node_cluster_reports_its_status() {
     }
     let node: Vec<&str> = lines.lines().last().unwrap().split('\t').collect();
     let expected = ["n1", "active", "alive", "yes", "4"];
-    assert_eq!((node.len(), &node[..5], node[7]), (9, &expected[..], "rack=r1"));
+    assert_eq!((node.len(), &node[..5], node[7]), (17, &expected[..], "rack=r1"));
+    assert_eq!(node[15..], ["5", "5"], "it is a member of every Raft group, and leads each");
 
     let status = json(&run_ok(&fixture, &["cluster", "status", "--json"]));
     let id = status["nodes"][0]["id"].as_str().unwrap().to_owned();

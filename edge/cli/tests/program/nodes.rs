@@ -66,6 +66,30 @@ fn drain_can_be_cancelled_and_dead_node_force_removed() {
 }
 
 #[test]
+fn status_shows_the_loads_that_are_known_and_no_others() {
+    let fake = two_nodes();
+    let figures = |name: &str| {
+        let status = run_ok(&fake, &["cluster", "status"]);
+        let line = status.lines().find(|line| line.starts_with(name)).unwrap();
+        line.split('\t').collect::<Vec<_>>()[12..15].join(" ")
+    };
+    // Like release 0.5, the broker does not know the operation yet.
+    assert_eq!(figures("n2\t"), "unknown unknown unknown");
+
+    let load = client::NodeLoadInfo { node: NodeId(2), leaders: 7, load: 2048, disk_thousandths: Some(415) };
+    fake.with(|state| state.cluster.loads = Some(vec![load]));
+    assert_eq!(figures("n1\t"), "unknown unknown unknown");
+    assert_eq!(figures("n2\t"), "7 2048 41.5%");
+
+    let status: serde_json::Value =
+        serde_json::from_str(&run_ok(&fake, &["cluster", "status", "--json"])).unwrap();
+    assert!(status["nodes"][0]["load_bytes_per_s"].is_null());
+    assert_eq!(status["nodes"][1]["name"], "n2");
+    assert_eq!(status["nodes"][1]["load_bytes_per_s"], 2048);
+    assert_eq!(status["nodes"][1]["disk_used_fraction"], 0.415);
+}
+
+#[test]
 fn ring_lists_vnodes_and_members() {
     let fake = two_nodes();
     assert_eq!(

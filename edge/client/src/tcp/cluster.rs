@@ -4,7 +4,8 @@ use bytes::Bytes;
 use types::NodeId;
 use wire::request::NodeChange;
 use wire::response::{
-    ClusterStatus, FlagEnabled, Flags, NodeChanged, Rebalancing, Resharding, RingPage, UpgradeStatus,
+    ClusterStatus, FlagEnabled, Flags, NodeChanged, NodeLoadInfo, Rebalancing, Resharding, RingPage,
+    UpgradeStatus,
 };
 use wire::{Payload, Request};
 
@@ -35,6 +36,15 @@ impl Client {
             combined.more = page.more;
         }
         Ok(combined)
+    }
+
+    /// Returns what each node carries. It lists no node until the cluster is finalized at release 0.6, and
+    /// an older broker answers `unknown_api_key`.
+    pub async fn node_loads(&self) -> Result<Vec<NodeLoadInfo>, Error> {
+        let Payload::NodeLoads(loads) = self.call(Request::NodeLoads).await? else {
+            return Err(unexpected_payload());
+        };
+        Ok(loads)
     }
 
     /// Returns the name of each node. Unlike the cluster's status, this needs no permission.

@@ -6,7 +6,7 @@ use views::{Source, wire_name};
 use wire::Request;
 use wire::request::{Depth, Subject};
 use wire::response::{
-    ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage, ShareGroup,
+    ClusterStatus, Explanation, GroupProgress, KafkaGroup, NodeLoadInfo, RingPage, SegmentPage, ShareGroup,
 };
 
 use super::{ApiError, Caller};
@@ -40,6 +40,10 @@ impl Source for Caller {
             status.nodes.extend(page.nodes);
         }
         Ok(*status)
+    }
+
+    async fn node_loads(&mut self) -> Vec<NodeLoadInfo> {
+        ask!(self, Request::NodeLoads, NodeLoads).unwrap_or_default()
     }
 
     async fn ring(&mut self) -> Result<RingPage, ApiError> {

@@ -211,6 +211,7 @@ fn of_wire(request: &R) -> Needs<'_> {
         R::ClusterStatus { .. } | R::DescribeRing { .. } | R::UpgradeStatus { .. } | R::TierStatus => {
             on_cluster(Describe)
         }
+        R::NodeLoads => on_cluster(Describe),
         R::ListFlags => on_cluster(Describe).reported(Cluster),
         R::ChangeNode { dry_run, .. }
         | R::Reshard { dry_run, .. }

@@ -1,12 +1,14 @@
 //! `malachi cluster status`: the cluster's health as seen by the connected node.
 
+use std::io::IsTerminal;
+
 use client::{ClusterStatus, NodeId, RingStep};
-use views::cluster::{Cluster, NodeNames};
+use views::cluster::{Cluster, NodeNames, NodeWithLoad};
 
 use super::Status;
-use crate::connect;
 use crate::print::{self, Table};
 use crate::source::Remote;
+use crate::{connect, units};
 
 pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
@@ -30,43 +32,91 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     for (field, text) in fields {
         print::line(&format_args!("{field}{}{}", print::separator(), print::printable(&text)))?;
     }
-    let mut columns = vec![
+    print_nodes(&nodes)
+}
+
+/// Scripts count the fields, so a new one goes to the end.
+const COLUMNS: [&str; 17] = [
+    "NODE",
+    "STATE",
+    "HEALTH",
+    "CONNECTED",
+    "VNODES",
+    "PEER ADDRESS",
+    "CLIENT ADDRESS",
+    "ATTRIBUTES",
+    "ID",
+    "KAFKA ID",
+    "KAFKA ADDRESS",
+    "ZONE",
+    "LEADERS",
+    "LOAD",
+    "DISK",
+    "RAFT GROUPS",
+    "LEADS",
+];
+const UNKNOWN: &str = "unknown";
+
+/// A pipe gets one line for each node. That is too wide for a terminal, which gets two tables.
+fn print_nodes(nodes: &[NodeWithLoad]) -> anyhow::Result<()> {
+    let is_terminal = std::io::stdout().is_terminal();
+    let mut table = Table::new(&COLUMNS);
+    for node in nodes {
+        table.row(row(node, is_terminal));
+    }
+    if !is_terminal || nodes.is_empty() {
+        return Ok(table.print("(no nodes)")?);
+    }
+    let addresses = ["NODE", "PEER ADDRESS", "CLIENT ADDRESS", "KAFKA ID", "KAFKA ADDRESS", "ID"];
+    let work = [
         "NODE",
         "STATE",
         "HEALTH",
         "CONNECTED",
-        "VNODES",
-        "PEER ADDRESS",
-        "CLIENT ADDRESS",
+        "ZONE",
+        "LEADERS",
+        "LOAD",
+        "DISK",
+        "RAFT GROUPS",
+        "LEADS",
         "ATTRIBUTES",
-        "ID",
     ];
-    if nodes.iter().any(|node| node.kafka.is_some()) {
-        columns.extend(["KAFKA ID", "KAFKA ADDRESS"]);
+    for headings in [&addresses[..], &work] {
+        print::line(&"")?;
+        table.filled_columns(headings).print("")?;
     }
-    let mut table = Table::new(&columns);
-    for (node, view) in status.nodes.iter().zip(nodes) {
-        let mut row = vec![
-            print::lossy(&node.name),
-            node.state.name().to_owned(),
-            node.health.name().to_owned(),
-            if node.connected { "yes" } else { "no" }.to_owned(),
-            node.vnodes.to_string(),
-            print::lossy(&node.peer),
-            node.client.as_ref().map(|client| print::lossy(client)).unwrap_or_default(),
-            view.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(","),
-            node.node.to_string(),
-        ];
-        row.extend(view.kafka.into_iter().flat_map(|it| [it.id.to_string(), it.addresses.join(",")]));
-        row.resize(columns.len(), String::new());
-        table.row(row);
-    }
-    Ok(table.print("(no nodes)")?)
+    Ok(())
+}
+
+fn row(view: &NodeWithLoad, is_terminal: bool) -> Vec<String> {
+    let node = &view.node;
+    let or_unknown = |text: Option<String>| text.unwrap_or_else(|| UNKNOWN.to_owned());
+    let unit = if is_terminal { "/s" } else { "" };
+    let attributes: Vec<_> = node.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    vec![
+        node.name.clone(),
+        node.state.name().to_owned(),
+        node.health.name().to_owned(),
+        if node.connected { "yes" } else { "no" }.to_owned(),
+        node.vnodes.to_string(),
+        node.peer.clone(),
+        node.client.clone().unwrap_or_default(),
+        attributes.join(","),
+        node.id.clone(),
+        node.kafka.as_ref().map(|kafka| kafka.id.to_string()).unwrap_or_default(),
+        node.kafka.as_ref().map(|kafka| kafka.addresses.join(",")).unwrap_or_default(),
+        node.zone.clone().unwrap_or_default(),
+        or_unknown(view.leaders.map(|count| count.to_string())),
+        or_unknown(view.load_bytes_per_s.map(|bytes| format!("{}{unit}", units::size_cell(bytes)))),
+        or_unknown(view.disk_used_fraction.map(|fraction| format!("{:.1}%", fraction * 100.0))),
+        or_unknown(view.raft_groups.map(|count| count.to_string())),
+        view.raft_groups_led.to_string(),
+    ]
 }
 
 fn summary(status: &ClusterStatus, names: &NodeNames) -> Vec<(&'static str, String)> {
     let name_or_unknown =
-        |node: Option<NodeId>| node.map_or_else(|| "unknown".to_owned(), |node| names.name_of(node));
+        |node: Option<NodeId>| node.map_or_else(|| UNKNOWN.to_owned(), |node| names.name_of(node));
     let members = |voter: bool| {
         let members = status.group.members.iter().filter(|member| member.voter == voter);
         members.map(|member| names.name_of(member.node)).collect::<Vec<_>>().join(",")

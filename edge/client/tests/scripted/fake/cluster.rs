@@ -31,6 +31,8 @@ pub struct Cluster {
     pub unlisted: Vec<NodeId>,
     /// Overrides the state of the cluster Raft group, which is healthy by default.
     pub group: Option<RaftGroupStatus>,
+    /// `None` refuses the operation, as release 0.5 does.
+    pub loads: Option<Vec<wire::response::NodeLoadInfo>>,
 }
 
 /// A voter that is in sync with its leader.
@@ -91,6 +93,7 @@ pub(super) fn handle(request: Request, cluster: &mut Cluster) -> Response {
 
 fn execute(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
     match request {
+        Request::NodeLoads => cluster.loads.clone().map(Payload::NodeLoads).ok_or(Reason::UnknownApiKey),
         Request::ClusterStatus { after, max } => {
             // Each status request moves one vnode off every draining node.
             for node in cluster.nodes.iter_mut().filter(|node| node.state == NodeState::Draining) {

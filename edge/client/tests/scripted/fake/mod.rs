@@ -369,6 +369,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::SkipRecord { .. }
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }
+        | Request::NodeLoads
         | Request::ChangeNode { .. }
         | Request::DescribeRing { .. }
         | Request::Reshard { .. }

@@ -42,7 +42,7 @@ const STOPPED: &[(Denied, &str)] = &[
     (Group(Delete), "delete_group"),
     (Cluster(Describe), "cluster_status describe_ring list_flags upgrade_status tier_status explain"),
     (Cluster(Describe), "list_users list_users_v2 list_users_page describe_users list_acls list_rules"),
-    (Cluster(Describe), "check_access"),
+    (Cluster(Describe), "check_access node_loads"),
     (Cluster(Alter), "change_node reshard rebalance enable_flag finalize_upgrade tier"),
     (Cluster(Alter), "create_user create_user_with_role import_user delete_user change_password unlock_user"),
     (Cluster(Alter), "set_role set_permissions grant_acl revoke_acl add_rules remove_rules"),
