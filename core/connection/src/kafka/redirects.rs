@@ -40,6 +40,10 @@ pub(super) struct Redirects {
     throttled_until: Instant,
     /// When a response last took longer than [`PROMPT_RESPONSE_TIME`].
     slow_at: Instant,
+    /// The batches without sequence numbers that await their response, in all partitions.
+    unanswered: usize,
+    /// When one of them was last answered, or the first of them arrived.
+    progress_at: Instant,
 }
 
 /// A batch whose producer expects a response.
@@ -100,7 +104,13 @@ impl Redirects {
     pub(super) fn refuses_batch(&mut self, topic: &TopicName, number: u32, batch: Arrival) -> bool {
         let Arrival { received_at: now, crc, order, has_successor } = batch;
         let throttled_until = self.throttled_until;
-        let is_prompt = now >= self.slow_at.max(throttled_until).plus(PIPELINE_TIME);
+        let is_prompt = self.is_prompt(now);
+        if order != RetryOrder::SequenceNumbers {
+            if self.unanswered == 0 {
+                self.progress_at = now;
+            }
+            self.unanswered += 1;
+        }
         let Some(partition) = self.use_partition(now, topic, number) else { return false };
         let is_pipelined = partition.unanswered > 0 || now < partition.answered_at;
         if is_pipelined {
@@ -132,11 +142,20 @@ impl Redirects {
         is_redirected
     }
 
+    /// Whether the refusals of pipelined batches would reach the client together. They share one order with the
+    /// responses of other partitions, so one that is moving now holds them up, before any response has been slow.
+    fn is_prompt(&self, now: Instant) -> bool {
+        let is_stalled = self.unanswered > 0 && now > self.progress_at.plus(PROMPT_RESPONSE_TIME);
+        !is_stalled && now >= self.slow_at.max(self.throttled_until).plus(PIPELINE_TIME)
+    }
+
     /// Call for each batch without sequence numbers that [`refuses_batch`](Self::refuses_batch) has seen.
     pub(super) fn on_answered(&mut self, now: Instant, topic: &TopicName, number: u32, received_at: Instant) {
         if now > received_at.plus(PROMPT_RESPONSE_TIME) {
             self.slow_at = now;
         }
+        self.unanswered = self.unanswered.saturating_sub(1);
+        self.progress_at = now;
         if let Some(partition) = self.use_partition(now, topic, number) {
             partition.unanswered = partition.unanswered.saturating_sub(1);
             partition.answered_at = now;
@@ -205,5 +224,31 @@ impl Partition {
             self.redirected_at = Some(now);
         }
         is_due
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Instant {
+        Instant(millis * 1000)
+    }
+
+    fn pipelined(millis: u64) -> Arrival {
+        Arrival { received_at: at(millis), crc: 0, order: RetryOrder::SortedQueue, has_successor: true }
+    }
+
+    #[test]
+    fn librdkafka_is_not_redirected_while_another_partition_holds_up_its_responses() {
+        let topic = TopicName::new(b"t").unwrap();
+        for (waited, is_redirected) in [(10, true), (200, false)] {
+            let mut redirects = Redirects::default();
+            assert!(!redirects.redirects(at(0), &topic, 0));
+            redirects.finish_check(at(0), &[(topic.clone(), [0].into())].into());
+            assert!(!redirects.refuses_batch(&topic, 1, pipelined(20_000)));
+            assert_eq!(redirects.refuses_batch(&topic, 0, pipelined(20_000 + waited)), is_redirected);
+        }
     }
 }
