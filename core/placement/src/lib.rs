@@ -9,6 +9,7 @@ pub mod leaders;
 pub mod lease;
 pub mod load;
 pub mod place;
+pub mod plan;
 pub mod rank;
 pub mod rebalance;
 pub mod repair;
