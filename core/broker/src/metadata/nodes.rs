@@ -1,6 +1,7 @@
 //! Queries that combine the registered nodes with their liveness and free space.
 
 use metadata::cluster::NodeState;
+use placement::plan::{self, Standing};
 use types::collections::SortedSet;
 use types::{NodeId, VnodeId};
 use wire::Reason;
@@ -68,6 +69,24 @@ pub(crate) fn is_settled(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
     let has_just_started =
         node == rt.config.node && rt.serving_since.is_none_or(|since| rt.now.since(since) < delay);
     is_active && !has_just_started && rt.liveness.is_healthy_for(node, rt.now, delay)
+}
+
+/// The nodes as the planner needs them, with the loads that were last reported.
+pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
+    let view = node_view(rt, meta);
+    let standing = |node: NodeId| match node {
+        _ if view.draining.contains(&node) => Standing::Leaving,
+        _ if view.lost.contains(&node) => Standing::Lost,
+        _ if !view.eligible.contains(&node) => Standing::Down,
+        _ if rt.loads.held.contains(&node) => Standing::Held,
+        _ if rt.liveness.is_slow(node) => Standing::Slow,
+        _ if is_settled(rt, meta, node) && rt.config.balance_delay().is_some() => Standing::Settled,
+        _ if rt.liveness.is_steady(node, rt.now) => Standing::Steady,
+        _ => Standing::Up,
+    };
+    plan::Cluster::new(meta.cluster().nodes().map(|(id, _)| {
+        (id, plan::Node { load: rt.loads.of(id), standing: standing(id), is_full: is_full(rt, id) })
+    }))
 }
 
 /// Whether this node, or a connected one, has no disk space for records.

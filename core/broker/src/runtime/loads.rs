@@ -4,11 +4,13 @@
 
 use placement::load::NodeLoad;
 use types::NodeId;
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
     pub(crate) nodes: SortedMap<NodeId, NodeLoad>,
+    /// The nodes that an operator's reassignment has removed within the last hour. They may be about to be destroyed.
+    pub(crate) held: SortedSet<NodeId>,
 }
 
 impl Loads {
