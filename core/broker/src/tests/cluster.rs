@@ -161,9 +161,13 @@ impl Cluster {
     }
 
     fn with_nodes_on(backend: Backend, count: usize) -> Self {
-        let mut cluster = Self::new_on(backend, |_| {});
+        Self::with_configured_nodes(backend, count, |_| {})
+    }
+
+    fn with_configured_nodes(backend: Backend, count: usize, configure: fn(&mut Config)) -> Self {
+        let mut cluster = Self::new_on(backend, configure);
         for _ in 1..count {
-            cluster.join();
+            cluster.join_with(configure);
         }
         cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
         let voters = count.min(3);
@@ -437,6 +441,11 @@ impl Cluster {
 
 fn id(node: usize) -> NodeId {
     NodeId(node as u128 + 1)
+}
+
+/// Keeps a cluster from being finalized, so that it places ranges as release 0.5 does.
+fn pin_to_release_0_5(config: &mut Config) {
+    config.machine_version_pin = Some(metadata::machine::Version::SHARE_GROUPS);
 }
 
 fn set_identity(config: &mut Config, node: usize) {

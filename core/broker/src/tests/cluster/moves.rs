@@ -1,9 +1,9 @@
 //! New segments follow a range's automatic assignment, and its moves cost producers nothing.
 
 use ::placement::load::DiskUse;
-use metadata::vnode::{AutoChange, Command};
+use metadata::vnode::{AutoAssignment, AutoChange, Command};
 use peer::Message;
-use types::settings::AUTO_LEADER_REBALANCE;
+use types::settings::{AUTO_LEADER_REBALANCE, REQUIRE};
 use types::{RangeId, RangeSeq};
 use wire::request::ConfigScope;
 
@@ -15,6 +15,7 @@ use crate::api::event::VolumeSpace;
 use crate::runtime::tags::Proposal;
 use crate::tests::settings::set;
 use crate::tests::topic_kinds::create_fixed;
+use crate::write::placement::automatic;
 
 const DELAY: Duration = Duration::from_secs(4);
 
@@ -326,11 +327,11 @@ fn stand_ins_are_spread_over_the_nodes_that_have_room() {
     let ctx = &mut cluster.nodes[0].node.ctx;
     avoid(ctx, id(2));
     ctx.rt.loads.nodes.entry(id(5)).or_default().disk = Some(DiskUse { used_bytes: 95, capacity_bytes: 100 });
-    let assignment = metadata::vnode::AutoAssignment::new([0, 1, 2].map(id).to_vec()).unwrap();
+    let assignment = AutoAssignment::new([0, 1, 2].map(id).to_vec()).unwrap();
     let mut stand_ins = SortedSet::new();
     for seq in 0..30 {
         let range = RangeId { topic, seq: RangeSeq(seq) };
-        let set = crate::write::placement::automatic::choose_replicas(ctx, range, &assignment).unwrap();
+        let set = automatic::choose_replicas(ctx, range, &assignment).unwrap();
         assert_eq!(set[..2], [id(0), id(1)]);
         stand_ins.insert(node_index(set[2]));
     }
@@ -346,16 +347,45 @@ fn list_outranks_zones_but_a_stand_in_respects_them() {
     assert_eq!(cluster.call(0, create_fixed(8)), Reply::DONE);
     cluster.use_topics(&["t"]);
     let topic = cluster.nodes[0].root_range().topic;
-    let assignment = metadata::vnode::AutoAssignment::new(vec![id(0), id(1)]).unwrap();
+    let assignment = AutoAssignment::new(vec![id(0), id(1)]).unwrap();
     let ctx = &mut cluster.nodes[0].node.ctx;
     for follower in [1, 3] {
         for seq in 0..8 {
             let range = RangeId { topic, seq: RangeSeq(seq) };
-            let set = crate::write::placement::automatic::choose_replicas(ctx, range, &assignment);
+            let set = automatic::choose_replicas(ctx, range, &assignment);
             assert_eq!(set, Some(vec![id(0), id(follower)]));
         }
         avoid(ctx, id(1));
     }
+}
+
+#[test]
+fn hard_rule_wins_over_the_list() {
+    let mut cluster = placement::RackedCluster::new(&["a", "b", "c", "d"], |_| {}).cluster;
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let policy = metadata::cluster::Policy::default().with(REQUIRE, "rack in (a,d)");
+    assert_eq!(cluster.call(0, Request::DefinePolicy { name: "p".into(), policy }), Reply::DONE);
+    let bind = wire::Request::BindTopicPolicy { topic: name("t"), name: name("p") };
+    assert_eq!(cluster.call(0, bind), Reply::DONE);
+    let range = cluster.nodes[0].root_range();
+    let stale = AutoAssignment::new(vec![id(0), id(1)]).unwrap();
+    let set = automatic::choose_replicas(&cluster.nodes[0].node.ctx, range, &stale);
+    assert_eq!(set, Some(vec![id(0), id(3)]));
+}
+
+#[test]
+fn range_with_one_replica_follows_its_assignment() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.set("replication.factor", 1);
+    }
+    for node in [1, 2] {
+        assign(&mut cluster, &[node], When::Now);
+        cluster.wait_until("no segment is open", |it| open_segments(it).is_empty());
+        write(&mut cluster, 0, 0);
+        assert_eq!(open_segments(&cluster), [[node]]);
+    }
+    assert_eq!(cluster.read_all(0, "t"), ["x", "x"]);
 }
 
 #[test]

@@ -397,8 +397,12 @@ fn feature_flag_requires_support_on_every_node() {
 }
 
 #[test]
-fn segments_of_a_range_stay_on_four_nodes() {
-    let mut cluster = RackedCluster::new(&["a"; 7], |config| config.set("replication.factor", 3)).cluster;
+fn segments_of_a_range_without_an_assignment_stay_on_four_nodes() {
+    let configure = |config: &mut Config| {
+        pin_to_release_0_5(config);
+        config.set("replication.factor", 3);
+    };
+    let mut cluster = RackedCluster::new(&["a"; 7], configure).cluster;
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     let ctx = &cluster.nodes[0].node.ctx;
     let range = cluster.nodes[0].root_range();

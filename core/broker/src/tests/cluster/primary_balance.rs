@@ -1,8 +1,7 @@
-//! A range returns to its preferred primary.
+//! Before a cluster is finalized, a hash places each range, and the range returns to that primary.
 
 use peer::Message;
 
-use super::write_order::with_primary;
 use super::*;
 
 fn newest_primary(cluster: &Cluster, node: usize) -> usize {
@@ -11,7 +10,10 @@ fn newest_primary(cluster: &Cluster, node: usize) -> usize {
 
 /// A range with the records `first` and `a`, its preferred primary, and the node that took over in an outage.
 fn displaced() -> (Cluster, usize, usize) {
-    let (mut cluster, preferred) = with_primary();
+    let mut cluster = Cluster::with_configured_nodes(InMemory, 3, pin_to_release_0_5);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["first"])), produced(1));
+    let preferred = forwarding::primary(&mut cluster, "t");
     let other = (preferred + 1) % 3;
     cluster.isolate(preferred);
     cluster.advance(Duration::from_secs(5));
@@ -69,7 +71,7 @@ fn late_sub_batch_takes_the_range_back_only_if_its_sender_avoids_the_preferred_p
 #[test]
 fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_write() {
     use crate::api::kafka::{Exchange, Listener, admin};
-    let mut cluster = Cluster::with_nodes(3);
+    let mut cluster = Cluster::with_configured_nodes(InMemory, 3, pin_to_release_0_5);
     let topic = name("t");
     let settings = Default::default();
     cluster.call(
@@ -117,7 +119,7 @@ fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_
 fn followers_spread_evenly_over_equal_racks_as_forecast() {
     use crate::api::kafka::{Exchange, Listener, admin};
     let racks = ["a", "a", "b", "b"];
-    let mut cluster = super::placement::RackedCluster::new(&racks, |_| {}).cluster;
+    let mut cluster = super::placement::RackedCluster::new(&racks, pin_to_release_0_5).cluster;
     assert_eq!(cluster.call(0, crate::tests::topic_kinds::create_fixed(32)), Reply::DONE);
     let mut counts = [0; 4];
     for node in 0..racks.len() {
