@@ -280,9 +280,12 @@ fn change_that_is_not_urgent_waits_for_the_roll_and_discards_the_prepared_segmen
     assign(&mut cluster, &[0, 1, 3], When::AtNextRoll);
     cluster.advance(Duration::from_secs(15));
     assert_eq!(open_segments(&cluster), [[0, 1, 2]]);
-    roll(&mut cluster, 0);
+    // The second write waits for the roll that the first one causes.
+    cluster.nodes[0].send(produce("t", &[&"x".repeat(2_000)]));
     write(&mut cluster, 0, 0);
-    assert_eq!(open_segments(&cluster), [[0, 1, 3]]);
+    let segments = cluster.segments(0, "t");
+    assert_eq!(segments.len(), 2);
+    assert_eq!(segments[1].1.replicas, [0, 1, 3].map(id));
 }
 
 #[test]
@@ -321,11 +324,12 @@ fn leader_of_a_quiet_range_returns_only_while_returns_are_on() {
 }
 
 #[test]
-fn stand_ins_are_spread_over_the_nodes_that_have_room() {
-    let mut cluster = assigned(6, 1, &[0, 1, 2]);
+fn stand_ins_are_spread_over_the_nodes_that_have_room_and_are_not_held() {
+    let mut cluster = assigned(7, 1, &[0, 1, 2]);
     let topic = cluster.nodes[0].root_range().topic;
     let ctx = &mut cluster.nodes[0].node.ctx;
     avoid(ctx, id(2));
+    ctx.rt.loads.held.insert(id(6));
     ctx.rt.loads.nodes.entry(id(5)).or_default().disk = Some(DiskUse { used_bytes: 95, capacity_bytes: 100 });
     let assignment = AutoAssignment::new([0, 1, 2].map(id).to_vec()).unwrap();
     let mut stand_ins = SortedSet::new();

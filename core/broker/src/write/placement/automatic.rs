@@ -7,7 +7,7 @@
 use metadata::vnode::AutoAssignment;
 use placement::load::DiskUse;
 use placement::rank::rank;
-use placement::rules::Rules;
+use placement::rules::{Cost, Rules};
 use types::collections::SharedSort;
 use types::{NodeId, RangeId, SegmentId, TopicId, quorum};
 
@@ -34,6 +34,11 @@ fn is_nearly_full(ctx: &Context, node: NodeId) -> bool {
     ctx.rt.loads.of(node).disk.is_some_and(DiskUse::is_nearly_full)
 }
 
+/// An operator has just moved partitions away from such a node, and may be about to destroy it.
+fn is_held(ctx: &Context, node: NodeId) -> bool {
+    ctx.rt.loads.held.contains(&node)
+}
+
 /// The nodes that could open a segment of the topic. Full ones count only if there are no others.
 pub(super) fn able_leaders(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
     let mut able = able_primaries(ctx, topic);
@@ -52,7 +57,8 @@ pub(super) fn primary(ctx: &Context, range: RangeId, assignment: &AutoAssignment
     }
     let rules = placement_rules::segment_rules(&ctx.meta, range.topic);
     let stand_ins = rank(range_item(range), &able).into_iter();
-    let best = stand_ins.min_by_key(|node| (is_nearly_full(ctx, *node), rules.penalty(*node)));
+    let best =
+        stand_ins.min_by_key(|node| (is_nearly_full(ctx, *node), rules.penalty(*node), is_held(ctx, *node)));
     best.unwrap_or(ctx.rt.config.node)
 }
 
@@ -89,6 +95,7 @@ impl Choice<'_> {
         Drawbacks {
             is_nearly_full: is_stand_in && is_nearly_full(self.ctx, node),
             cost: self.rules.cost(&[&self.set[..], &[node]].concat()),
+            is_held: is_stand_in && is_held(self.ctx, node),
             is_slow: self.ctx.rt.liveness.is_slow(node),
             is_stand_in,
         }
@@ -99,7 +106,8 @@ impl Choice<'_> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Drawbacks {
     is_nearly_full: bool,
-    cost: placement::rules::Cost,
+    cost: Cost,
+    is_held: bool,
     is_slow: bool,
     is_stand_in: bool,
 }
