@@ -68,8 +68,10 @@ impl Shared {
 
 /// Refuses the values that a node of the previous release would not honour.
 pub(super) fn check_version(meta: &Catalog, changes: &Changes) -> Result<(), Reason> {
-    let is_too_new = settings::changes_need_share_groups(changes) && !meta.has_share_groups();
-    if is_too_new { Err(Reason::UpgradePending) } else { Ok(()) }
+    let lacks_share_groups = settings::changes_need_share_groups(changes) && !meta.has_share_groups();
+    let lacks_release_0_6 = settings::changes_need_release_0_6(changes)
+        && meta.cluster().version() < metadata::machine::Version::RELEASE_0_6;
+    if lacks_share_groups || lacks_release_0_6 { Err(Reason::UpgradePending) } else { Ok(()) }
 }
 
 /// Says which value of `changes` the cluster or a group cannot have beside its other ones.

@@ -29,7 +29,6 @@ pub(crate) const LOCKOUT_RULES: LockoutRules = LockoutRules {
 const SNAPSHOT_BYTES_DEFAULT: u64 = 4 * 1024 * 1024;
 const SNAPSHOT_ENTRIES_DEFAULT: u64 = 50_000;
 const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
-const PRIMARY_BALANCE_DELAY: Duration = Duration::from_secs(60);
 
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(10);
@@ -85,8 +84,6 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Whether to register the next segment before the current one is full.
     pub prepare_segments: bool,
-    /// How long a range's preferred primary must be eligible before the range moves to it. `None` means never.
-    pub primary_balance_delay: Option<Duration>,
     /// Maximum number of segments or replicas that a background scan visits per step, which bounds append
     /// latency. At least 1.
     pub scan_batch_max: usize,
@@ -232,7 +229,6 @@ impl Config {
             repair_bytes_per_second: REPAIR_BYTES_PER_SECOND,
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             prepare_segments: true,
-            primary_balance_delay: Some(PRIMARY_BALANCE_DELAY),
             scan_batch_max: limits::SCAN_STEP_ITEMS_MAX,
             segment_age: Defaults::default().number(settings::SEGMENT_MS).map(Duration::from_millis),
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
@@ -295,12 +291,12 @@ impl Config {
     /// How long balancing waits for a node or a load. `None` if it is off.
     #[must_use]
     pub fn balance_delay(&self) -> Option<Duration> {
-        self.primary_balance_delay
+        Some(self.in_effect.balance_delay).filter(|delay| !delay.is_zero())
     }
 
     /// Zero turns balancing off.
     pub fn set_balance_delay(&mut self, delay: Duration) {
-        self.primary_balance_delay = Some(delay).filter(|delay| !delay.is_zero());
+        self.set_period(settings::BALANCE_DELAY_MS, delay);
     }
 
     /// Like [`set`](Self::set), for a limit. `None` turns it off.

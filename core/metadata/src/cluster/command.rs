@@ -197,6 +197,9 @@ impl Command {
         match self {
             Self::Noop { version } => *version,
             Self::SetCredentials { .. } => Version::RELEASE_0_6,
+            Self::Configure { changes, .. } if types::settings::changes_need_release_0_6(changes) => {
+                Version::RELEASE_0_6
+            }
             Self::Configure { changes, .. } if types::settings::changes_need_share_groups(changes) => {
                 Version::SHARE_GROUPS
             }

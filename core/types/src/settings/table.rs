@@ -20,6 +20,8 @@ use crate::collections::SortedMap;
 use crate::limits::{KAFKA_GROUP_MEMBERS_MAX, RAFT_MEMBERS_MAX};
 use crate::selector::Selector;
 
+/// How long balancing waits for a node or a load. Zero turns it off.
+pub const BALANCE_DELAY_MS: &str = "balance.delay.ms";
 /// How long a range of a native group waits for its previous owner's commit.
 pub const GROUP_HAND_OVER_MS: &str = "group.hand.over.timeout.ms";
 /// Age in milliseconds at which sealed segments are deleted.
@@ -158,6 +160,12 @@ table! {
              splits and merges work either way.",
         ).basic()),
     internal("background.threads", POSITIVE, "10"),
+    native(BALANCE_DELAY_MS, Kind::Millis(0, YEAR_MS), "60000")
+        .for_cluster(variable("BALANCE_DELAY_MS", After("REPLICATE_TIMEOUT_MS"),
+            "Time for which a node must be healthy before it gets leaders back, or more work. Loads are averaged \
+             over it. 0 turns balancing off, but not repairs, drains or the placement rules.",
+        ).alias("PRIMARY_BALANCE_DELAY_MS"))
+        => balance_delay: Duration,
     kafka(CLEANUP_POLICY, Kind::List(&["compact", "delete"]), "delete").broker_name("log.cleanup.policy"),
     kafka("compression.gzip.level", Kind::Int(-1, 9), "-1")
         .broker_name("compression.gzip.level")
@@ -545,6 +553,12 @@ table! {
              nodes while there are enough of them.",
         ))
         => vnode_require: Option<Selector>,
+}
+
+/// Whether any of the changes sets a value that release 0.5 does not know. Every cluster can remove one.
+#[must_use]
+pub fn changes_need_release_0_6(changes: &super::Changes) -> bool {
+    changes.get(BALANCE_DELAY_MS).is_some_and(Option::is_some)
 }
 
 /// One row of the table.

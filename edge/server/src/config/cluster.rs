@@ -40,8 +40,6 @@ pub struct Cluster {
     /// How long a follower may be unreachable or lagging.
     pub(crate) follower_lag_max: Duration,
     pub(crate) follower_lag_bytes_max: u64,
-    /// Zero turns the balancing of primaries off.
-    pub(crate) primary_balance_delay: Duration,
     pub(crate) repair_bytes_per_second: u64,
     /// How long a node must be dead before its replicas are rebuilt elsewhere.
     pub(crate) replace_after: Duration,
@@ -147,7 +145,6 @@ pub(super) fn cluster(
         replicate_timeout: values.millis("REPLICATE_TIMEOUT_MS"),
         follower_lag_max: values.millis("FOLLOWER_LAG_MS"),
         follower_lag_bytes_max: values.number("FOLLOWER_LAG_BYTES"),
-        primary_balance_delay: values.millis("PRIMARY_BALANCE_DELAY_MS"),
         repair_bytes_per_second: values.number("REPAIR_BYTES_PER_SECOND"),
         replace_after: values.millis("REPLACE_AFTER_MS"),
         // On the wire, a pin of 0 means no pin.

@@ -331,7 +331,6 @@ const CLUSTER: &[Setting] = &[
     basic("PEER_ADDRESS", Text, "", "Address advertised to other nodes, as `host` or `host:port`. Host names are resolved on every connection attempt."),
     basic("CLUSTER_SECRET", Text, "", "Shared secret that nodes use to authenticate each other, at least 16 bytes. Optional with peer TLS.").secret(),
     advanced("REPLICATE_TIMEOUT_MS", MILLIS_FROM_1, "15s", "Time allowed for a record to reach a quorum. On timeout, the producer gets `no_quorum` and the segment is sealed.").alias("LOG_REPLICATE_TIMEOUT_MS"),
-    advanced("PRIMARY_BALANCE_DELAY_MS", MILLIS, "1m", "Time for which a range's preferred primary must be healthy before the range moves to it, as after a restart. 0 turns this balancing off."),
     advanced("FOLLOWER_LAG_MS", MILLIS_FROM_1, "10s", "Time a follower may be unreachable or lagging. After that, the segment is sealed and the next one is placed without that follower, provided this yields more in-sync replicas.").alias("LOG_FOLLOWER_LAG_MS"),
     advanced("FOLLOWER_LAG_BYTES", BYTES_FROM_1, "64MiB", "Bytes a follower may lag before it is replaced as described for `MALACHI_FOLLOWER_LAG_MS`.").alias("LOG_FOLLOWER_LAG_BYTES"),
     advanced("REPAIR_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on each node's average read rate for repairing and moving replicas, in bytes per second."),

@@ -31,7 +31,6 @@ impl Config {
         node.follower_lag_bytes_max = cluster.follower_lag_bytes_max;
         node.repair_bytes_per_second = cluster.repair_bytes_per_second;
         node.replace_after = cluster.replace_after;
-        node.primary_balance_delay = Some(cluster.primary_balance_delay).filter(|delay| !delay.is_zero());
     }
 
     fn apply_storage(&self, node: &mut broker::Config) {
@@ -88,6 +87,13 @@ mod tests {
         let [started, plain] = [started, plain].map(|config| format!("{config:#?}"));
         let differences = Vec::from_iter(started.lines().zip(plain.lines()).filter(|(a, b)| a != b));
         assert_eq!(differences, [], "the server's default, and that of the node");
+    }
+
+    #[test]
+    fn balance_delay_keeps_its_old_name() {
+        let delay = |name, value| node(&[(name, value)]).balance_delay();
+        assert_eq!(delay("PRIMARY_BALANCE_DELAY_MS", "5s"), Some(std::time::Duration::from_secs(5)));
+        assert_eq!(delay("BALANCE_DELAY_MS", "0"), None);
     }
 
     #[test]
