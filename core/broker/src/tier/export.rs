@@ -188,8 +188,12 @@ pub(super) async fn states(job: &JobContext, vnodes: &[VnodeId]) -> Result<State
 }
 
 /// Whether a topic may have left or arrived between two states of a vnode. To do both takes a new lease token.
+///
+/// A vnode that has taken over its tokens counts too. Its topics can change from then on, while the donor's state,
+/// if it was read earlier, still has their frozen copies. A manifest does not say which of the two is newer.
 fn has_moved(before: &Vnode, after: &Vnode) -> bool {
     before.lease() != after.lease()
+        || before.ownership() != after.ownership()
         || before.topic_ids().any(|id| after.stored(id).is_none() && !after.has_deleted(id))
         || after.all_topics().any(|(id, topic)| topic.last_migration.is_some() && before.stored(id).is_none())
 }
@@ -424,4 +428,29 @@ pub(super) async fn carry_over(
         manifest.shards.push(Shard { vnode: Some(vnode), exports, behind_since: since.or(Some(time)) });
     }
     writer.finish().await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::machine::Version;
+    use metadata::vnode::{Ownership, Reply, SetOwnership};
+    use types::{FenceToken, RaftIndex};
+
+    use super::*;
+
+    fn set_ownership(state: &mut Vnode, index: u64, ownership: Ownership) {
+        let set =
+            SetOwnership { ring_version: 1, expected: state.ownership(), ownership, lease: FenceToken(1) };
+        assert_eq!(state.apply(RaftIndex(index), &Command::SetOwnership(set).encode()), Reply::OwnershipSet);
+    }
+
+    #[test]
+    fn cut_is_repeated_if_the_recipient_takes_over_during_it() {
+        let mut begun = Vnode::new(Version::BUILD);
+        set_ownership(&mut begun, 1, Ownership::Nothing);
+        let mut exported = begun.clone();
+        assert!(!has_moved(&begun, &exported), "a stalled reshard must not stop the backups");
+        set_ownership(&mut exported, 2, Ownership::All);
+        assert!(has_moved(&begun, &exported));
+    }
 }
