@@ -15,6 +15,7 @@ pub(crate) fn base(node: NodeId, seed: u128) -> Config {
     // The worlds that check these turn them on.
     config.prepare_segments = false;
     config.set_balance_delay(Duration::ZERO);
+    config.automatic_vnodes_max = 1;
     config.segment_age = None;
     // The policy that deletes the most.
     config.orphans = OrphanPolicy::Delete;

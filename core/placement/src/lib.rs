@@ -15,4 +15,5 @@ pub mod rebalance;
 pub mod repair;
 pub mod reshard;
 pub mod rules;
+pub mod vnodes;
 pub mod voters;

@@ -34,6 +34,13 @@ pub fn can_spread(size: usize, nodes: &[NodeId], zones: &Domains) -> bool {
     count_by_zone(nodes, zones).values().map(|count| limit.min(*count)).sum::<usize>() >= size
 }
 
+/// Whether these distinct nodes can hold five voters, without giving up a spread that three would have.
+#[must_use]
+pub fn can_hold_five(nodes: &[NodeId], zones: &Domains) -> bool {
+    nodes.len() >= LARGE_GROUP
+        && (can_spread(LARGE_GROUP, nodes, zones) || !can_spread(SMALL_GROUP, nodes, zones))
+}
+
 /// The replacement of one voter that lowers the excess, or `None` if there is none.
 ///
 /// Both lists start with the most preferred node. The last voter of the fullest zone leaves, for the first
@@ -109,7 +116,7 @@ pub fn group_size(nodes: Nodes<'_>, zones: &Domains) -> usize {
 }
 
 /// The most voters of a group of `size` that are less than half of it.
-fn zone_limit(size: usize) -> usize {
+pub(crate) fn zone_limit(size: usize) -> usize {
     size.saturating_sub(1) / 2
 }
 

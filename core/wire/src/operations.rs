@@ -241,7 +241,7 @@ operations! {
     } -> Ring, Reads, ADMIN;
     /// Changes the number of vnodes.
     56 "reshard" Reshard {
-        /// Target vnode count.
+        /// Target vnode count, or 0 to let it follow the number of nodes.
         to: u32,
         dry_run: bool,
     } -> Resharding, Writes, ADMIN;

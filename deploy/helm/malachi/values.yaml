@@ -25,8 +25,6 @@ tls:
 # Broker settings, named as in malachi.toml, such as `retention_max_age_ms: 7d`. A change restarts the pods.
 settings:
   log_format: json
-  # Gives new nodes their share of the metadata. Records move in any case.
-  auto_rebalance: true
   # Users other than administrators need a grant for each topic, consumer group and transactional id.
   acl_strict: true
   group_acl_strict: true

@@ -61,7 +61,8 @@ pub use types::acl;
 pub use types::record::{Header, Record};
 pub use types::{ControlPlaneId as ClusterId, NodeId, RecordId, TopicId, VnodeId};
 pub use wire::request::{
-    Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Routing, Subject, Subscribe,
+    AUTOMATIC_VNODES, Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Routing, Subject,
+    Subscribe,
 };
 pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,

@@ -314,6 +314,11 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::Health(HealthLogEvent::VnodeLoaded { vnode }) => {
             tracing::info!(%vnode, "vnode loaded")
         }
+        LogEvent::VnodeMoved { vnode, members, reason } => {
+            tracing::info!(%vnode, members, reason, "moving a vnode");
+        }
+        LogEvent::RingGrowing { vnodes } => tracing::info!(vnodes, "adding a vnode"),
+        LogEvent::ReshardRolledBack { cause } => tracing::warn!(reason = cause, "rolling back a reshard"),
         LogEvent::ReshardStalled { topic, id } => {
             tracing::warn!(topic, %id, "resharding is stalled: two vnodes disagree about a topic");
         }
@@ -515,6 +520,9 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::TransactionLost { .. } => "kafka_transaction_lost",
         LogEvent::ShareGroup { event, .. } => share_groups::kind(event),
         LogEvent::KafkaTransaction { change, .. } => kafka_transactions::kind(change),
+        LogEvent::VnodeMoved { .. } => "vnode_moved",
+        LogEvent::RingGrowing { .. } => "ring_growing",
+        LogEvent::ReshardRolledBack { .. } => "reshard_rolled_back",
         LogEvent::ReshardStalled { .. } => "reshard_stalled",
         LogEvent::Health(_) => "node_health",
         LogEvent::RegistrationConflict(_) => "registration_conflict",

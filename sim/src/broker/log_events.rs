@@ -96,6 +96,9 @@ impl World {
                 ));
             }
             LogEvent::OffsetsExpired { .. } | LogEvent::ReshardStalled { .. } => {}
+            LogEvent::VnodeMoved { .. }
+            | LogEvent::RingGrowing { .. }
+            | LogEvent::ReshardRolledBack { .. } => {}
             LogEvent::TopicTrashed { .. }
             | LogEvent::TopicUndeleted { .. }
             | LogEvent::TrashPurged { .. }

@@ -102,6 +102,7 @@ fn form(setup: Setup) -> Cluster {
             config.bootstrap = BootstrapMode::Create { vnodes: setup.nodes * VNODES_PER_NODE };
             config.initial_nodes = Some(setup.nodes as usize);
             config.set("vnode.max.skew", 1);
+            config.set("vnode.replication.factor", 3);
             config.segment_bytes = setup.records_per_segment * VALUE_BYTES as u64;
         });
         // Nodes whose timers fire together would share more messages than real ones.

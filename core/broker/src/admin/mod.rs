@@ -40,6 +40,7 @@ pub(crate) mod trash;
 pub(crate) mod upgrade;
 pub(crate) mod user_lists;
 pub(crate) mod users;
+pub(crate) mod vnode_survey;
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Refusal, Reply as Applied};
@@ -154,6 +155,7 @@ impl Admin {
             InternalEvent::RetriesRefused(segment) => {
                 self.jobs.spawn(|job| awaited_seals::report(job, *segment))
             }
+            InternalEvent::VnodeSurveyWanted => self.jobs.spawn(vnode_survey::run),
             InternalEvent::TurnWanted => self.jobs.spawn(capacity::take_turns),
             InternalEvent::SummariesWanted => self.refresh_summaries(deps.ctx, |_| true),
             InternalEvent::ClusterChanged => {

@@ -1,5 +1,6 @@
 //! Describes the ring, and plans reshards and rebalances. `control` carries them out.
 
+use metadata::machine::Version;
 use placement::rebalance::Change;
 use placement::reshard;
 use types::Codec;
@@ -42,11 +43,14 @@ pub(super) fn reshard(
     let topology = ctx.meta.cluster().topology().ok_or(Reason::NoRing)?;
     // Plan from the ring that any pending change will produce.
     let ring = topology.ring_after();
+    let from = count(ring.len());
+    if to == wire::request::AUTOMATIC_VNODES {
+        return reshard_automatically(ctx, control, from, dry_run);
+    }
     let plan = reshard::plan(&ring, topology.next_vnode, to as usize).map_err(|error| match error {
         reshard::Error::EmptyRing => Reason::NoRing,
         reshard::Error::InvalidVnodeCount => Reason::InvalidVnodeCount,
     })?;
-    let from = count(ring.len());
     let refusal = check_leader(ctx, dry_run)?;
     if !dry_run {
         control.set_target_vnode_count(ctx, to as usize)?;
@@ -56,16 +60,35 @@ pub(super) fn reshard(
     Ok(Payload::Resharding(Resharding { from, to, step_count: count(plan.len()), steps, refusal }))
 }
 
+/// The reply has no steps, because the cluster takes them when its nodes are ready.
+fn reshard_automatically(
+    ctx: &mut Context,
+    control: &mut Control,
+    from: u32,
+    dry_run: bool,
+) -> Result<Payload, Reason> {
+    if ctx.meta.cluster().version() < Version::RELEASE_0_6 {
+        return Err(Reason::UpgradePending);
+    }
+    let refusal = check_leader(ctx, dry_run)?;
+    if !dry_run {
+        control.let_ring_grow(ctx);
+    }
+    let to = from.max(count(ctx.meta.cluster().active_count().min(ctx.rt.config.automatic_vnodes_max)));
+    Ok(Payload::Resharding(Resharding { from, to, step_count: to - from, steps: Vec::new(), refusal }))
+}
+
 pub(super) fn rebalance(ctx: &mut Context, control: &mut Control, dry_run: bool) -> Result<Payload, Reason> {
     ctx.meta.cluster().topology().ok_or(Reason::NoRing)?;
     let refusal = check_leader(ctx, dry_run)?;
     let plan = control::rebalance_plan(ctx);
-    if !dry_run && !plan.is_empty() {
+    // The plan lists no change of a leader, so an empty one may still leave work.
+    if !dry_run {
         control.start_rebalance(ctx);
     }
     let move_count = count(plan.len());
     let mut bytes = page::REPLY_OVERHEAD_BYTES;
-    let moves = plan.into_iter().map(|(Change { vnode, add, remove }, _)| VnodeMove { vnode, add, remove });
+    let moves = plan.into_iter().map(|Change { vnode, add, remove }| VnodeMove { vnode, add, remove });
     let moves = moves.take_while(|vnode_move| {
         bytes += vnode_move.encoded_len();
         bytes <= ctx.rt.config.frame_bytes_max

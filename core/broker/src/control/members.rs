@@ -12,9 +12,10 @@ use placement::rank::{Item, rank};
 use placement::rebalance::{self, Step as MembershipStep};
 use placement::{repair, voters};
 use raft::{Change, Group, MemberRole};
-use types::collections::{SharedSort, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, NodeId, VnodeId};
 
+use super::vnode_placer::is_finalized;
 use crate::context::Context;
 use crate::metadata::nodes::{self, NodeView};
 use crate::metadata::{CLUSTER, Catalog, is_lagging, placement_rules};
@@ -23,12 +24,23 @@ use crate::runtime::liveness::Health;
 /// A gap this long between passes means that the process was paused. Its liveness view is then treated as
 /// stale for the same duration.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
+/// A node that has just joined may connect to a group's leader this long after the lease holder has named it.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct RaftMembers {
     checked_at: Option<Instant>,
     /// No membership change is proposed before this time.
     frozen_until: Instant,
+    /// Each vnode's preferred leader.
+    preferred: SortedMap<VnodeId, Preferred>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Preferred {
+    node: NodeId,
+    /// When this node first saw it in that place.
+    named_at: Instant,
 }
 
 impl RaftMembers {
@@ -38,6 +50,7 @@ impl RaftMembers {
         if self.checked_at.replace(now).is_some_and(|at| now.since(at) > PAUSE_THRESHOLD) {
             self.frozen_until = now.plus(PAUSE_THRESHOLD);
         }
+        self.note_preferred_leaders(ctx);
         if now < self.frozen_until {
             return;
         }
@@ -45,9 +58,33 @@ impl RaftMembers {
         for id in led {
             let desired = desired_raft_members(ctx, id);
             if !desired.is_empty() {
-                step_raft_membership(ctx, id, &desired);
+                let next_leader = self.due_leader(ctx, id);
+                step_raft_membership(ctx, id, &desired, next_leader);
             }
         }
+    }
+
+    fn note_preferred_leaders(&mut self, ctx: &Context) {
+        let Some(topology) = ctx.meta.cluster().topology() else { return };
+        self.preferred.retain(|vnode, preferred| {
+            topology.placements.get(vnode).and_then(|members| members.first()) == Some(&preferred.node)
+        });
+        for (vnode, members) in &topology.placements {
+            if let Some(&node) = members.first() {
+                self.preferred.entry(*vnode).or_insert(Preferred { node, named_at: ctx.rt.now });
+            }
+        }
+    }
+
+    /// The vnode's preferred leader, unless that has failed since it was named, and is not settled yet. Each transfer
+    /// pauses the vnode's commits, so a node that flaps must not get one.
+    fn due_leader(&self, ctx: &Context, vnode: VnodeId) -> Option<NodeId> {
+        let Preferred { node, named_at } = *self.preferred.get(&vnode)?;
+        let Some(delay) = ctx.rt.config.balance_delay().filter(|_| is_finalized(&ctx.meta)) else {
+            return Some(node);
+        };
+        let period = delay.min(ctx.rt.now.since(named_at).saturating_sub(CONNECT_TIME));
+        ctx.rt.liveness.is_healthy_for(node, ctx.rt.now, period).then_some(node)
     }
 }
 
@@ -85,7 +122,7 @@ pub(super) fn steady_nodes(ctx: &Context, view: &NodeView) -> Vec<NodeId> {
     view.eligible.iter().copied().filter(|node| ctx.rt.liveness.is_steady(*node, ctx.rt.now)).collect()
 }
 
-fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
+fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId], next_leader: Option<NodeId>) {
     let local = ctx.rt.config.node;
     let Some(group) = ctx.raft.group(id) else { return };
     let is_fast_successor = |node: &NodeId| {
@@ -117,9 +154,8 @@ fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
         MembershipStep::Wait(_) | MembershipStep::Blocked => return,
         MembershipStep::Done => {
             // Move leadership to the first member, which the lease holder chooses so that leaders are spread.
-            let first = desired.first().copied();
-            let first = first.filter(is_fast_successor);
-            return ctx.raft.transfer_leadership(&mut ctx.rt, id, first.filter(|_| id != CLUSTER));
+            let first = next_leader.filter(is_fast_successor);
+            return ctx.raft.transfer_leadership(&mut ctx.rt, id, first);
         }
     };
     ctx.raft.change_members(&mut ctx.rt, id, change);
@@ -144,6 +180,13 @@ fn raft_membership(ctx: &Context, group: &Group) -> rebalance::Membership {
         group.peers().filter(|peer| is_caught_up(group, peer)).map(|peer| peer.member.node).collect();
     membership.caught_up.insert(ctx.rt.config.node);
     membership
+}
+
+/// The voters of a group that this node leads, unless it has a learner or a member that lags.
+pub(super) fn voters_at_rest(ctx: &Context, id: VnodeId) -> Option<SortedSet<NodeId>> {
+    let group = ctx.raft.group(id).filter(|_| ctx.raft.is_ready_leader(id))?;
+    let rebalance::Membership { voters, learners, caught_up } = raft_membership(ctx, group);
+    (learners.is_empty() && voters.iter().all(|node| caught_up.contains(node))).then_some(voters)
 }
 
 /// Transfers each group that this node leads to a member that can take over at once. Returns whether there

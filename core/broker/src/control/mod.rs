@@ -15,13 +15,18 @@ mod lease;
 mod members;
 pub mod recovery;
 mod register_node;
+mod release_0_5;
 mod ring;
+mod ring_growth;
+mod survey;
 pub(crate) mod upgrade;
+mod vnode_balancer;
 mod vnode_placer;
+pub(crate) mod vnode_status;
 
 use std::time::Duration;
 
-use metadata::cluster::Cluster;
+use metadata::cluster::{Cluster, VnodeCount};
 use types::NodeId;
 use wire::Reason;
 
@@ -37,6 +42,7 @@ pub use join_check::JoinCheck;
 pub(crate) use join_check::{StatusQuery, StatusReply};
 pub use register_node::Registration;
 pub(crate) use register_node::registration;
+pub(crate) use survey::Report as SurveyReport;
 pub(crate) use vnode_placer::rebalance_plan;
 
 /// How often the control loop runs in a multi-node cluster.
@@ -60,6 +66,8 @@ pub(crate) struct Control {
     placer: vnode_placer::VnodePlacer,
     members: members::RaftMembers,
     ring: ring::RingChanger,
+    growth: ring_growth::RingGrowth,
+    survey: survey::Survey,
     upgrader: upgrade::Upgrader,
     /// The cluster metadata has changed since the last pass.
     has_changes: bool,
@@ -77,6 +85,8 @@ impl Control {
             placer: vnode_placer::VnodePlacer::default(),
             members: members::RaftMembers::default(),
             ring: ring::RingChanger::default(),
+            growth: ring_growth::RingGrowth::default(),
+            survey: survey::Survey::default(),
             upgrader: upgrade::Upgrader::default(),
             has_changes: false,
             has_handed_off: false,
@@ -84,14 +94,32 @@ impl Control {
         }
     }
 
-    /// Starts resharding. The first call after a rollback fails with the rollback's cause.
+    /// Starts resharding, and fixes the number of vnodes. The first call after the rollback of such a request fails
+    /// with the rollback's cause.
     pub(crate) fn set_target_vnode_count(&mut self, ctx: &mut Context, vnodes: usize) -> Result<(), Reason> {
-        self.ring.set_target(ctx, vnodes)
+        if matches!(self.growth.count(&ctx.meta), VnodeCount::RolledBack { .. }) {
+            // That split was not an operator's.
+            self.ring.clear_target();
+        }
+        self.ring.set_target(ctx, vnodes)?;
+        self.growth.set_count(ctx, VnodeCount::Fixed);
+        Ok(())
+    }
+
+    /// Lets the number of vnodes follow the nodes again, also during the pause after a rollback.
+    pub(crate) fn let_ring_grow(&mut self, ctx: &mut Context) {
+        self.ring.clear_target();
+        self.growth.set_count(ctx, VnodeCount::Automatic);
+    }
+
+    pub(crate) fn on_survey(&mut self, ctx: &mut Context, report: SurveyReport) {
+        self.survey.on_report(report, ctx.rt.now);
+        schedule_pass(ctx, Duration::ZERO);
     }
 
     /// Starts carrying out [`rebalance_plan`].
     pub(crate) fn start_rebalance(&mut self, ctx: &mut Context) {
-        self.placer.start_rebalance();
+        self.placer.start_rebalance(&ctx.meta);
         schedule_pass(ctx, Duration::ZERO);
     }
 
@@ -144,11 +172,21 @@ impl Control {
         } else {
             self.lease.release(ctx)
         }
+        self.growth.store(ctx);
+        self.ring.is_split_due = false;
         // The founder must stay the only voter until it has created the ring, because no other node would.
         // A node that only votes sees all others as down, and must not choose members from that view.
         if has_peers && ctx.meta.cluster().topology().is_some() && !ctx.raft.only_votes() {
-            self.placer.reconcile(ctx, self.lease.fence(ctx.rt.now));
+            let now = ctx.rt.now;
+            self.ring.is_split_due = self.growth.reconcile(ctx, &mut self.survey);
+            self.placer.reconcile(
+                ctx,
+                self.lease.fence(now),
+                &mut self.survey,
+                self.growth.has_priority(now),
+            );
             self.members.reconcile(ctx);
+            self.survey.ask_if_wanted(ctx);
         }
         self.ring.reconcile(ctx, &mut self.lease);
         if needs_lease || is_upgrading {
@@ -157,7 +195,9 @@ impl Control {
     }
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: ControlProposal, result: VnodeResult) {
-        self.ring.on_step_result(ctx, tag.0, result);
+        if let Some(cause) = self.ring.on_step_result(ctx, tag.0, result) {
+            self.growth.on_rollback(ctx, cause);
+        }
     }
 
     pub(crate) fn on_cluster_proposal(
@@ -171,7 +211,8 @@ impl Control {
             Register => self.registrar.on_result(),
             Lease(attempt) => self.lease.on_result(ctx, attempt, result),
             ReleaseLease => {}
-            PlaceVnode => self.placer.on_result(),
+            PlaceVnode => self.placer.on_result(ctx, &result),
+            ControlClusterProposal::VnodeCount => self.growth.on_result(&result),
             Ring(fence, stage) => self.ring.on_stage_result(fence, stage, &result),
         }
         // The next pass derives the next step from the metadata.

@@ -1,8 +1,8 @@
 //! Executes ring changes on the lease holder.
 //!
 //! `placement::reshard` chooses the next split or merge, `metadata::ring_change` computes its steps, and this
-//! module proposes them. The target vnode count is not persisted, so the operator repeats the request until
-//! the ring reaches it. Any lease holder finishes a change that has already started.
+//! module proposes them. An operator's target is not persisted, so the operator repeats the request until the ring
+//! reaches it. Without one, `ring_growth` says when to split. Any lease holder finishes a change that has started.
 //!
 //! Invariants:
 //! - A fence token is used for one change in one direction. The lease is released and reacquired before the
@@ -19,7 +19,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use metadata::cluster::{self as cluster_state, ChangeRing, RingAction, RingChange, Topology};
+use metadata::cluster::{self as cluster_state, ChangeRing, RingAction, RingChange, RollbackCause, Topology};
 use metadata::ring_change::{self, Direction, NextStep};
 use metadata::vnode::{Command, Ownership, Refusal, SetOwnership};
 use placement::rank::{self, Item};
@@ -29,8 +29,9 @@ use types::{FenceToken, NodeId, TopicId, VnodeId};
 use wire::Reason;
 
 use super::lease::Lease;
-use super::vnode_placer::choose_vnode_members;
-use super::{RECONCILE_INTERVAL, schedule_pass};
+use super::vnode_balancer::{automatic_planner, requested_planner};
+use super::vnode_placer::{choose_vnode_members, is_finalized, vnode_size};
+use super::{RECONCILE_INTERVAL, ring_growth, schedule_pass};
 use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::metadata::{CLUSTER, Catalog, nodes};
@@ -45,13 +46,15 @@ const STEPS_IN_FLIGHT_MAX: usize = 64;
 pub(super) struct RingChanger {
     /// The vnode count that an operator requested from this node.
     target: Option<usize>,
+    /// Whether the ring should grow by one vnode now. Every pass sets it anew.
+    pub(super) is_split_due: bool,
     /// Fence tokens up to and including this one must not be used again. `None` until the cluster metadata
     /// has recovered.
     used_fence: Option<FenceToken>,
     /// The change being rolled back, identified by when it began, and the cause.
-    rollback: Option<(u64, Reason)>,
+    rollback: Option<(u64, RollbackCause)>,
     /// Why the last change was rolled back. Reported to the next reshard request.
-    rollback_reason: Option<Reason>,
+    rollback_cause: Option<RollbackCause>,
     /// Steps waiting to be proposed. All are of one kind and were planned under `queue_fence`.
     queue: VecDeque<(VnodeId, Command)>,
     queue_fence: FenceToken,
@@ -73,12 +76,20 @@ impl RingChanger {
 
     /// Sets the target vnode count. The first call after a rollback fails with the rollback's cause.
     pub(super) fn set_target(&mut self, ctx: &mut Context, vnodes: usize) -> Result<(), Reason> {
-        if let Some(reason) = self.rollback_reason.take() {
-            return Err(reason);
+        match self.rollback_cause.take() {
+            Some(RollbackCause::TopicTooLarge) => return Err(Reason::TopicTooLarge),
+            Some(RollbackCause::TooManyTopics) => return Err(Reason::TooManyTopics),
+            None => {}
         }
         self.target = Some(vnodes);
         schedule_pass(ctx, Duration::ZERO);
         Ok(())
+    }
+
+    /// Forgets an operator's request, and what came of the last change.
+    pub(super) fn clear_target(&mut self) {
+        self.target = None;
+        self.rollback_cause = None;
     }
 
     /// Whether this node leads the cluster Raft group and the ring needs changing.
@@ -90,6 +101,7 @@ impl RingChanger {
         let off_target = self.target.is_some_and(|target| target != topology.ring.len());
         topology.pending.is_some()
             || off_target
+            || self.is_split_due
             || unassigned_token_ranges(&ctx.meta, topology).next().is_some()
     }
 
@@ -176,12 +188,14 @@ impl RingChanger {
 
     fn begin_ring_change(&mut self, ctx: &mut Context, fence: FenceToken) {
         let Some(topology) = ctx.meta.cluster().topology() else { return };
-        let Some(target) = self.target else { return };
+        let Some(target) = self.target.or(self.is_split_due.then_some(topology.ring.len() + 1)) else {
+            return;
+        };
         let plan = reshard::plan(&topology.ring, topology.next_vnode, target);
         let Some(step) = plan.ok().and_then(|plan| plan.first().copied()) else { return };
         let action = match step {
             reshard::Step::Split { vnode, token, source } => {
-                let nodes = initial_vnode_members(ctx, vnode, source);
+                let nodes = initial_vnode_members(ctx, vnode, source, self.target.is_some());
                 // A group that cannot elect a leader would hold up every later ring change.
                 let usable = nodes.iter().filter(|node| ctx.rt.liveness.is_usable(**node)).count();
                 if usable * 2 <= nodes.len() {
@@ -198,6 +212,9 @@ impl RingChanger {
             }
         };
         let change = ChangeRing { expected: topology.version, fence, action };
+        if self.target.is_none() {
+            ctx.log(LogEvent::RingGrowing { vnodes: target });
+        }
         self.propose_ring_change(ctx, change, RingStage::Begin);
     }
 
@@ -213,7 +230,7 @@ impl RingChanger {
             (Ok(_), RingStage::Begin) => {}
             (Ok(_), RingStage::Clear) => {
                 self.retire_fence(fence);
-                self.rollback_reason = self.rollback.take().map(|(_, reason)| reason);
+                self.rollback_cause = self.rollback.take().map(|(_, cause)| cause);
             }
             // A change whose outcome is unknown may have ended too, and the next one must not get its token.
             (_, RingStage::Advance | RingStage::Clear) => self.retire_fence(fence),
@@ -232,34 +249,36 @@ impl RingChanger {
         }
     }
 
-    pub(super) fn on_step_result(&mut self, ctx: &mut Context, fence: FenceToken, result: VnodeResult) {
+    /// Returns the cause if this result begins a rollback.
+    pub(super) fn on_step_result(
+        &mut self,
+        ctx: &mut Context,
+        fence: FenceToken,
+        result: VnodeResult,
+    ) -> Option<RollbackCause> {
         self.steps_in_flight -= 1;
-        if let Err(error) = result {
-            self.queue.clear();
-            match error {
-                ProposalError::Refused(Refusal::TopicTooLarge) => {
-                    self.roll_back(&ctx.meta, fence, Reason::TopicTooLarge)
-                }
-                ProposalError::Refused(Refusal::TooManyTopics) => {
-                    self.roll_back(&ctx.meta, fence, Reason::TooManyTopics)
-                }
-                ProposalError::Refused(Refusal::StaleFence) => self.retire_fence(fence),
-                _ => {}
-            }
-        }
         if !self.is_busy() {
             schedule_pass(ctx, if result.is_ok() { Duration::ZERO } else { RECONCILE_INTERVAL });
         }
-    }
-
-    fn roll_back(&mut self, meta: &Catalog, fence: FenceToken, reason: Reason) {
-        if let Some(intent) = meta.cluster().topology().and_then(|topology| topology.pending.as_ref())
-            && self.rollback.is_none_or(|(change_id, _)| change_id != intent.start_version)
-        {
-            self.rollback = Some((intent.start_version, reason));
-            self.target = None;
-            self.retire_fence(fence);
+        let error = result.err()?;
+        self.queue.clear();
+        let cause = match error {
+            ProposalError::Refused(Refusal::TopicTooLarge) => RollbackCause::TopicTooLarge,
+            ProposalError::Refused(Refusal::TooManyTopics) => RollbackCause::TooManyTopics,
+            ProposalError::Refused(Refusal::StaleFence) => {
+                self.retire_fence(fence);
+                return None;
+            }
+            _ => return None,
+        };
+        let intent = ctx.meta.cluster().topology()?.pending.as_ref()?;
+        if self.rollback.is_some_and(|(change_id, _)| change_id == intent.start_version) {
+            return None;
         }
+        self.rollback = Some((intent.start_version, cause));
+        self.target = None;
+        self.retire_fence(fence);
+        Some(cause)
     }
 }
 
@@ -305,12 +324,17 @@ fn group_size(ctx: &Context, vnode: VnodeId) -> usize {
 }
 
 /// The members of a new vnode that takes topics from `source`, with the preferred leader first.
-fn initial_vnode_members(ctx: &Context, vnode: VnodeId, source: VnodeId) -> Vec<NodeId> {
+fn initial_vnode_members(ctx: &Context, vnode: VnodeId, source: VnodeId, is_requested: bool) -> Vec<NodeId> {
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
-    let mut members = rank::rank(Item::Vnode(vnode), &choose_vnode_members(ctx, vnode, &[], &view));
-    // The topics must not lose copies by the move, so nodes that are draining or down make up the number.
     let mut spare = ctx.meta.placement(source);
-    let missing = spare.len().min(ctx.rt.config.settings().vnode_replicas).saturating_sub(members.len());
+    let mut members = if is_finalized(&ctx.meta) {
+        let planner = if is_requested { requested_planner(ctx) } else { automatic_planner(ctx) };
+        ring_growth::new_members(ctx, &planner, &spare)
+    } else {
+        rank::rank(Item::Vnode(vnode), &choose_vnode_members(ctx, vnode, &[], &view))
+    };
+    // The topics must not lose copies by the move, so nodes that are draining or down make up the number.
+    let missing = spare.len().min(vnode_size(ctx, &spare, &view)).saturating_sub(members.len());
     spare.retain(|node| !members.contains(node) && ctx.meta.cluster().node(*node).is_some());
     spare.shared_sort_by_key(|node| !ctx.rt.liveness.is_usable(*node));
     members.extend(spare.into_iter().take(missing));

@@ -28,6 +28,9 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         clients::Largest::KIND => serve::<clients::Largest>(job, body).await,
         admin::census::Request::KIND => serve::<admin::census::Request>(job, body).await,
         admin::leader::ChangeRing::KIND => serve::<admin::leader::ChangeRing>(job, body).await,
+        admin::vnode_survey::SurveyVnodes::KIND => {
+            serve::<admin::vnode_survey::SurveyVnodes>(job, body).await
+        }
         group_progress::Measure::KIND => serve::<group_progress::Measure>(job, body).await,
         admin::transactions::List::KIND => serve::<admin::transactions::List>(job, body).await,
         admin::transactions::Abort::KIND => serve::<admin::transactions::Abort>(job, body).await,

@@ -160,6 +160,8 @@ pub(crate) enum InternalEvent {
     SealAwaited(SegmentId),
     /// A request that adds topics or ranges waits for this node's turn.
     TurnWanted,
+    /// The lease holder needs to know the members of the vnodes' Raft groups.
+    VnodeSurveyWanted,
     /// The connection's user changed their own password, and keeps this session.
     SessionRenewed(ConnectionId, Session),
 }

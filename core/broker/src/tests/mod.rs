@@ -129,6 +129,8 @@ impl TestBroker {
         // Preallocating a megabyte per file would only slow the tests.
         config.store.preallocate_bytes = (0, 0);
         config.raft_log.file_bytes = 1024 * 1024;
+        // Most tests name the vnode of their topics.
+        config.automatic_vnodes_max = 1;
         configure(&mut config);
         let mut broker = Self {
             node: match backend {

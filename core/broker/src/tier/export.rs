@@ -115,6 +115,7 @@ impl Call for Begin {
         let state = begin_round(job, vnode, round).await?;
         let round = state.round();
         job.with_env(move |env| {
+            env.state.begin_cut(env.ctx.rt.now);
             let attempt = &mut env.state.rounds.attempt;
             if attempt.nonce != nonce {
                 *attempt = Attempt { nonce, ..Attempt::default() };
@@ -132,7 +133,9 @@ impl Call for Cut {
     type Reply = CutOutcome;
 
     async fn serve(self, job: &JobContext) -> CutOutcome {
-        Box::pin(self.run(job)).await.unwrap_or_else(|error| CutOutcome::Failed(error.detail))
+        let result = Box::pin(self.run(job)).await;
+        job.with_env(|env| env.state.end_cut()).await;
+        result.unwrap_or_else(|error| CutOutcome::Failed(error.detail))
     }
 }
 

@@ -60,6 +60,23 @@ pub(crate) struct State {
     pub(crate) cut_parts: requested::parts::Parts,
     /// The number of operator's steps that are running.
     pub(crate) steps: usize,
+    /// Until when a cut that has begun here counts as running, unless it ends first.
+    cutting_until: types::Instant,
+}
+
+impl State {
+    /// Whether a backup is making its cut, which topics that move between vnodes would spoil.
+    pub(crate) fn is_cutting(&self, now: types::Instant) -> bool {
+        now < self.cutting_until
+    }
+
+    fn begin_cut(&mut self, now: types::Instant) {
+        self.cutting_until = now.plus(round::CALL_TIMEOUT);
+    }
+
+    fn end_cut(&mut self) {
+        self.cutting_until = types::Instant::default();
+    }
 }
 
 /// The lower owners that a job may call, and the state of the jobs.

@@ -216,6 +216,20 @@ pub enum LogEvent {
         /// Number of segments whose replicas will be deleted.
         segments: usize,
     },
+    /// The lease holder has changed a vnode's members or its preferred leader.
+    VnodeMoved {
+        vnode: types::VnodeId,
+        /// Their names, with the preferred leader first.
+        members: String,
+        reason: &'static str,
+    },
+    /// The ring grows by itself, to this many vnodes.
+    RingGrowing {
+        vnodes: usize,
+    },
+    ReshardRolledBack {
+        cause: &'static str,
+    },
     /// The two vnodes of a ring change disagree about a topic. Logged once per lease.
     ReshardStalled {
         topic: String,

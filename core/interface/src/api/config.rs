@@ -65,13 +65,16 @@ pub struct Config {
     pub replace_after: Duration,
     /// The paths of the log directory and the Raft directory, for diagnostics.
     pub directories: [String; 2],
-    /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those
-    /// nodes, and whenever their placement breaks a constraint or `vnode.max.skew`.
+    /// The number of nodes that the cluster was set up with. If set, a new cluster spreads its vnodes over them at once.
     pub initial_nodes: Option<usize>,
     /// Duration and renewal of the lease that guards ring changes.
     pub lease: Timing,
-    /// Automatic rebalancing of vnode members. `None` disables it.
+    /// Whether the members of vnodes spread by themselves. If unset, they do from machine version 6 on.
+    pub auto_rebalance: Option<bool>,
+    /// Makes that wait for a stable plan, besides the balance delay.
     pub rebalance: Option<Rebalance>,
+    /// The ring grows by itself to at most this many vnodes. Only tests change it.
+    pub automatic_vnodes_max: usize,
     /// How long a write waits for a quorum. On timeout its outcome is unknown and the segment is sealed.
     pub replication_timeout: Duration,
     /// How long a follower may lag or be unreachable before the segment is rolled to a healthier replica set.
@@ -141,6 +144,12 @@ pub struct Rebalance {
     pub interval: Duration,
     /// Number of consecutive identical plans required before one is executed. 0 is treated as 1.
     pub stabilization: u32,
+}
+
+impl Default for Rebalance {
+    fn default() -> Self {
+        Self { interval: Duration::from_secs(30), stabilization: 3 }
+    }
 }
 
 /// The information that a node advertises to the cluster.
@@ -222,7 +231,9 @@ impl Config {
             directories: ["log", "raft"].map(str::to_owned),
             initial_nodes: None,
             lease: Timing::default(),
+            auto_rebalance: None,
             rebalance: None,
+            automatic_vnodes_max: placement::vnodes::AUTOMATIC_MAX,
             replication_timeout: REPLICATION_TIMEOUT,
             follower_lag_max: FOLLOWER_LAG_MAX,
             follower_lag_bytes_max: FOLLOWER_LAG_BYTES_MAX,

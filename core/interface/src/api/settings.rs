@@ -10,6 +10,9 @@ use super::config::Config;
 /// The variable, without `MALACHI_`, that takes settings under the names of Kafka's brokers.
 pub const BROKER_CONFIG: &str = "KAFKA_BROKER_CONFIG";
 
+/// Declared beside [`settings::VNODE_REPLICAS`], whose value is 3 also where nobody has set it, as in release 0.5.
+pub const HAS_VNODE_REPLICAS: &str = "vnode.replication.factor.is.set";
+
 /// Checks the names and values that a client sent.
 pub fn parse(scope: Scope, changes: &SettingChanges) -> Result<Changes, Reason> {
     let mut parsed = Changes::new();
@@ -62,6 +65,9 @@ pub fn declaration(config: &Config) -> Declaration {
         };
         declaration.insert(definition.name.into(), DeclaredValue { text: text.into(), safety });
     }
+    let is_set = started_with.get(settings::VNODE_REPLICAS).is_some();
+    let value = DeclaredValue { text: is_set.to_string().into(), safety: is_set.into() };
+    declaration.insert(HAS_VNODE_REPLICAS.into(), value);
     declaration
 }
 

@@ -124,6 +124,8 @@ pub enum Command {
     } = 96,
     /// Starts or finishes a ring change, or updates a vnode's placement.
     ChangeRing(ChangeRing) = 97,
+    /// Says whether the ring may grow by itself.
+    SetVnodeCount(super::VnodeCount) = 98,
     /// Acquires or renews the lease.
     AcquireLease(AcquireLease) = 112,
     /// Releases the lease if `candidate` holds it with `fence`. Otherwise a no-op.
@@ -196,7 +198,7 @@ impl Command {
     pub fn version(&self) -> Version {
         match self {
             Self::Noop { version } => *version,
-            Self::SetCredentials { .. } => Version::RELEASE_0_6,
+            Self::SetCredentials { .. } | Self::SetVnodeCount(_) => Version::RELEASE_0_6,
             Self::Configure { changes, .. } if types::settings::changes_need_release_0_6(changes) => {
                 Version::RELEASE_0_6
             }

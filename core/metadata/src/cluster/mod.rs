@@ -36,6 +36,7 @@ mod tests;
 mod text;
 mod tier;
 mod users;
+mod vnode_count;
 
 use bytes::Bytes;
 use types::RaftIndex;
@@ -62,6 +63,7 @@ pub use tier::{
 pub use users::{
     InvalidPasswordHash, InvalidUserName, PasswordHash, Permissions, Role, User, UserName, UserRevision,
 };
+pub use vnode_count::{RollbackCause, VnodeCount};
 
 use crate::machine::{Envelope, Version};
 
@@ -81,6 +83,7 @@ pub struct Cluster {
     brokers: brokers::Brokers,
     /// `None` until the ring is seeded.
     topology: Option<Topology>,
+    vnode_count: VnodeCount,
     lease: Lease,
     flags: flags::Flags,
     settings: settings::Settings,
@@ -103,6 +106,7 @@ impl Cluster {
             nodes: nodes::Nodes::default(),
             brokers: brokers::Brokers::default(),
             topology: None,
+            vnode_count: VnodeCount::Automatic,
             lease: Lease::default(),
             flags: flags::Flags::default(),
             settings: settings::Settings::default(),
@@ -187,6 +191,7 @@ impl Cluster {
             Command::RemoveNode { change, force } => self.remove_node(change, force),
             Command::SeedRing { placements } => self.seed_ring(placements),
             Command::ChangeRing(change) => self.change_ring(change),
+            Command::SetVnodeCount(count) => Ok(self.set_vnode_count(count)),
             Command::AcquireLease(acquire) => self.acquire_lease(acquire),
             Command::ReleaseLease { candidate, fence } => Ok(self.release_lease(candidate, fence)),
             Command::EnableFlag(enable) => self.enable_flag(&enable),

@@ -14,14 +14,17 @@
 //!
 //! Rows, and the node, lease and flag sections, are encoded as their types declare.
 //!
-//! [`crate::sections`] has the framing. All sections are required. Derived indexes are rebuilt on decoding.
+//! [`crate::sections`] has the framing. All sections are required, except that of the vnode count, which is absent
+//! while it is automatic. Derived indexes are rebuilt on decoding.
 
 use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Reader, Writer};
 use types::collections::SortedMap;
 use types::{RaftIndex, Ring, limits};
 
-use super::{Cluster, Intent, Lockout, Policy, RingChange, Topology, acl, lockout, policy, users};
+use super::{
+    Cluster, Intent, Lockout, Policy, RingChange, Topology, VnodeCount, acl, lockout, policy, users,
+};
 use crate::machine::Version;
 pub use crate::sections::Error;
 use crate::sections::{Header, Sections, end_sections, put_section};
@@ -40,6 +43,7 @@ const SETTINGS: u16 = 9;
 const DELETED_USERS: u16 = 10;
 const BROKERS: u16 = 11;
 const TIER: u16 = 12;
+const VNODE_COUNT: u16 = 13;
 
 impl Cluster {
     /// The canonical encoding of the state.
@@ -58,6 +62,9 @@ impl Cluster {
         put_section(&mut out, DELETED_USERS, |out| self.deleted_users.encode_to(out));
         put_section(&mut out, BROKERS, |out| self.brokers.encode_to(out));
         put_section(&mut out, TIER, |out| self.tier.encode_to(out));
+        if self.vnode_count != VnodeCount::Automatic {
+            put_section(&mut out, VNODE_COUNT, |out| self.vnode_count.encode_to(out));
+        }
         end_sections(out)
     }
 
@@ -70,7 +77,8 @@ impl Cluster {
     pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let Header { version, applied } = Header::decode(&mut reader, MAGIC, supported)?;
-        let sections = Sections::split(reader, |number| (USERS..=TIER).contains(&number))?;
+        let last = if version >= Version::RELEASE_0_6 { VNODE_COUNT } else { TIER };
+        let sections = Sections::split(reader, |number| (USERS..=last).contains(&number))?;
         let mut state = Self { applied, ..Self::new(version) };
         state.users = sections.read_with(USERS, users)?;
         state.rules = sections.read_with(RULES, rules)?;
@@ -84,6 +92,12 @@ impl Cluster {
         state.deleted_users = sections.read(DELETED_USERS)?;
         state.brokers = sections.read(BROKERS)?;
         state.tier = sections.read(TIER)?;
+        if sections.get(VNODE_COUNT).is_some() {
+            state.vnode_count = sections.read(VNODE_COUNT)?;
+            if state.vnode_count == VnodeCount::Automatic {
+                return Err(Error::Inconsistent("an automatic vnode count has a section"));
+            }
+        }
         Ok(state)
     }
 }

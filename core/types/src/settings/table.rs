@@ -22,6 +22,8 @@ use crate::selector::Selector;
 
 /// How long balancing waits for a node or a load. Zero turns it off.
 pub const BALANCE_DELAY_MS: &str = "balance.delay.ms";
+/// Members of each vnode's Raft group. Its default is only their least number.
+pub const VNODE_REPLICAS: &str = "vnode.replication.factor";
 /// How long a range of a native group waits for its previous owner's commit.
 pub const GROUP_HAND_OVER_MS: &str = "group.hand.over.timeout.ms";
 /// Age in milliseconds at which sealed segments are deleted.
@@ -541,10 +543,11 @@ table! {
              members.",
         ))
         => vnode_prefer: Option<Selector>,
-    native("vnode.replication.factor", Kind::Int(1, RAFT_MEMBERS_MAX as i32), "3")
+    native(VNODE_REPLICAS, Kind::Int(1, RAFT_MEMBERS_MAX as i32), "3")
         .higher_is_safer()
         .for_cluster(variable("VNODE_REPLICATION_FACTOR", After("INITIAL_VNODES"),
-            "Members of each vnode's Raft group, at most one per node.",
+            "Members of each vnode's Raft group, at most one per node. Unless it is set, even to 3, a vnode has five \
+             where five nodes and their zones allow it.",
         ).alias("LOG_VNODE_REPLICATION_FACTOR"))
         => vnode_replicas: usize,
     native("vnode.require", Kind::Selector, "")

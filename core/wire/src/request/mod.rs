@@ -30,6 +30,8 @@ use crate::{ApiKey, Malformed, Str};
 
 /// Size of the envelope that precedes every payload.
 pub const ENVELOPE_BYTES: usize = 6;
+/// The target of a `reshard` that lets the number of vnodes follow that of the nodes.
+pub const AUTOMATIC_VNODES: u32 = 0;
 
 /// Maximum length of a permission list. Only three distinct permissions exist. A 1-byte null decodes to a
 /// 32-byte item, so the size of the input is too loose a bound on memory.

@@ -58,7 +58,9 @@ fn start_spread<const N: usize>(
     let mut nodes = names.map(Node::new);
     let seeds = nodes[0].seed_entry();
     nodes = nodes.map(|node| {
-        Node { fixture: node.fixture.with("MALACHI_LOG_VNODES", vnodes), ..node }.with_seeds(&seeds)
+        // These tests need vnodes that two failures stop, in a ring that stays as it is.
+        let fixture = node.fixture.with("MALACHI_LOG_VNODES", vnodes).with("MALACHI_BALANCE_DELAY_MS", "0");
+        Node { fixture: fixture.with("MALACHI_VNODE_REPLICATION_FACTOR", "3"), ..node }.with_seeds(&seeds)
     });
     let runtime = runtime();
     let brokers = nodes.each_ref().map(|node| Some(spawn(node)));

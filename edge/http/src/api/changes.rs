@@ -121,8 +121,8 @@ async fn change_node(
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Reshard {
-    /// The target number of vnodes.
-    #[schema(minimum = 1, maximum = 4096, example = 8)]
+    /// The target number of vnodes, which then stays fixed. With 0, it grows with the nodes again.
+    #[schema(minimum = 0, maximum = 4096, example = 8)]
     to: u32,
     /// Return the plan without executing it.
     #[serde(default)]

@@ -50,7 +50,9 @@ pub struct Cluster {
     pub(crate) initial_nodes: usize,
     /// Duration and renewal timing of the cluster lease.
     pub(crate) lease: Timing,
-    /// Automatic vnode rebalancing; `None` disables it.
+    /// `None` unless it is set, because its default depends on the machine version.
+    pub(crate) auto_rebalance: Option<bool>,
+    /// `None` unless one of its two variables is set.
     pub(crate) rebalance: Option<Rebalance>,
 }
 
@@ -154,6 +156,7 @@ pub(super) fn cluster(
         attributes,
         initial_nodes: values.list("SEED_NODES").len(),
         lease: lease(values),
+        auto_rebalance: values.is_set("AUTO_REBALANCE").then(|| values.flag("AUTO_REBALANCE")),
         rebalance: rebalance(values),
     }
 }
@@ -216,7 +219,8 @@ fn lease(values: &Values) -> Timing {
 fn rebalance(values: &Values) -> Option<Rebalance> {
     let stabilization = u32::try_from(values.number("AUTO_REBALANCE_STABILIZATION")).unwrap_or(u32::MAX);
     let interval = values.millis("AUTO_REBALANCE_INTERVAL_MS");
-    values.flag("AUTO_REBALANCE").then_some(Rebalance { interval, stabilization })
+    let is_set = values.is_set("AUTO_REBALANCE_STABILIZATION") || values.is_set("AUTO_REBALANCE_INTERVAL_MS");
+    is_set.then_some(Rebalance { interval, stabilization })
 }
 
 fn attributes(values: &mut Values) -> SortedMap<Arc<str>, Arc<str>> {
@@ -324,12 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn auto_rebalance_is_opt_in() {
+    fn auto_rebalance_says_what_was_set() {
+        let is_on = |pairs: &[(&str, &str)]| load(pairs).unwrap().auto_rebalance;
+        assert_eq!(is_on(&[]), None);
+        assert_eq!(is_on(&[("AUTO_REBALANCE", "false")]), Some(false));
         let rebalance = |pairs: &[(&str, &str)]| load(pairs).unwrap().rebalance;
-        assert_eq!(rebalance(&[]), None);
-        let interval = Duration::from_secs(30);
         let on = ("AUTO_REBALANCE", "true");
-        assert_eq!(rebalance(&[on]), Some(Rebalance { interval, stabilization: 3 }));
+        assert_eq!(rebalance(&[on]), None);
+        assert_eq!(rebalance(&[("AUTO_REBALANCE_STABILIZATION", "3")]), Some(Rebalance::default()));
         let set = [on, ("AUTO_REBALANCE_INTERVAL_MS", "500"), ("AUTO_REBALANCE_STABILIZATION", "2")];
         let interval = Duration::from_millis(500);
         assert_eq!(rebalance(&set), Some(Rebalance { interval, stabilization: 2 }));

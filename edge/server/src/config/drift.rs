@@ -52,7 +52,8 @@ impl InitialState {
         let warn = |detail: String| tracing::warn!(detail, "configuration");
         if let Some((configured, warning)) = self.vnodes
             && let Some(Some(actual)) = core.inspect(Node::vnode_count).await
-            && actual != configured
+            // A ring grows by itself.
+            && actual < configured
         {
             warn(format!("{warning}, because the cluster already exists, with {actual} vnode(s)"));
         }

@@ -334,15 +334,15 @@ const CLUSTER: &[Setting] = &[
     advanced("FOLLOWER_LAG_MS", MILLIS_FROM_1, "10s", "Time a follower may be unreachable or lagging. After that, the segment is sealed and the next one is placed without that follower, provided this yields more in-sync replicas.").alias("LOG_FOLLOWER_LAG_MS"),
     advanced("FOLLOWER_LAG_BYTES", BYTES_FROM_1, "64MiB", "Bytes a follower may lag before it is replaced as described for `MALACHI_FOLLOWER_LAG_MS`.").alias("LOG_FOLLOWER_LAG_BYTES"),
     advanced("REPAIR_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on each node's average read rate for repairing and moving replicas, in bytes per second."),
-    basic("INITIAL_VNODES", up_to(limits::VNODES_MAX), "1", "Initial number of vnodes (metadata shards). Used only by the node that bootstraps the cluster.").alias("LOG_VNODES"),
+    basic("INITIAL_VNODES", up_to(limits::VNODES_MAX), "1", "Initial number of vnodes (metadata shards). Used only by the node that bootstraps the cluster, which later grows to one for each node.").alias("LOG_VNODES"),
     basic("REPLACE_AFTER_MS", MILLIS_FROM_1, "5m", "Time a node must be dead before its replicas are rebuilt on other nodes. Set it longer than a restart takes.").alias("LOG_REPLACE_AFTER_MS"),
     basic("NODE_ATTRIBUTES", Pairs, "", "This node's placement attributes as `key=value` pairs, such as `rack=r1`.").alias("LOG_ATTRIBUTES"),
     advanced("RA_MACHINE_VERSION", ANY, "", "Highest machine version that this node lets the cluster be created at or finalized to. It never lowers the version."),
     advanced("LEASE_DURATION_MS", MILLIS_FROM_1, "15s", "Duration of the cluster lease, whose holder places and moves vnodes."),
     advanced("LEASE_RENEW_DEADLINE_MS", MILLIS_FROM_1, "10s", "Time within which the holder must renew the lease. Must be less than the lease duration."),
     advanced("LEASE_RETRY_PERIOD_MS", MILLIS_FROM_1, "2s", "Interval between attempts to acquire or renew the lease. Must be less than the renew deadline."),
-    basic("AUTO_REBALANCE", Bool, "false", "Rebalances vnodes automatically when nodes join or leave. This moves metadata only. `malachi rebalance` does the same once."),
-    advanced("AUTO_REBALANCE_INTERVAL_MS", MILLIS_FROM_1, "30s", "Interval between vnode rebalance checks.").needs("AUTO_REBALANCE"),
+    basic("AUTO_REBALANCE", Bool, "true", "Spreads the members of vnodes evenly when nodes join or leave. This moves metadata only. `malachi rebalance` does the same once."),
+    advanced("AUTO_REBALANCE_INTERVAL_MS", MILLIS_FROM_1, "30s", "Interval between vnode rebalance checks. Unless this or the next variable is set, only the balance delay applies.").needs("AUTO_REBALANCE"),
     advanced("AUTO_REBALANCE_STABILIZATION", COUNT, "3", "Consecutive checks that must produce the same rebalance plan before it is applied.").needs("AUTO_REBALANCE"),
 ];
 

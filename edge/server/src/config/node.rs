@@ -25,6 +25,7 @@ impl Config {
         node.accepts_peers = cluster.peering_enabled;
         node.machine_version_pin = cluster.machine_version_pin;
         node.lease = cluster.lease;
+        node.auto_rebalance = cluster.auto_rebalance;
         node.rebalance = cluster.rebalance;
         node.replication_timeout = cluster.replicate_timeout;
         node.follower_lag_max = cluster.follower_lag_max;
@@ -94,6 +95,13 @@ mod tests {
         let delay = |name, value| node(&[(name, value)]).balance_delay();
         assert_eq!(delay("PRIMARY_BALANCE_DELAY_MS", "5s"), Some(std::time::Duration::from_secs(5)));
         assert_eq!(delay("BALANCE_DELAY_MS", "0"), None);
+    }
+
+    #[test]
+    fn vnode_factor_counts_as_set_only_if_it_is() {
+        let is_set = |pairs| node(pairs).started_with().get(settings::VNODE_REPLICAS).is_some();
+        assert!(!is_set(&[]));
+        assert!(is_set(&[("LOG_VNODE_REPLICATION_FACTOR", "3")]));
     }
 
     #[test]

@@ -224,7 +224,7 @@ fn misspelt_variable_gets_the_nearest_primary_name() {
 #[test]
 fn setting_without_effect_is_reported_with_the_cause() {
     for (file, cause) in [
-        ("auto_rebalance_interval_ms = '5s'", "MALACHI_AUTO_REBALANCE is false"),
+        ("auto_rebalance = false\nauto_rebalance_interval_ms = '5s'", "MALACHI_AUTO_REBALANCE is false"),
         ("traces_sample_one_in = 5", "MALACHI_TRACES_ENDPOINT is not set"),
         ("tls_certfile = 'cert.pem'", "plaintext"),
         ("config_env = 'Production'\nrequire_tls = 'no'\nenable_tls = 1", "MALACHI_REQUIRE_TLS decides"),
@@ -234,7 +234,7 @@ fn setting_without_effect_is_reported_with_the_cause() {
         let warnings = outcome(&[], file).unwrap();
         assert!(warnings.contains("settings.toml has no effect") && warnings.contains(cause), "{warnings}");
     }
-    assert_eq!(outcome(&[], "auto_rebalance = true\nauto_rebalance_interval_ms = '5s'"), Ok(String::new()));
+    assert_eq!(outcome(&[], "auto_rebalance_interval_ms = '5s'"), Ok(String::new()));
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub(crate) enum ControlClusterProposal {
     ReleaseLease,
     /// Sets the members of a vnode.
     PlaceVnode,
+    /// Stores whether the ring may grow by itself.
+    VnodeCount,
     Ring(FenceToken, RingStage),
 }
 

@@ -161,7 +161,7 @@ fn reshard_dry_run_changes_nothing() {
     assert_eq!(as_resharding(broker.call(reshard(1, true))).steps, []);
     assert_eq!(as_ring(broker.call(ring(0, 0))).vnodes.len(), 1);
     let too_many = u32::try_from(types::limits::VNODES_MAX + 1).unwrap();
-    for bad in [0, too_many, u32::MAX] {
+    for bad in [too_many, u32::MAX] {
         assert_eq!(broker.call(reshard(bad, true)), failed(Reason::InvalidVnodeCount));
         assert_eq!(broker.call(reshard(bad, false)), failed(Reason::InvalidVnodeCount));
     }

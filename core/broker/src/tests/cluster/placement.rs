@@ -228,6 +228,7 @@ fn replicas_spread_out_when_a_rack_is_added() {
 }
 
 fn use_four_vnodes(config: &mut Config) {
+    config.set("vnode.replication.factor", 3);
     config.set("vnode.max.skew", 1);
     if let BootstrapMode::Create { vnodes } = &mut config.bootstrap {
         *vnodes = 4;
@@ -240,6 +241,7 @@ fn vnode_leaders_spread_evenly_and_return_after_an_outage() {
         if let BootstrapMode::Create { vnodes } = &mut config.bootstrap {
             *vnodes = 9;
         }
+        config.set_balance_delay(Duration::from_secs(5));
     });
     let mut cluster = racked.cluster;
     let led = |node: &TestBroker| node.node.ctx.raft.led_groups().filter(|group| *group != CLUSTER).count();
@@ -256,13 +258,13 @@ fn vnode_leaders_spread_evenly_and_return_after_an_outage() {
 
 #[test]
 fn manual_rebalance_moves_vnodes() {
-    let mut racked = RackedCluster::new(&["a", "a", "a"], use_four_vnodes);
+    let mut racked = RackedCluster::new(&["a", "a", "b"], use_four_vnodes);
     racked.cluster.wait_until("four vnodes of three members", |cluster| {
         let meta = &cluster.nodes[0].node.ctx.meta;
         let placements = meta.cluster().topology().map(|topology| topology.placements.clone());
         placements.is_some_and(|all| all.len() == 4 && all.values().all(|nodes| nodes.len() == 3))
     });
-    racked.join("b");
+    racked.join("a");
     racked.join("b");
     racked.wait_until_ready();
     let other = (racked.cluster.leader(CLUSTER).unwrap() + 1) % 5;

@@ -406,6 +406,20 @@ fn topics_that_move_during_a_round_are_in_its_manifest() {
     assert_eq!(verified(&finish_round(&mut cluster)), (8, 0));
 }
 
+#[test]
+fn ring_does_not_grow_during_a_cut() {
+    let mut cluster = tiered(3, |config| config.automatic_vnodes_max = 2);
+    pause_round(&mut cluster, CUT);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.set_balance_delay(Duration::from_secs(1));
+    }
+    let vnodes = |cluster: &Cluster| cluster.nodes[0].node.ctx.meta.all_vnodes().len();
+    cluster.advance(2 * A_WHILE);
+    assert_eq!(vnodes(&cluster), 1);
+    cluster.release();
+    cluster.wait_until("the ring has grown", |cluster| vnodes(cluster) == 2);
+}
+
 /// Eight topics on two vnodes, with a backup.
 fn with_two_vnodes() -> Cluster {
     let mut cluster = tiered(3, |_| {});

@@ -150,6 +150,7 @@ impl Call for Note {
     async fn serve(self, job: &JobContext) -> NoteOutcome {
         let Self { nonce, vnode } = self;
         let Ok(current) = states(job, &[vnode]).await else { return NoteOutcome::NoQuorum };
+        job.with_env(|env| env.state.begin_cut(env.ctx.rt.now)).await;
         if job.with_env(move |env| open(env, nonce)).await {
             job.spawn(move |job| forget_after_lease(job, nonce));
         }

@@ -164,6 +164,29 @@ fn credential_commands_match_golden_file() {
     );
 }
 
+fn vnode_count_commands() -> Vec<Command> {
+    use crate::cluster::{RollbackCause, VnodeCount};
+    let rolled_back = VnodeCount::RolledBack { at: WallTime(7), cause: RollbackCause::TooManyTopics };
+    [VnodeCount::Fixed, rolled_back, VnodeCount::Automatic, rolled_back].map(Command::SetVnodeCount).to_vec()
+}
+
+#[test]
+fn vnode_count_matches_golden_file() {
+    let mut cluster = Cluster::new(crate::machine::Version::RELEASE_0_6);
+    let mut encodings = Vec::new();
+    let mut counts = Vec::new();
+    for command in vnode_count_commands() {
+        run(&mut cluster, &command);
+        assert_eq!(Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(&cluster));
+        encodings.push(command.encode());
+        counts.push(cluster.vnode_count());
+    }
+    assert_eq!(counts[1], counts[0], "a rollback does not undo an operator's choice");
+    assert_ne!(counts[3], counts[2]);
+    encodings.push(cluster.encode_snapshot());
+    assert_golden("cluster/golden/vnode-count.hex", encodings);
+}
+
 fn other_commands() -> Vec<Command> {
     use crate::cluster::{DeclaredValue, Scope, TierChange};
     let settings = [("name".into(), DeclaredValue { text: "value".into(), safety: 3 })].into();
@@ -185,7 +208,9 @@ fn other_commands_match_golden_file() {
 
 #[test]
 fn every_kind_of_command_has_golden_bytes() {
-    let pinned = [commands(), kafka_commands(), credential_commands(), other_commands()].concat();
+    let pinned =
+        [commands(), kafka_commands(), credential_commands(), vnode_count_commands(), other_commands()]
+            .concat();
     for kind in crate::cluster::command::Kind::ALL {
         assert!(pinned.iter().any(|command| command.kind() == kind), "add {kind:?} to `other_commands`");
     }

@@ -171,15 +171,22 @@ pub(super) fn active_nodes(status: &ClusterStatus) -> u64 {
     status.nodes.iter().filter(|node| node.state == NodeState::Active).count() as u64
 }
 
+/// The ring grows no further by itself, and Kafka's groups could use no more coordinators.
+const AUTOMATIC_VNODES_MAX: u64 = 64;
+
 /// A cluster has outgrown its vnodes once half of its nodes can lead none.
 fn vnodes(status: &ClusterStatus) -> Vec<Finding> {
     let mut check = Check::new("vnodes");
     let active = active_nodes(status);
     let count = u64::from(status.vnodes);
-    if active >= 2 * count {
+    if active >= 2 * count && count < AUTOMATIC_VNODES_MAX {
         let detail =
             format!("only {count} of {active} nodes can coordinate groups, transactions and compaction");
-        check.add(Warn, detail, format!("run `malachi reshard --to {active}`, and then `malachi rebalance`"));
+        let fix = format!(
+            "the number grows by itself unless it is fixed or balancing is off; run `malachi reshard --auto`, or \
+             `malachi reshard --to {active}`"
+        );
+        check.add(Warn, detail, fix);
     }
     check.or_pass(format!("{count} vnode(s) for {active} active node(s)"))
 }

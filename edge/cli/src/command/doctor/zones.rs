@@ -142,7 +142,7 @@ fn check_two_failures(check: &mut Check, status: &ClusterStatus, small_vnodes: u
         let detail = format!("two failures can stop the cluster Raft group, which has {voters} voters");
         check.add(Warn, detail, "five voters need three zones, of which two have two healthy nodes each");
     }
-    // That is the default, and so no warning.
+    // No warning: they are about to grow, an operator has chosen that, or the zones have caused the one above.
     if small_vnodes > 0 {
         let detail = format!("two failures can stop a vnode: {small_vnodes} have fewer than five voters");
         check.add(Pass, detail, "");

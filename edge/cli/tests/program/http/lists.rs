@@ -40,7 +40,8 @@ fn every_node_sorts_searches_and_charts_the_whole_cluster_and_names_what_is_miss
     let seeds = nodes.each_ref().map(Node::seed_entry).join(",");
     let mut nodes = nodes.map(|node| {
         let fixture = node.fixture.with("MALACHI_INITIAL_VNODES", "6").with("MALACHI_LAG_INTERVAL_MS", "500");
-        let fixture = fixture.with("MALACHI_LAG_STALL_MS", "1000");
+        let fixture =
+            fixture.with("MALACHI_LAG_STALL_MS", "1000").with("MALACHI_VNODE_REPLICATION_FACTOR", "3");
         Node { fixture, ..node }.with_seeds(&seeds)
     });
     let apis = nodes.each_mut().map(|node| enable_console(&mut node.fixture));

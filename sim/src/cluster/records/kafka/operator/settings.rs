@@ -84,6 +84,8 @@ fn values(definition: &'static Definition) -> &'static [&'static str] {
         settings::TIMESTAMP_TYPE => &["CreateTime"],
         // The checks of the Raft groups assume one size for the whole run.
         "vnode.replication.factor" => &[],
+        // Each world chooses whether it balances.
+        settings::BALANCE_DELAY_MS => &[],
         // The clients rely on the timeouts that the nodes start with, and on creating each topic themselves.
         _ if definition.broker_name.is_some() && !definition.is_kafka => &[],
         _ => match definition.kind {
