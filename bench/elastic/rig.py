@@ -100,7 +100,7 @@ def start(part: str, count: int, settings: dict) -> Iterator[Nodes]:
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     # The delay's old name, which earlier releases know too.
-    common = {"BALANCE_DELAY_MS": DELAY_SECONDS * 1000, "DASHBOARD_AUTH_ENABLED": "false"}
+    common = {"PRIMARY_BALANCE_DELAY_MS": DELAY_SECONDS * 1000, "DASHBOARD_AUTH_ENABLED": "false"}
     with contextlib.ExitStack() as stack:
         nodes = Nodes(stack, logs, common | settings)
         nodes.add(count)
