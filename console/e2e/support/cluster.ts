@@ -135,6 +135,8 @@ export class Cluster {
       MALACHI_NODE_ATTRIBUTES: `rack=r${node}`,
       ...(node === 3 && { MALACHI_CONSOLE_URL: `${this.url(node)}/ops/malachi` }),
       MALACHI_INITIAL_VNODES: "2",
+      // Keeps that number, and lets a restarted node lead its vnodes again at once.
+      MALACHI_BALANCE_DELAY_MS: "0",
       MALACHI_BIND_ADDRESS: "127.0.0.1",
       MALACHI_PEER_ADDRESS: "127.0.0.1",
       MALACHI_TCP_PORT: this.port(node, "client"),

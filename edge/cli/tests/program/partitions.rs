@@ -30,7 +30,9 @@ impl Cluster {
         // The test is not on the peer network, which the nodes advertise to clients by default.
         let nodes = nodes.map(|node| {
             let address = node.fixture.address();
-            Node { fixture: node.fixture.with("MALACHI_ADVERTISED_ADDRESS", &address), ..node }
+            // The tests cut off the leader of every topic, so the ring must keep its one vnode.
+            let fixture = node.fixture.with("MALACHI_BALANCE_DELAY_MS", "0");
+            Node { fixture: fixture.with("MALACHI_ADVERTISED_ADDRESS", &address), ..node }
         });
         let brokers = [&nodes[0], &nodes[1], &nodes[2]].map(|node| {
             let mut broker = node.start();

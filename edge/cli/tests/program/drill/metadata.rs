@@ -19,7 +19,7 @@ type States = BTreeMap<String, State>;
 fn unsettled_group(nodes: &[States]) -> Option<String> {
     let mut unsettled = None;
     for (group, state) in nodes.iter().flatten() {
-        // Every node has the cluster Raft group, and only its three members have a vnode.
+        // Every node has the cluster Raft group, and only its members, three or five, have a vnode.
         let others: Vec<&State> = nodes.iter().filter_map(|node| node.get(group)).collect();
         if others.len() < if group == "cluster" { nodes.len() } else { nodes.len().min(3) } {
             unsettled = Some(format!("too few nodes have {group}: {nodes:?}"));

@@ -213,7 +213,7 @@ impl<const N: usize> Rig<N> {
         }
     }
 
-    /// The leader of the only vnode, or node 0 if there is none.
+    /// The leader of the first vnode, or node 0 if there is none.
     fn leader(&self) -> usize {
         self.nodes.iter().position(|node| node.leads_vnode(&self.runtime)).unwrap_or(0)
     }

@@ -215,7 +215,7 @@ const BAD_REQUESTS: &str = r#"400 GET /topics?limit=0
 404 POST /topics/t/groups/h/evict {"member":"absent"}
 400 POST /topics/t/groups/h/reset {"to":"time"}
 400 POST /topics/t/groups/h/reset {"to":"end","dryrun":true}
-400 POST /cluster/reshard {"to":0}
+400 POST /cluster/reshard {"to":4097}
 400 POST /cluster/reshard?dry_run=true {"to":2}
 409 POST /cluster/nodes/n/drain {}
 409 POST /flags/unknown/enable {}"#;

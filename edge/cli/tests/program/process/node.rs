@@ -141,7 +141,7 @@ pub(crate) fn wait_ready(nodes: &[&Node]) {
     }
 }
 
-/// Waits until both Raft groups have one leader and every node as a voter.
+/// Waits until each Raft group has one leader and every node as a voter. The ring may have grown during a long test.
 #[track_caller]
 pub(crate) fn wait_converged(nodes: &[&Node]) {
     const SERIES: [&str; 4] = [
@@ -155,8 +155,9 @@ pub(crate) fn wait_converged(nodes: &[&Node]) {
     let converged = wait_until(|| {
         metrics = nodes.iter().map(|node| node.metrics(SERIES)).collect();
         let sum = |index: usize| metrics.iter().map(|values| values[index]).sum::<Option<u64>>();
-        let all_members = metrics.iter().all(|values| values[0] == Some(2));
-        all_members && [0, 1, 2, 3].map(sum) == [Some(2 * count), Some(2), Some(0), Some(0)]
+        let groups = sum(0).unwrap_or(0) / count;
+        let all_members = groups >= 2 && metrics.iter().all(|values| values[0] == Some(groups));
+        all_members && [1, 2, 3].map(sum) == [Some(groups), Some(0), Some(0)]
     });
     assert!(converged, "Raft groups did not converge: {SERIES:?} are {metrics:?}");
 }
