@@ -94,6 +94,14 @@ impl<'a> Board<'a> {
         self.cluster.node(node).standing == Standing::Settled
     }
 
+    /// The nodes that are `takers`, or will be once they have settled. A move that would be wrong then is not made while
+    /// they are away, or a node that flaps would cause moves.
+    pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> {
+        let staying = self.cluster.nodes().filter(|(_, node)| node.fitness() < Fitness::Lost);
+        let with_room = staying.filter(|(_, node)| self.cluster.has_room(node));
+        with_room.map(|(id, _)| id).filter(|id| self.topic.rules.allows(*id))
+    }
+
     pub(super) fn can_lead(&self, node: NodeId) -> bool {
         self.leaders.binary_search(&node).is_ok()
     }
@@ -129,23 +137,25 @@ impl<'a> Board<'a> {
             || rules.cost(&replaced(set, giver, taker)) <= rules.cost(set)
     }
 
-    /// The change that makes `taker` the leader. Unless it is a follower, the replica that has the most makes room.
-    pub(super) fn lead_at(&self, index: usize, taker: NodeId) -> Option<Change> {
+    /// The changes that make `taker` the leader. Unless it is a follower, a replica must make room: first the one that
+    /// has the most.
+    pub(super) fn ways_to_lead(&self, index: usize, taker: NodeId) -> Vec<Change> {
         let set = self.replicas(index);
         if set.contains(&taker) {
-            return Some(Change { index, replicas: led_by(set, taker) });
+            return vec![Change { index, replicas: led_by(set, taker) }];
         }
         let range = self.ranges[index].load;
-        let burden = |node: &NodeId| {
-            let is_leader = *node == set[0];
-            let total = self.load(*node);
+        let burden = |node: NodeId| {
+            let is_leader = node == set[0];
+            let total = self.load(node);
             let remaining = total.load.saturating_sub(if is_leader { range.served } else { 0 });
             let load = if range.is_busy() { remaining } else { 0 };
-            (load, self.counts.replicas(*node), total.replicas, is_leader)
+            Reverse((load, self.counts.replicas(node), total.replicas, is_leader))
         };
-        let replaceable = set.iter().copied().filter(|node| self.can_replace(index, *node, taker));
-        let leaver = replaceable.max_by_key(burden)?;
-        Some(Change { index, replicas: led_by(&replaced(set, leaver, taker), taker) })
+        let leavers = ranked(set, |node| self.can_replace(index, node, taker), burden);
+        let change =
+            |leaver: NodeId| Change { index, replicas: led_by(&replaced(set, leaver, taker), taker) };
+        leavers.into_iter().map(change).collect()
     }
 
     /// A range that changes again keeps its first reason.
@@ -196,19 +206,19 @@ impl<'a> Board<'a> {
             if is_member && rule.role == Role::Follower || !is_member && refused.contains(&kind) {
                 continue;
             }
-            let change = match rule.role {
-                Role::Leader => self.lead_at(index, taker),
-                Role::Follower => self
-                    .can_replace(index, giver, taker)
-                    .then(|| Change { index, replicas: replaced(set, giver, taker) }),
+            let changes = match rule.role {
+                Role::Leader => self.ways_to_lead(index, taker),
+                Role::Follower if self.can_replace(index, giver, taker) => {
+                    vec![Change { index, replicas: replaced(set, giver, taker) }]
+                }
+                Role::Follower => Vec::new(),
             };
-            let Some(change) = change else {
+            if changes.is_empty() {
                 refused.push(kind);
-                continue;
-            };
-            let handover = Handover { giver, taker, change };
-            if (rule.approves)(self, &handover) {
-                return Some(handover.change);
+            }
+            let mut handovers = changes.into_iter().map(|change| Handover { giver, taker, change });
+            if let Some(approved) = handovers.find(|handover| (rule.approves)(self, handover)) {
+                return Some(approved.change);
             }
         }
         None

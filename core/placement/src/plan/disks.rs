@@ -35,7 +35,8 @@ fn emptier(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
 }
 
 fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
-    Effect::of(board, Measure::Load, slice::from_ref(&handover.change)).is_harmless(board)
+    let effect = Effect::of(board, Measure::Load, slice::from_ref(&handover.change));
+    effect.trades_places() || effect.is_harmless(board)
 }
 
 /// Whether a busy replica can go from `giver` to `taker` without working against this rule. The margin is a small part

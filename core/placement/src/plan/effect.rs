@@ -1,7 +1,11 @@
 //! What a change does to the nodes' loads, and whether that is worth it or harmless.
 //!
-//! Unevenness is the sum of the squares of the loads. Moving `d` across a gap `g` changes it by `2d(d - g)`. The sum
-//! also judges a change that involves more than two nodes.
+//! Two sums over the nodes judge a change, however many nodes it involves:
+//!
+//! - *Unevenness* is the sum of the squares of the loads. Moving `d` across a gap `g` changes it by `2d(d - g)`. It says
+//!   which of several changes is best.
+//! - *Excess* is the sum of the amounts by which one node's load [exceeds] another's. Each move for the load lowers it,
+//!   and later rules do not raise it. That is why moves end.
 
 use types::NodeId;
 
@@ -9,16 +13,26 @@ use super::RangeLoad;
 use super::board::{Board, Change};
 use crate::load::NodeLoad;
 
-/// A difference of up to this many bytes per second is never worth a move.
+/// So many bytes per second are never worth a move.
 const LOAD_SLACK: u64 = 4096;
 
 /// Larger figures are not real, and their squares could overflow.
 const FIGURE_MAX: u64 = 1 << 52;
 
-/// Whether the load `high` is more than 1.25 times `low`. If that holds for no two nodes, none is above 1.25 times the
-/// mean or below 0.8 times.
+/// Whether the load `high` is more than 1.25 times `low`, and the slack. If that holds for no two nodes, none is above
+/// 1.25 times the mean or below 0.8 times.
 pub(super) fn exceeds(high: u64, low: u64) -> bool {
-    high.saturating_sub(low) > (low / 4).max(LOAD_SLACK)
+    excess(high, low) > 0
+}
+
+/// In quarters, because rounding would make a harmless change look harmful.
+fn excess(high: u64, low: u64) -> i128 {
+    (4 * i128::from(high) - 5 * i128::from(low) - 4 * i128::from(LOAD_SLACK)).max(0)
+}
+
+/// Whether `high` and `low` are further apart than 1.25 and 0.8 times any mean.
+pub(super) fn far_exceeds(high: u64, low: u64) -> bool {
+    exceeds(high, low.saturating_add(low / 4))
 }
 
 /// Whether `high` is far enough from exceeding `low` that noise will not make it.
@@ -74,14 +88,10 @@ pub(super) struct Effect {
 }
 
 impl Effect {
-    /// Quiet ranges have no effect.
     pub(super) fn of(board: &Board<'_>, measure: Measure, changes: &[Change]) -> Self {
         let mut effect = Self { measure, shifts: Vec::new() };
         for change in changes {
             let load = board.ranges[change.index].load;
-            if !load.is_busy() {
-                continue;
-            }
             for (position, node) in board.replicas(change.index).iter().enumerate() {
                 effect.add(board, *node, -i128::from(measure.part(load, position)));
             }
@@ -126,27 +136,39 @@ impl Effect {
                 && matters(loss.before - loss.after(), board.load(loss.node), loss.before - gain.before)
         };
         // At most three quarters of the gap move, so the two nodes do not just trade places.
-        self.losses().any(is_relief) && 3 * self.unevenness() + self.size() <= 0
+        let is_clear = self.losses().any(is_relief) && 3 * self.unevenness() + self.size() <= 0;
+        is_clear && (self.measure != Measure::Load || self.excess(board) < 0)
     }
 
     /// Whether a later rule may make this change, because it gives rule 3 no reason to move anything.
     pub(super) fn is_harmless(&self, board: &Board<'_>) -> bool {
-        // At worst, the nodes trade places.
-        if 16 * self.unevenness() <= self.size() {
-            return true;
-        }
         let stay_near =
             self.gains().all(|gain| self.losses().all(|loss| is_near(gain.after(), loss.after())));
-        stay_near && !board.takers.iter().any(|other| self.opens_gap_to(board, *other))
+        (stay_near || self.unevenness() <= 0) && self.excess(board) <= 0
     }
 
-    fn opens_gap_to(&self, board: &Board<'_>, other: NodeId) -> bool {
-        if self.shifts.iter().any(|shift| shift.node == other) {
-            return false;
+    /// Whether most of one node's load goes to a nearly idle one. The two just trade places, so a little noise in their
+    /// other load should not decide.
+    pub(super) fn trades_places(&self) -> bool {
+        self.losses().all(|loss| loss.after() <= loss.before / 2) && 16 * self.unevenness() <= self.size()
+    }
+
+    /// The change of the excess.
+    fn excess(&self, board: &Board<'_>) -> i128 {
+        let between = |one: u64, other: u64| excess(one.max(other), one.min(other));
+        let mut change = 0;
+        for (position, shift) in self.shifts.iter().enumerate() {
+            for other in &self.shifts[..position] {
+                change += between(shift.after(), other.after()) - between(shift.before, other.before);
+            }
         }
-        let figure = self.measure.of(board.load(other));
-        self.gains().any(|gain| exceeds(gain.after(), figure) && !exceeds(gain.before, figure))
-            || self.losses().any(|loss| exceeds(figure, loss.after()) && !exceeds(figure, loss.before))
+        for peer in board.peers().filter(|peer| self.shifts.iter().all(|shift| shift.node != *peer)) {
+            let figure = self.measure.of(board.load(peer));
+            for shift in &self.shifts {
+                change += between(shift.after(), figure) - between(shift.before, figure);
+            }
+        }
+        change
     }
 }
 

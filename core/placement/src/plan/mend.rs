@@ -53,29 +53,23 @@ pub fn mend(
 /// The first assignment of a range that is on the nodes `present`, leader first: those, and more up to the factor.
 ///
 /// As in a [`layout`](super::layout()), a node that is down is added only if no other is left. The range is added to
-/// `counts`. The result is empty only if `present` is, and no node is allowed.
+/// `counts`. If `present` is empty, the result is a layout, and so may be empty too.
 pub fn extend(
     cluster: &mut Cluster,
     topic: Topic<'_>,
     counts: &mut Counts,
     present: &[NodeId],
 ) -> Vec<NodeId> {
-    let set = match present.first() {
-        None => return extend_nothing(cluster, topic, counts),
-        Some(&leader) => {
-            let mut draft = Draft { cluster, topic, counts, leader, set: present.to_vec(), reason: None };
-            draft.grow(|_| true);
-            draft.set
-        }
+    let Some(&leader) = present.first() else {
+        let set = super::layout(cluster, topic, counts, 1, 1).pop().unwrap_or_default();
+        counts.add(&set);
+        return set;
     };
+    let mut draft = Draft { cluster, topic, counts, leader, set: present.to_vec(), reason: None };
+    draft.grow(|_| true);
+    let set = draft.set;
     counts.add(&set);
     cluster.shift(&[], &set, RangeLoad::default());
-    set
-}
-
-fn extend_nothing(cluster: &mut Cluster, topic: Topic<'_>, counts: &mut Counts) -> Vec<NodeId> {
-    let set = super::layout(cluster, topic, counts, 1, 1).pop().unwrap_or_default();
-    counts.add(&set);
     set
 }
 

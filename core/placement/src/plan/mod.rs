@@ -29,6 +29,8 @@ mod mend;
 mod numbers;
 mod obstacles;
 mod reason;
+#[cfg(test)]
+mod tests;
 mod traffic;
 
 use types::{NodeId, RangeSeq};
@@ -59,8 +61,8 @@ pub struct Range<'a> {
     /// The preferred leader is first.
     pub replicas: &'a [NodeId],
     pub load: RangeLoad,
-    /// It has lately been moved for a reason that [starts a rest](Reason::starts_rest). Only rule 2 moves it, and only
-    /// if no other range will do.
+    /// It has lately been moved for a reason that [starts a rest](Reason::starts_rest). It then moves only if rule 2
+    /// has no other range, or to take a follower from a node that is far overloaded.
     pub is_resting: bool,
     /// It counts, but never moves.
     pub is_manual: bool,

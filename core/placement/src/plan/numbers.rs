@@ -67,9 +67,11 @@ fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
     if !board.ranges[change.index].load.is_busy() {
         return true;
     }
-    let evens = |measure: Measure| Effect::of(board, measure, slice::from_ref(change)).unevenness() <= 0;
+    let effect = |measure: Measure| Effect::of(board, measure, slice::from_ref(change));
+    let load = effect(Measure::Load);
     let leaver = board.replicas(change.index).iter().find(|node| !change.replicas.contains(node));
-    evens(Measure::Load)
-        && evens(Measure::LeaderLoad)
+    load.unevenness() <= 0
+        && load.is_harmless(board)
+        && effect(Measure::LeaderLoad).unevenness() <= 0
         && leaver.is_none_or(|leaver| disks::is_no_fuller(board.load(handover.taker), board.load(*leaver)))
 }

@@ -2,41 +2,49 @@
 //!
 //! A range rests after its move, so it makes all its steps at once. The nodes' whole load comes first, and then that
 //! of their leaders.
+//!
+//! Topics are planned one after another, so the first of several hot ranges cannot know where the others will go. A
+//! resting range therefore still gives up a follower whose node far exceeds another. Its clients do not notice that.
+
+use std::slice;
 
 use types::NodeId;
 use types::collections::SortedMap;
 
 use super::Reason;
-use super::board::{Board, Change, ranked};
-use super::choice::{led_by, replaced};
-use super::effect::{Effect, Measure, exceeds, matters};
+use super::board::{Board, Change, Handover, Sweep, ranked};
+use super::choice::{Role, led_by, replaced};
+use super::effect::{Effect, Measure, exceeds, far_exceeds, matters};
+
+/// A range's best place depends on where the later ones have gone.
+const PASSES_MAX: usize = 3;
 
 /// Bounds the search where the rules forbid what the loads ask for. The busiest ranges have been tried by then.
-const FAILURES_MAX: usize = 4096;
+const FAILURES_MAX: usize = 1024;
 
 /// How many of a node's quietest ranges are tried for an exchange.
-const PARTNERS_MAX: usize = 8;
+const PARTNERS_MAX: usize = 3;
 
 pub(super) fn even_out(board: &mut Board<'_>) {
-    let busy: Vec<usize> = board.awake().take_while(|index| board.ranges[*index].load.is_busy()).collect();
-    if busy.is_empty() {
-        return;
-    }
-    let mut search = Search { led: SortedMap::new(), failures: 0 };
-    for index in board.awake() {
-        search.led.entry(board.replicas(index)[0]).or_default().push(index);
-    }
-    for index in busy {
-        // Enough to replace every replica and to choose the leader.
-        for _ in 0..board.replicas(index).len() + 2 {
-            if board.moves_left() == 0 || search.failures >= FAILURES_MAX {
-                return;
-            }
-            if !search.step(board, index, Measure::Load) && !search.step(board, index, Measure::LeaderLoad) {
-                break;
-            }
+    let busy = board.movable.iter().copied().take_while(|index| board.ranges[*index].load.is_busy());
+    let (resting, awake): (Vec<usize>, Vec<usize>) = busy.partition(|index| board.ranges[*index].is_resting);
+    for _ in 0..PASSES_MAX {
+        if awake.is_empty() || !Search::new(board).pass(board, &awake) {
+            break;
         }
     }
+    let rule =
+        Sweep { role: Role::Follower, reason: Reason::Load, takers: &far_lighter, approves: &is_worthwhile };
+    board.sweep(&resting, &rule);
+}
+
+fn far_lighter(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
+    let load = |node: NodeId| board.load(node).load;
+    ranked(&board.takers, |node| far_exceeds(load(giver), load(node)), load)
+}
+
+fn is_worthwhile(board: &Board<'_>, handover: &Handover) -> bool {
+    Effect::of(board, Measure::Load, slice::from_ref(&handover.change)).is_worthwhile(board, handover.taker)
 }
 
 struct Search {
@@ -46,6 +54,32 @@ struct Search {
 }
 
 impl Search {
+    fn new(board: &Board<'_>) -> Self {
+        let mut led: SortedMap<NodeId, Vec<usize>> = SortedMap::new();
+        for index in board.awake() {
+            led.entry(board.replicas(index)[0]).or_default().push(index);
+        }
+        Self { led, failures: 0 }
+    }
+
+    /// Returns whether any range has moved.
+    fn pass(mut self, board: &mut Board<'_>, order: &[usize]) -> bool {
+        let mut has_moved = false;
+        for &index in order {
+            // Enough to replace every replica and to choose the leader.
+            for _ in 0..board.replicas(index).len() + 2 {
+                if board.moves_left() == 0 || self.failures >= FAILURES_MAX {
+                    return has_moved;
+                }
+                if !self.step(board, index, Measure::Load) && !self.step(board, index, Measure::LeaderLoad) {
+                    break;
+                }
+                has_moved = true;
+            }
+        }
+        has_moved
+    }
+
     /// Makes the range's best change in favour of the neediest node that can profit. Returns whether there was one.
     fn step(&mut self, board: &mut Board<'_>, index: usize, measure: Measure) -> bool {
         for taker in takers(board, index, measure) {
@@ -56,17 +90,20 @@ impl Search {
             let own_reason = if measure == Measure::Load { Reason::Load } else { Reason::LeaderLoad };
             for change in changes {
                 let reason = if change.index == index { own_reason } else { Reason::Exchange };
-                if let Some(led) = self.led.get_mut(&board.replicas(change.index)[0])
-                    && led.last() == Some(&change.index)
-                    && reason == Reason::Exchange
-                {
-                    led.pop();
-                }
                 board.apply(change, reason);
             }
+            self.forget_exchanged(board, board.replicas(index)[0]);
             return true;
         }
         false
+    }
+
+    /// Keeps the search for a partner short.
+    fn forget_exchanged(&mut self, board: &Board<'_>, leader: NodeId) {
+        let Some(led) = self.led.get_mut(&leader) else { return };
+        while led.last().is_some_and(|index| board.replicas(*index)[0] != leader) {
+            led.pop();
+        }
     }
 
     fn best_changes(
@@ -77,12 +114,10 @@ impl Search {
         taker: NodeId,
     ) -> Option<Vec<Change>> {
         let leader = board.replicas(index)[0];
+        let lists = neighbours(board, index, taker).into_iter();
         let mut options = Vec::new();
-        for replicas in neighbours(board, index, taker) {
-            let is_new_leader = replicas[0] != leader;
-            let Some(changes) = self.keeping_leaders_even(board, Change { index, replicas }) else {
-                continue;
-            };
+        for changes in lists.flat_map(|replicas| self.keeping_leaders_even(board, Change { index, replicas }))
+        {
             let load = Effect::of(board, Measure::Load, &changes);
             let leader_load = Effect::of(board, Measure::LeaderLoad, &changes);
             let is_good = match measure {
@@ -90,30 +125,35 @@ impl Search {
                 Measure::LeaderLoad => leader_load.is_worthwhile(board, taker) && load.is_harmless(board),
             };
             if is_good && changes.len() <= board.moves_left() {
+                let is_new_leader = changes[0].replicas[0] != leader;
                 options.push(((load.unevenness(), leader_load.unevenness(), is_new_leader), changes));
             }
         }
         options.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, changes)| changes)
     }
 
-    /// The change, and the exchange that rule 2 requires for it. `None` if it would undo rule 2.
-    fn keeping_leaders_even(&self, board: &Board<'_>, change: Change) -> Option<Vec<Change>> {
+    /// The ways to make the change without undoing rule 2: alone, or followed by an exchange.
+    fn keeping_leaders_even(&self, board: &Board<'_>, change: Change) -> Vec<Vec<Change>> {
         let old = board.replicas(change.index)[0];
         let new = change.replicas[0];
-        if new == old {
-            return Some(vec![change]);
-        }
         let leads = |node: NodeId| board.counts.leaders(node);
+        if new == old || board.can_lead(old) && leads(old) > leads(new) {
+            return vec![vec![change]];
+        }
         if !board.can_lead(old) {
-            return board.leaders.iter().all(|other| leads(*other) >= leads(new)).then(|| vec![change]);
+            let has_fewest =
+                board.peers().all(|other| board.is_penalized(other) || leads(other) >= leads(new));
+            return if has_fewest { vec![vec![change]] } else { Vec::new() };
         }
-        if leads(old) > leads(new) {
-            return Some(vec![change]);
-        }
-        let quietest = self.led.get(&new)?.iter().rev().take(PARTNERS_MAX);
-        let mut partners = quietest.filter(|partner| board.replicas(**partner)[0] == new);
-        let exchange = partners.find_map(|partner| board.lead_at(*partner, old))?;
-        Some(vec![change, exchange])
+        let exchanges = self.exchanges(board, new, old).into_iter();
+        exchanges.map(|exchange| vec![change.clone(), exchange]).collect()
+    }
+
+    /// Changes that give one of the quietest leaders of `giver` to `taker`.
+    fn exchanges(&self, board: &Board<'_>, giver: NodeId, taker: NodeId) -> Vec<Change> {
+        let led = self.led.get(&giver).into_iter().flatten().rev().copied();
+        let partners = led.filter(|index| board.replicas(*index)[0] == giver).take(PARTNERS_MAX);
+        partners.flat_map(|index| board.ways_to_lead(index, taker)).collect()
     }
 }
 
