@@ -94,8 +94,8 @@ impl<'a> Board<'a> {
         self.cluster.node(node).standing == Standing::Settled
     }
 
-    /// The nodes that are `takers`, or will be once they have settled. A move that would be wrong then is not made while
-    /// they are away, or a node that flaps would cause moves.
+    /// The nodes that are `takers`, or will be once they have settled. A move that would be wrong then is not made
+    /// while they are away, or a node that flaps would cause moves.
     pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> {
         let staying = self.cluster.nodes().filter(|(_, node)| node.fitness() < Fitness::Lost);
         let with_room = staying.filter(|(_, node)| self.cluster.has_room(node));

@@ -2,8 +2,8 @@
 //!
 //! Two sums over the nodes judge a change, however many nodes it involves:
 //!
-//! - *Unevenness* is the sum of the squares of the loads. Moving `d` across a gap `g` changes it by `2d(d - g)`. It says
-//!   which of several changes is best.
+//! - *Unevenness* is the sum of the squares of the loads. Moving `d` across a gap `g` changes it by `2d(d - g)`. It
+//!   says which of several changes is best.
 //! - *Excess* is the sum of the amounts by which one node's load [exceeds] another's. Each move for the load lowers it,
 //!   and later rules do not raise it. That is why moves end.
 
