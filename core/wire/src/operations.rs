@@ -427,6 +427,8 @@ operations! {
     118 "describe_setup" DescribeSetup { topic: Str } -> Setup, Reads;
     /// Makes a topic elastic again that has become fixed, unless it has grown or holds a transaction.
     119 "make_elastic" MakeElastic { topic: Str } -> Empty, Writes;
+    /// Lets the cluster choose the nodes of a topic's manually assigned partitions again.
+    214 "auto_assign" AutoAssign { topic: Str } -> Empty, Writes;
     /// Returns what a consumer group's Kafka coordinator knows of it.
     120 "describe_kafka_group" DescribeKafkaGroup { topic: Str, group: Str } -> KafkaGroup, Reads;
     /// Reads exactly the record with this id.

@@ -356,6 +356,9 @@ reasons! {
     RateLimited = "rate_limited", Retry::AfterChange, Effect::None, closes: false =>
         "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`. Topics are created and deleted within \
          `controller_mutation_rate`; see `malachi quota list`.",
+    /// A partition of the topic is being reassigned.
+    Reassigning = "reassigning", Retry::AfterChange, Effect::None, closes: false =>
+        "Wait until `kafka-reassign-partitions --list` no longer shows the topic, or cancel its reassignment.",
     /// Retention or compaction has deleted the record with that id.
     RecordExpired = "record_expired", Retry::Never, Effect::None, closes: false =>
         "Start from a time or from the beginning instead.",
@@ -403,7 +406,8 @@ reasons! {
          `MALACHI_MEMORY_LIMIT`, or use more metadata shards (see `malachi reshard`).",
     /// The topic has explicit replica assignments, which decide its replication factor.
     TopicAssigned = "topic_assigned", Retry::Never, Effect::None, closes: false =>
-        "Change the factor with `kafka-reassign-partitions`.",
+        "Change the factor with `kafka-reassign-partitions`, or give the assignments up with `malachi topic alter \
+         --auto-assign`.",
     /// The topic's deletion is not finished, because a node that may still write to it has not answered.
     TopicDeleting = "topic_deleting", Retry::BackOff, Effect::Unknown, closes: false =>
         "Restore the nodes that `malachi explain range TOPIC RANGE` names, then retry. If they are stopped, \

@@ -80,6 +80,7 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
         }
         ApiKey::PinTopic => Request::PinTopic { topic: a, pinned: n % 2 == 0 },
         ApiKey::ForceSplitRange => Request::ForceSplitRange { topic: a, range: x },
+        ApiKey::AutoAssign => Request::AutoAssign { topic: a },
         ApiKey::MakeElastic => Request::MakeElastic { topic: a },
         ApiKey::DescribeSetup => Request::DescribeSetup { topic: a },
         ApiKey::AlterTopic => {

@@ -210,6 +210,7 @@ fn policies() {
     check_request("PS7", 29, Request::PinTopic { topic: topic(), pinned: true });
     check_request("PS8", 29, Request::ForceSplitRange { topic: topic(), range: 2 });
     check_request("PK1", 29, Request::MakeElastic { topic: topic() });
+    check_request("PK2", 29, Request::AutoAssign { topic: topic() });
     check_request("PS9", 29, Request::DescribeSetup { topic: topic() });
     let pin = Some(Attribution { user: "u".into(), at_ms: 7 });
     let setup = TopicSetup {

@@ -37,6 +37,9 @@ pub struct TopicSettings {
     pub partitions: Option<u32>,
     /// Makes a topic elastic again that has become fixed, unless it has grown or holds a transaction.
     pub elastic: bool,
+    /// Lets the cluster choose the nodes of an existing topic's manually assigned partitions. The topic's factor rises to
+    /// that of its widest partition.
+    pub auto_assign: bool,
     /// Stops an existing topic's splits and merges, for readers that store their own offsets, or allows them again.
     pub pinned: Option<bool>,
     /// Whether to keep only the last record of each key. A compacted topic expires no records, unless a
@@ -250,16 +253,22 @@ pub async fn alter<R: Requester>(
     let failure = |error, is_partial| {
         if is_partial { SetupError::Incomplete(error) } else { SetupError::Failed(error) }
     };
-    // This comes first, because only the attempt shows whether the topic holds a transaction.
-    if settings.elastic {
-        broker.send(Request::MakeElastic { topic: text(topic) }).await?;
+    // Manual assignments would refuse both another factor and the elastic kind.
+    if settings.auto_assign {
+        broker.send(Request::AutoAssign { topic: text(topic) }).await?;
     }
-    let has_changed = settings.elastic || !changes.0.is_empty();
+    // This comes before the settings, because only the attempt shows whether the topic holds a transaction.
+    if settings.elastic {
+        let request = Request::MakeElastic { topic: text(topic) };
+        broker.send(request).await.map_err(|error| failure(error, settings.auto_assign))?;
+    }
+    let has_changed_shape = settings.auto_assign || settings.elastic;
+    let has_changed = has_changed_shape || !changes.0.is_empty();
     if !changes.0.is_empty() {
         broker
             .send(Request::AlterTopic { topic: text(topic), settings: changes })
             .await
-            .map_err(|error| failure(error, settings.elastic))?;
+            .map_err(|error| failure(error, has_changed_shape))?;
         // The topic is altered, even if it cannot be read back.
         overridden = strings(&read_json(broker, get).await.unwrap_or_default()["overridden"]);
     }
@@ -291,7 +300,11 @@ async fn check_permissions<R: Requester>(
     settings: &TopicSettings,
 ) -> Result<(), R::Error> {
     let mut dry_runs = Vec::new();
-    if settings.elastic || settings.pinned.is_some() || settings.ranges.or(settings.partitions).is_some() {
+    if settings.elastic
+        || settings.auto_assign
+        || settings.pinned.is_some()
+        || settings.ranges.or(settings.partitions).is_some()
+    {
         let topic = text(topic);
         dry_runs.push(Request::AddPartitions { topic, total: 0, dry_run: true, assignments: Vec::new() });
     }

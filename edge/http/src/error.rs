@@ -192,6 +192,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::TopicFixed
         | R::TopicHasTransactions
         | R::TopicAssigned
+        | R::Reassigning
         | R::InvalidAssignment
         | R::TopicNotFixed
         | R::NoSuchPartition

@@ -376,6 +376,9 @@ impl Change {
             Wire::AddPartitions { topic, total, dry_run: false, .. } => {
                 Self::named(Kind::TopicAltered, topic).with("partitions", *total)
             }
+            Wire::AutoAssign { topic } => {
+                Self::named(Kind::TopicAltered, topic).with("assignments", "automatic")
+            }
             Wire::MakeElastic { topic } => Self::named(Kind::TopicAltered, topic).with("kind", "elastic"),
             Wire::PinTopic { topic, pinned } => {
                 Self::named(Kind::TopicAltered, topic).with("pinned", *pinned)

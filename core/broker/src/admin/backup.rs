@@ -194,7 +194,7 @@ fn reply(response: Response) -> Outcome {
 
 fn export(meta: &Catalog, name: &[u8]) -> Option<Response> {
     let (topic, _) = meta.topic_by_name(&TopicName::new(name).ok()?)?;
-    Some(Response::Export(meta.state_for(topic).export(topic)?.without_producers().encode()))
+    Some(Response::Export(meta.state_for(topic).portable_export(topic)?.without_producers().encode()))
 }
 
 fn producers(meta: &Catalog, topic: TopicId, after: Option<Bytes>) -> Result<Response, Reason> {

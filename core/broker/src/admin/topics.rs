@@ -2,10 +2,11 @@
 
 use metadata::machine::Version;
 use metadata::vnode::{
-    Attribution, Command, CreateTopic, Footprint, ImportStart, Life, Refusal, Reply as Applied, Settings,
+    Attribution, Command, CreateTopic, Footprint, ImportStart, Life, Refusal, ReleaseAssignments,
+    Reply as Applied, Settings,
 };
 use types::keyspace::{KeyHash, Keyspace};
-use types::settings::Binding;
+use types::settings::{Binding, Source};
 use types::{NodeId, RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
@@ -173,6 +174,25 @@ pub(crate) fn make_elastic(ctx: &mut Context, id: RequestId, topic: &Str) -> Out
     propose(ctx, id, &Command::MakeElastic { topic }, TopicChange::Configure)
 }
 
+/// Hands the topic's manual assignments back. Its factor rises to that of its widest partition, and never falls.
+pub(crate) fn auto_assign(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
+    let topic = resolve_topic(&ctx.meta, topic)?;
+    let state = ctx.meta.state_for(topic);
+    if ctx.meta.cluster().version() < Version::RELEASE_0_6 {
+        return Err(Reason::UpgradePending);
+    }
+    // The vnode follows a finalized cluster in a moment.
+    if state.version() < Version::RELEASE_0_6 {
+        return Err(Reason::Unavailable);
+    }
+    let widest = state.widest_assignment(topic);
+    let factor = ctx.meta.config(topic).replicas;
+    // A policy's factor has overridden the partitions' own ones all along.
+    let sets_factor = factor.source != Source::Policy && usize::from(widest) > factor.value;
+    let command = Command::ReleaseAssignments(ReleaseAssignments { topic, widest, sets_factor });
+    propose(ctx, id, &command, TopicChange::Configure)
+}
+
 pub(super) fn attribution(ctx: &Context, session: &Session) -> Attribution {
     Attribution { user: session.user.to_string(), at: ctx.rt.wall }
 }
@@ -307,6 +327,7 @@ pub(super) fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Rea
         ProposalError::Refused(Refusal::InvalidPartitions) => Reason::InvalidPartitions,
         ProposalError::Refused(Refusal::InvalidReplicaSet) => Reason::InvalidAssignment,
         ProposalError::Refused(Refusal::StaleReplicaSet) => Reason::Unavailable,
+        ProposalError::Refused(Refusal::Reassigning) => Reason::Reassigning,
         ProposalError::Refused(Refusal::Pinned) => Reason::TopicPinned,
         ProposalError::Refused(Refusal::Transactional) => Reason::TopicHasTransactions,
         ProposalError::Refused(Refusal::Importing) => Reason::TopicImporting,

@@ -470,6 +470,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::AssignAutomatically { topic, changes } => {
             InternalEvent::AutoAssigned { topic, ranges: changes.into_keys().collect() }
         }
+        Command::ReleaseAssignments(release) => InternalEvent::Reassigned(release.topic),
         Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
         Command::ResetGroup(to) if to.positions.is_empty() => {
             InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }

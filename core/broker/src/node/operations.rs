@@ -109,6 +109,7 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
             admin.add_partitions(ctx, caller(&request), topic.clone(), growth, dry_run)
         }
         R::PinTopic { topic, pinned } => topics::pin(ctx, id, session, &topic, pinned),
+        R::AutoAssign { topic } => topics::auto_assign(ctx, id, &topic),
         R::MakeElastic { topic } => topics::make_elastic(ctx, id, &topic),
         R::SplitRange { topic, range } => {
             topics::split_range(ctx, &mut admin.capacity, id, session, &topic, range)

@@ -191,7 +191,7 @@ impl Draft {
             if scope == Scope::Request && topic.life.is_deleted() {
                 return None;
             }
-            let mut export = state.export(id)?;
+            let mut export = state.portable_export(id)?;
             let is_tiered = topic.layers(cluster, defaults).resolve().tier.value;
             export.use_positions_in(begun);
             let active = state.active_segments_of(id).filter(|_| is_tiered || scope == Scope::Request);

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - Only a range without children has one, and never beside a manual assignment.
 //! - The children of a split inherit their parent's, and a merged range takes that of its lower parent.
+//! - A row never leaves its cluster: backups omit the table, and a restore ignores it.
 //! - The indexes match a full scan of the table and are not stored in snapshots.
 
 use std::ops::Bound;
@@ -20,7 +21,7 @@ use super::range::id_bounds;
 use super::segment::is_valid_replica_set;
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
-use super::{Refusal, Reply, Vnode};
+use super::{Export, Refusal, Reply, Vnode};
 use crate::machine::{self, Version};
 use crate::sections::Error;
 
@@ -243,6 +244,24 @@ impl Vnode {
     /// Sorted by range.
     pub fn auto_assignments_of(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &AutoAssignment)> {
         self.tables.automatic.of_topic(topic)
+    }
+
+    /// The rows of all topics after `after`, sorted by range.
+    pub fn auto_assignments_after(
+        &self,
+        after: Option<RangeId>,
+    ) -> impl Iterator<Item = (RangeId, &AutoAssignment)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.tables.automatic.by_range.range((from, Bound::Unbounded)).map(|(range, row)| (*range, row))
+    }
+
+    /// Like [`export`](Self::export), without the automatic assignments. They mean nothing in another cluster, and
+    /// would change a quiet topic's backup with every move.
+    #[must_use]
+    pub fn portable_export(&self, topic: TopicId) -> Option<Export> {
+        let mut export = self.export(topic)?;
+        export.tables.automatic = AutoAssignments::default();
+        Some(export)
     }
 
     /// The ranges after `after` whose automatic assignment has a stand-in as its leader, sorted.

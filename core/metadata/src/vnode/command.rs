@@ -81,6 +81,8 @@ pub enum Command {
         topic: TopicId,
         changes: types::collections::SortedMap<RangeSeq, super::AutoChange>,
     } = 191,
+    /// Replaces a topic's manual assignments by automatic ones on the same nodes. Idempotent.
+    ReleaseAssignments(super::ReleaseAssignments) = 192,
     /// Merges two active buddy ranges into one.
     MergeRanges { a: RangeId, b: RangeId } = 9,
     /// An automatic split. Its children are eligible for `MergeByLoad`.
@@ -220,9 +222,10 @@ impl Command {
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),
             Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
-            Self::GrowTopic { .. } | Self::DeleteGroup { .. } | Self::AssignAutomatically { .. } => {
-                Version::RELEASE_0_6
-            }
+            Self::GrowTopic { .. }
+            | Self::DeleteGroup { .. }
+            | Self::AssignAutomatically { .. }
+            | Self::ReleaseAssignments(_) => Version::RELEASE_0_6,
             _ => Version::FIRST,
         }
     }

@@ -67,6 +67,7 @@ mod range_removal;
 mod read;
 mod recovery;
 mod refusal;
+mod release;
 mod remote;
 mod replays;
 mod reply;
@@ -131,6 +132,7 @@ pub use producers::{AdvanceProducers, ForgetProducers, ProducerRow, ProducerRows
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
 pub use refusal::Refusal;
+pub use release::ReleaseAssignments;
 pub use remote::{AttachRemote, Remote, RemoteChange, Span, TierTotals, UploadName};
 pub use replays::Replay;
 pub use reply::{Removed, Reply};
@@ -356,6 +358,7 @@ impl Vnode {
             Command::AssignAutomatically { topic, changes } => {
                 self.writable_tables(topic)?.assign_automatically(topic, changes)
             }
+            Command::ReleaseAssignments(release) => self.release_assignments(release),
             Command::AddPartitions { topic, total, by, assignments } => {
                 let reply =
                     self.writable_tables(topic)?.add_partitions(topic, total.into(), by, assignments)?;

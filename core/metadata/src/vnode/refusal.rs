@@ -209,4 +209,7 @@ pub enum Refusal {
     /// The row's `remote` differs from the expected one.
     #[error("stale_remote")]
     StaleRemote = 161,
+    /// A partition of the topic is being reassigned.
+    #[error("reassigning")]
+    Reassigning = 192,
 }

@@ -236,7 +236,7 @@ impl Export {
 }
 
 impl Vnode {
-    pub(super) fn restore_topic(&mut self, export: Export) -> Result<Reply, Refusal> {
+    pub(super) fn restore_topic(&mut self, mut export: Export) -> Result<Reply, Refusal> {
         let (id, topic) = export.topic();
         if topic.name.is_internal() {
             return Err(Refusal::InvalidTopicName);
@@ -258,6 +258,8 @@ impl Vnode {
         if self.tables.topics.live_count() >= limits::TOPICS_MAX {
             return Err(Refusal::TooManyTopics);
         }
+        // A client has supplied the export, and its rows could name any node. The entry's layout assigns the ranges.
+        export.tables.automatic.remove_topic(id);
         self.add_tables(export.tables);
         Ok(Reply::TopicCreated { root: RangeId { topic: id, seq: RangeSeq(0) } })
     }

@@ -74,6 +74,7 @@ impl Command {
             Self::SplitRange { range } | Self::ForceSplit { range } | Self::MergeRanges { a: range, .. } => {
                 Scope::Client(range.topic)
             }
+            Self::ReleaseAssignments(release) => Scope::Client(release.topic),
             Self::ResetGroup(to) => Scope::Client(to.topic),
             Self::SetShareStarts(set) => Scope::Client(set.topic),
             Self::SkipRecord(skip) => Scope::Client(skip.topic),

@@ -137,6 +137,9 @@ pub(crate) struct Alter {
     /// Make a topic elastic again that a Kafka write made fixed, unless it has grown or holds a transaction
     #[arg(long, conflicts_with = "partitions")]
     elastic: bool,
+    /// Let the cluster place manually assigned partitions again. The topic keeps the factor of its widest partition
+    #[arg(long)]
+    auto_assign: bool,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -483,8 +486,11 @@ async fn create(args: Create) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn alter(Alter { settings, pin, unpin, elastic, consent, target }: Alter) -> anyhow::Result<()> {
-    let settings = TopicSettings { pinned: (pin || unpin).then_some(pin), elastic, ..settings.into() };
+async fn alter(
+    Alter { settings, pin, unpin, elastic, auto_assign, consent, target }: Alter,
+) -> anyhow::Result<()> {
+    let settings =
+        TopicSettings { pinned: (pin || unpin).then_some(pin), elastic, auto_assign, ..settings.into() };
     let topic = &target.topic;
     anyhow::ensure!(
         settings != TopicSettings::default(),

@@ -93,6 +93,10 @@ struct AlterTopic {
     /// Make a topic elastic again that a Kafka write made fixed, unless it has grown or holds a transaction.
     #[serde(default)]
     elastic: bool,
+    /// Let the cluster place manually assigned partitions again. The topic keeps the factor of its widest partition.
+    /// Needs `admin` or `manage`.
+    #[serde(default)]
+    auto_assign: bool,
     /// Stop splits and merges, for readers that store their own offsets, or allow them again.
     pinned: Option<bool>,
     /// Keep only the last record of each key. Records then expire only if this request also has a retention
@@ -131,6 +135,7 @@ impl AlterTopic {
             default_replicas: self.default_replicas,
             partitions: self.partitions,
             elastic: self.elastic,
+            auto_assign: self.auto_assign,
             pinned: self.pinned,
             compact: self.compact,
             tier: self.tier,
@@ -215,6 +220,7 @@ async fn create_topic(
         default_replicas: false,
         partitions,
         elastic: false,
+        auto_assign: false,
         pinned: None,
         compact,
         tier,

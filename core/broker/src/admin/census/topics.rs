@@ -269,8 +269,11 @@ impl Question for ExportTopic {
         _budget: &mut usize,
         found: &mut Self::Answer,
     ) -> bool {
-        *found =
-            ctx.meta.vnode_state(vnode).export(self.topic).map(|export| export.without_producers().encode());
+        *found = ctx
+            .meta
+            .vnode_state(vnode)
+            .portable_export(self.topic)
+            .map(|export| export.without_producers().encode());
         true
     }
 

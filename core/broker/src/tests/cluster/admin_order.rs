@@ -50,6 +50,7 @@ fn topic_requests() -> Vec<Request> {
         R::DescribeLayout { topic: t() },
         R::DescribeSetup { topic: t() },
         R::MakeElastic { topic: t() },
+        R::AutoAssign { topic: t() },
         R::PinTopic { topic: t(), pinned: false },
         R::AddPartitions { topic: t(), total: 2, dry_run: true, assignments: Vec::new() },
         R::ForceSplitRange { topic: t(), range: 7 },

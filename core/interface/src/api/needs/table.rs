@@ -94,6 +94,7 @@ fn of_wire(request: &R) -> Needs<'_> {
         | R::PinTopic { topic, .. }
         | R::MakeElastic { topic } => on_topic(Alter, topic).leader(),
         R::MergeRanges { topic, .. } => as_operator(Alter, topic).leader(),
+        R::AutoAssign { topic } => as_operator(Alter, topic).leader().fresh(Metadata::Topic),
         R::SealTopic { topic } => as_operator(Alter, topic).leader().reported(KnownTopic),
         R::DeleteTopic { topic } | R::PurgeTopic { topic, id: None, force: false } => {
             about(topic, Access::DeleteTopic).leader().reported(KnownTopic)

@@ -309,6 +309,31 @@ fn group_commands_and_the_section_of_marks_match_golden_file() {
     assert_golden("vnode/golden/groups.hex", commands.iter().map(Command::encode).chain([section.freeze()]));
 }
 
+fn assignment_commands() -> Vec<Command> {
+    let expected = AutoAssignment::new(vec![NodeId(1), NodeId(2)]);
+    let change =
+        AutoChange { expected, replicas: vec![NodeId(3), NodeId(2)], leader: NodeId(2), is_urgent: true };
+    vec![
+        Command::AssignAutomatically { topic: TOPIC, changes: [(RangeSeq(0), change)].into() },
+        Command::ReleaseAssignments(ReleaseAssignments { topic: TOPIC, widest: 3, sets_factor: true }),
+    ]
+}
+
+#[test]
+fn layout_and_automatic_assignments_match_golden_file() {
+    let mut vnode = Vnode::new(Version::RELEASE_0_6);
+    let layout = Layout::new(vec![vec![NodeId(1), NodeId(2)]]).unwrap();
+    let entry = layout.prefix(&create("orders", TOPIC, 4).encode_within(Footprint { topics: 5, ranges: 6 }));
+    vnode.apply(RaftIndex(1), &entry);
+    run(&mut vnode, &register(0, 0));
+    let commands = assignment_commands();
+    assert_eq!(run(&mut vnode, &commands[0]), Reply::TopicAltered);
+    let mut section = bytes::BytesMut::new();
+    crate::vnode::table::put_table(&mut section, &vnode.tables.automatic);
+    let encodings = commands.iter().map(Command::encode).chain([entry, section.freeze()]);
+    assert_golden("vnode/golden/automatic.hex", encodings);
+}
+
 #[test]
 fn every_kind_of_command_has_golden_bytes() {
     let pinned = [
@@ -318,6 +343,7 @@ fn every_kind_of_command_has_golden_bytes() {
         other_commands(),
         group_commands(),
         share_commands(),
+        assignment_commands(),
     ]
     .concat();
     for kind in crate::vnode::command::Kind::ALL {

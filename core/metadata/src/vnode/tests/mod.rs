@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod added_partitions;
+mod automatic;
 mod chains;
 mod checks;
 mod compaction;

@@ -165,6 +165,7 @@ impl Model {
             | Command::SetPin { .. }
             | Command::Assign { .. }
             | Command::AssignAutomatically { .. }
+            | Command::ReleaseAssignments(_)
             | Command::MakeFixed { .. }
             | Command::MakeElastic { .. }
             | Command::FinishImport { .. }

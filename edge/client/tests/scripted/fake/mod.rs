@@ -360,6 +360,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::CreateFixedTopic { .. }
         | Request::AddPartitions { .. }
         | Request::MakeElastic { .. }
+        | Request::AutoAssign { .. }
         | Request::PinTopic { .. }
         | Request::ForceSplitRange { .. }
         | Request::FetchSpan(_)

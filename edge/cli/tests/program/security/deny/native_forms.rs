@@ -22,6 +22,7 @@ const STOPPED: &[(Denied, &str)] = &[
     (Topic(Read), "fetch fetch_batches fetch_compressed fetch_span fetch_record seek_time seek_record"),
     (Topic(Read), "describe_layout subscribe open_stream commit create_group reset_group skip_record"),
     (Topic(Read), "fetch_offset reset_partition"),
+    (Topic(Alter), "auto_assign"),
     (
         Topic(Alter),
         "seal_topic split_range force_split_range merge_ranges add_partitions pin_topic make_elastic",

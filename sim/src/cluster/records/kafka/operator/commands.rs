@@ -113,6 +113,7 @@ pub(super) fn role(key: ApiKey) -> Role {
             native(2, |world, to| Wire::PinTopic { topic: to.name(), pinned: world.chance(0.3) })
         }
         Key::MakeElastic => native(3, |_, to| Wire::MakeElastic { topic: to.name() }),
+        Key::AutoAssign => native(1, |_, to| Wire::AutoAssign { topic: to.name() }),
         Key::AlterTopic => native(5, |world, to| Wire::AlterTopic {
             topic: to.name(),
             settings: encode(&world.ask_for_changes(to, Scope::Topic)),
