@@ -37,7 +37,7 @@ pub struct NodeChanged {
     pub vnode_list: Vec<u64>,
     /// Whether the node is a member of the cluster Raft group.
     pub in_cluster_group: bool,
-    /// Number of segment replicas on the node.
+    /// Number of segment replicas on the node. During a drain, also of the ranges that are still assigned to it.
     pub segments: u64,
     /// For a drain, what it waits for or why it is refused, and what to do.
     #[schema(required)]

@@ -105,6 +105,22 @@ impl Demands {
         }
     }
 
+    /// Adds an automatic assignment that names `node`. Returns whether the drain must wait for it: it need not if no
+    /// remaining node may have the range, as its segments then decide.
+    pub(super) fn add_assignment(
+        &mut self,
+        meta: &Catalog,
+        node: NodeId,
+        range: RangeId,
+        replicas: &[NodeId],
+    ) -> bool {
+        let rules = placement_rules::segment_rules(meta, range.topic);
+        let hosts = remaining_nodes(meta, node).filter(|other| rules.allows(*other)).count();
+        // The obstacle then names a successor that is down.
+        self.replicas.raise(replicas.len().min(hosts), &meta.topic_display_name(range.topic));
+        hosts > 0
+    }
+
     pub(super) fn merge(&mut self, other: Self) {
         self.in_sync.merge(&other.in_sync);
         self.quorum.merge(&other.quorum);

@@ -219,6 +219,7 @@ impl Maintenance {
             MaintenanceProposal::SetReplicas(id) => {
                 self.repair.on_replica_set_result(ctx, id, result.is_ok())
             }
+            MaintenanceProposal::Upkeep(topic) => self.repair.upkeep.on_result(ctx, topic, &result),
             MaintenanceProposal::RemoveRanges(topic) => {
                 self.range_removal.on_result(ctx, topic.filter(|_| result.is_ok()))
             }

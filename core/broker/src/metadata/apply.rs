@@ -432,7 +432,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::RestoreTopic(export) | Command::RestoreStaged { export, .. } => {
             InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
         }
-        Command::Configure { topic, .. } => InternalEvent::TopicConfigured(topic),
+        Command::Configure { topic, .. } | Command::BindTopicPolicy { topic, .. } => {
+            InternalEvent::TopicConfigured(topic)
+        }
         Command::ReportImport { topic, changes, .. } if !changes.is_empty() => {
             InternalEvent::TopicConfigured(topic)
         }

@@ -1,13 +1,17 @@
-//! Judges explicit assignments against the cluster's nodes and the topic's hard rules, which win.
+//! Judges manual assignments against the cluster's nodes and the topic's hard rules, which win. Also has what the
+//! planners of automatic ones share.
 
 use std::time::Duration;
 
-use metadata::vnode::{Assignment, AutoAssignment};
+use metadata::vnode::{Assignment, AutoAssignment, Vnode};
+use placement::plan;
+use placement::rules::Rules;
 use types::settings::{AUTO_LEADER_REBALANCE, Source, TopicConfig};
-use types::{NodeId, RangeId};
+use types::{NodeId, RangeId, TopicId};
 use wire::Reason;
 
 use super::{Catalog, placement_rules};
+use crate::api::maintenance_config::LogEvent;
 use crate::runtime::Runtime;
 
 /// The range's manual assignment.
@@ -74,4 +78,34 @@ pub(crate) fn can_lead(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
 /// How long a preferred leader is available before it takes over. `None` if only elections move leaders.
 pub(crate) fn rebalance_delay(rt: &Runtime, meta: &Catalog) -> Option<Duration> {
     rt.config.balance_delay().filter(|_| meta.defaults().is_on(AUTO_LEADER_REBALANCE))
+}
+
+/// Describes a topic to the planner.
+pub(crate) fn plan_topic<'a>(
+    meta: &Catalog,
+    topic: TopicId,
+    rules: &'a Rules,
+    factor: usize,
+) -> plan::Topic<'a> {
+    let may_move_leaders = meta.defaults().is_on(AUTO_LEADER_REBALANCE);
+    plan::Topic { rules, factor, seed: topic.0 as u64, may_move_leaders }
+}
+
+/// How many of the topic's ranges each node has, by assignments of both kinds.
+pub(crate) fn counts_of(state: &Vnode, topic: TopicId) -> plan::Counts {
+    let automatic = state.auto_assignments_of(topic).map(|(_, row)| &row.replicas[..]);
+    let manual =
+        state.ranges_of(topic).filter_map(|(_, range)| Some(&range.assignment.as_deref()?.replicas[..]));
+    plan::Counts::of(automatic.chain(manual))
+}
+
+/// Logs and counts a move, once it is stored in the range's automatic assignment. The logger limits the lines.
+pub(crate) fn report_move(rt: &mut Runtime, meta: &Catalog, range: RangeId, reason: plan::Reason) {
+    let Some(row) = automatic(meta, range) else { return };
+    rt.log_maintenance(LogEvent::RangeMoved {
+        range,
+        reason,
+        replicas: row.replicas.clone(),
+        leader: row.leader,
+    });
 }

@@ -29,6 +29,7 @@ pub(crate) mod follower;
 pub(crate) mod forced;
 mod forwarding;
 mod isolated_replica;
+pub(crate) mod layouts;
 pub(crate) mod leader_calls;
 #[cfg(any(test, feature = "test-hooks"))]
 mod leader_history;

@@ -68,7 +68,7 @@ pub(crate) fn place_restored(
     choose(&nodes).ok_or(Reason::Unavailable)
 }
 
-pub(super) fn rules_of(meta: &Catalog, config: &TopicConfig) -> Rules {
+pub(crate) fn rules_of(meta: &Catalog, config: &TopicConfig) -> Rules {
     let mut rules = selector_rules(meta, config.require.value.as_ref(), config.prefer.value.as_ref());
     rules.domains = config.spread_by.value.as_deref().map(|key| domains_by(meta, key));
     rules.min_domains = config.min_domains.value.unwrap_or(0);

@@ -47,7 +47,7 @@ pub(crate) enum InternalEvent {
     // From `metadata`, in log order and on every node. The proposer's completion follows a vnode's event.
     /// A topic with this name was created, restored or undeleted.
     TopicCreated(Bytes),
-    /// The topic's own settings have changed.
+    /// The topic's own settings, or its policy binding, have changed.
     TopicConfigured(TopicId),
     TopicSealed(TopicId),
     TopicDeleting(TopicId),

@@ -83,6 +83,7 @@ mod torn_tail;
 mod transactions;
 mod trash;
 mod upgrade;
+mod upkeep;
 mod vnode_balance;
 mod voter_zones;
 mod wake_ups;

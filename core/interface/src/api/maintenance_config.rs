@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use types::{Offset, RangeId, SegmentId, limits};
+pub use placement::plan::Reason as MoveReason;
+use types::{NodeId, Offset, RangeId, SegmentId, limits};
 
 /// How a node enforces retention. The limits are settings of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -237,6 +238,8 @@ pub enum LogEvent {
     },
     /// Two small, quiet ranges were merged automatically.
     RangesMerged { topic: String, ranges: [RangeId; 2] },
+    /// The cluster has changed a range's automatic assignment. The preferred leader is the first of `replicas`.
+    RangeMoved { range: RangeId, reason: MoveReason, replicas: Vec<NodeId>, leader: NodeId },
     /// A range exceeds a threshold but cannot be split. Logged when the condition starts.
     RangeLimited { topic: String, range: RangeId, limit: SplitLimit },
     /// The metadata refused an automatic split or merge. The range will be evaluated again.

@@ -29,6 +29,10 @@ pub enum Reason {
     /// A node has more leaders or replicas than another, over all topics.
     RangeCount = 11,
     Disk = 12,
+    /// Another replica leads in place of one that cannot. The list stays as it is.
+    StandIn = 13,
+    /// The preferred leader takes over from its stand-in.
+    Return = 14,
 }
 
 impl Reason {
@@ -48,6 +52,8 @@ impl Reason {
             Self::Exchange => "exchange",
             Self::RangeCount => "range_count",
             Self::Disk => "disk",
+            Self::StandIn => "stand_in",
+            Self::Return => "return",
         }
     }
 

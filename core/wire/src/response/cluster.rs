@@ -180,7 +180,7 @@ pub struct NodeChanged {
     pub vnodes: Vec<VnodeId>,
     /// Whether the node is a member of the cluster Raft group, according to the responder.
     pub in_cluster_group: bool,
-    /// Number of segments with a replica on the node.
+    /// Number of segments with a replica on the node. During a drain, also of the ranges that are still assigned to it.
     pub segments: u64,
     /// For a drain, what it waits for or why it is refused, and what to do. Otherwise null.
     pub obstacle: Str,

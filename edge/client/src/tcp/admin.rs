@@ -166,6 +166,12 @@ impl Client {
         self.call_empty(Request::SealTopic { topic: text(topic) }).await
     }
 
+    /// Lets the cluster choose the nodes of a topic's manually assigned partitions again. The topic's factor rises to
+    /// that of its widest partition. Fails with `reassigning` during a reassignment.
+    pub async fn auto_assign(&self, topic: &str) -> Result<(), Error> {
+        self.call_empty(Request::AutoAssign { topic: text(topic) }).await
+    }
+
     /// Moves a topic to the [trash](Self::trash), with its records and its consumer groups' committed positions.
     ///
     /// Fails with `topic_deleting` if, after 10 s, an unreachable node may still write to the topic.

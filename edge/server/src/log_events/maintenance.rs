@@ -2,7 +2,7 @@
 
 use broker::api::maintenance_config::{LogEvent, ScrubResult, SkipOrigin};
 
-use super::names::Names;
+use super::names::{Names, join};
 use crate::metrics::scrub_result_label;
 use crate::telemetry::truncate;
 
@@ -73,6 +73,14 @@ pub(super) fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::RangesMerged { topic, ranges: [low, high] } => {
             tracing::info!(topic, range = %low, other = %high, "ranges merged by load");
         }
+        LogEvent::RangeMoved { range, reason, replicas, leader } => {
+            let nodes = join(replicas.iter().map(|node| Some(node.to_string())));
+            let node_names = join(replicas.iter().map(|node| names.node(*node)));
+            tracing::info!(
+                topic = names.topic(*range), %range, reason = reason.name(), nodes, node_names,
+                %leader, leader_name = names.node(*leader), "range moved"
+            );
+        }
         LogEvent::RangeLimited { topic, range, limit } => {
             tracing::warn!(
                 topic, %range, reason = limit.label(),
@@ -137,6 +145,7 @@ pub(super) fn kind(event: &LogEvent) -> &'static str {
         LogEvent::CompactionStalled { .. } => "compaction_stalled",
         LogEvent::RangeSplit { .. } => "range_split_by_load",
         LogEvent::RangesMerged { .. } => "ranges_merged_by_load",
+        LogEvent::RangeMoved { .. } => "range_moved",
         LogEvent::RangeLimited { .. } => "auto_split_limited",
         LogEvent::AutoSplitRefused { .. } => "auto_split_refused",
         LogEvent::Skipped { .. } => "consumer_skipped",

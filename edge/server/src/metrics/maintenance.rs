@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::hash::Hash;
 use std::sync::{Mutex, PoisonError};
 
-use broker::api::maintenance_config::{ExpiryRefusal, LogEvent, ScrubResult, SkipOrigin, SplitLimit};
+use broker::api::maintenance_config::{
+    ExpiryRefusal, LogEvent, MoveReason, ScrubResult, SkipOrigin, SplitLimit,
+};
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge};
 
 use super::topics::{Count, OTHER, TopicSeries};
@@ -31,6 +33,7 @@ pub(crate) struct MaintenanceSeries {
     scrubbed: IntCounterVec,
     splits_and_merges: IntCounterVec,
     splits_refused: IntCounterVec,
+    moves: IntCounterVec,
 }
 
 /// The first `max` label values that were seen.
@@ -124,6 +127,12 @@ impl MaintenanceSeries {
                  explain range`",
                 &["cause"],
             ),
+            moves: registrar.fixed_counters(
+                "malachi_balance_moves_total",
+                "Changes of a range's replicas or leader that the cluster made by itself, counted by the vnode leader",
+                "reason",
+                &MoveReason::ALL.map(MoveReason::name),
+            ),
         };
         // Export zeros from the start: an alert cannot detect the first increment of an absent series.
         for result in
@@ -205,6 +214,7 @@ impl MaintenanceSeries {
             LogEvent::Compacted { .. } | LogEvent::CompactionStalled { .. } => {}
             LogEvent::RangeSplit { .. } => self.splits_and_merges.with_label_values(&["split"]).inc(),
             LogEvent::RangesMerged { .. } => self.splits_and_merges.with_label_values(&["merge"]).inc(),
+            LogEvent::RangeMoved { reason, .. } => self.moves.with_label_values(&[reason.name()]).inc(),
             LogEvent::RangeLimited { limit, .. } => {
                 self.splits_refused.with_label_values(&[limit.label()]).inc()
             }

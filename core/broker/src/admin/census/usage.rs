@@ -1,5 +1,6 @@
 //! The questions about what depends on one node.
 
+use metadata::cluster::NodeState;
 use metadata::vnode::{Segment, Vnode};
 use types::collections::SortedMap;
 use types::{Codec, NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
@@ -12,6 +13,9 @@ use crate::context::Context;
 use crate::metadata::summaries::Summary;
 use crate::runtime::scan::{Scan, Visit};
 use crate::write::placement::placement_needs;
+
+/// What an assignment that names the node takes from a step's budget, because its topic's rules are computed.
+const ASSIGNMENT_COST: usize = 8;
 
 /// What the vnodes have said of a node.
 pub(crate) type Tally = Answers<Hosted>;
@@ -40,6 +44,7 @@ pub(crate) struct Hosted {
 pub(crate) struct Usage {
     pub(crate) at_risk: u64,
     pub(crate) replicas: u64,
+    /// Replicas that are yet to come: those of prepared segments and, for a draining node, automatic assignments.
     pub(crate) prepared: u64,
     pub(crate) primary: u64,
 }
@@ -48,6 +53,8 @@ pub(crate) struct Usage {
 pub(crate) struct HostedScan {
     topics: Scan<TopicName>,
     has_scanned_topics: bool,
+    assignments: Scan<RangeId>,
+    has_scanned_assignments: bool,
     segments: Scan<SegmentId>,
 }
 
@@ -76,8 +83,13 @@ impl Question for HostedBy {
                 Visit::Cost(1)
             });
         }
+        if !progress.has_scanned_assignments {
+            progress.has_scanned_assignments =
+                count_assignments(ctx, state, node, &mut progress.assignments, budget, found);
+        }
         let segments = |last| state.segments_after(last);
         progress.has_scanned_topics
+            && progress.has_scanned_assignments
             && progress.segments.step(budget, segments, |id, segment| {
                 if segment.replicas.contains(&node) {
                     found.demands.add_segment(ctx, node, id.range, segment);
@@ -90,6 +102,34 @@ impl Question for HostedBy {
     fn remember(ctx: &mut Context, found: &mut Self::Answer) {
         Summarize::remember(ctx, &mut found.summaries);
     }
+}
+
+/// Counts the automatic assignments that have yet to leave a draining `node`. Returns whether it has seen all.
+fn count_assignments(
+    ctx: &Context,
+    state: &Vnode,
+    node: NodeId,
+    scan: &mut Scan<RangeId>,
+    budget: &mut usize,
+    found: &mut Hosted,
+) -> bool {
+    let is_draining = ctx.meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Draining);
+    if !is_draining || !state.assigned_counts().any(|(assigned, _)| assigned == node) {
+        return true;
+    }
+    scan.step(
+        budget,
+        |last| state.auto_assignments_after(last),
+        |range, row| {
+            if !row.replicas.contains(&node) {
+                return Visit::Cost(1);
+            }
+            if found.demands.add_assignment(&ctx.meta, node, range, &row.replicas) {
+                found.usage.prepared += 1;
+            }
+            Visit::Cost(ASSIGNMENT_COST)
+        },
+    )
 }
 
 /// Counts the segments that need `node` to keep running, as `at_risk`.

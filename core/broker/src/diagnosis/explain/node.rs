@@ -114,7 +114,7 @@ pub(super) fn with_usage(ctx: &Context, node: NodeId, tally: &Tally, mut report:
     }
     let cause = match obstacle {
         Some(obstacle) => Cause::stalled("drain_blocked", obstacle.text, obstacle.next_step),
-        None => draining_cause(hosted.vnode_count.into(), replicas, tally.usage_failure().is_none()),
+        None => draining_cause(hosted.vnode_count.into(), hosted.segments, tally.usage_failure().is_none()),
     };
     Explanation { facts: report.facts, ..cause.into_explanation(report.reported_by, Vec::new()) }
 }

@@ -1,9 +1,11 @@
-//! Maintains the explicit assignments in the vnodes that this node leads. It moves no data.
+//! Maintains the manual assignments in the vnodes that this node leads. It moves no data.
 //!
 //! - A node that is draining, removed or excluded by a hard rule gives its place to another.
 //! - A leader that is lost or slow gives way to the next replica. The preferred one returns after a delay.
 //! - A reassignment lowers the factor once the assigned nodes have every segment, and store the new records.
 //! - A reassignment ends once every segment is on the assigned nodes, and repair has confirmed those replicas.
+//!
+//! A scan runs only after a change, or while the last one has left something to do.
 
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::RepairTimer;
 
-/// The interval between scans while a reassignment is in progress. Otherwise each repair pass starts one.
+/// The interval between scans while a reassignment is in progress. Otherwise a repair pass starts one.
 const REASSIGNING_INTERVAL: Duration = Duration::from_millis(500);
 /// A node that has not learned of a reassignment yet may still open a segment on the old nodes.
 const REASSIGNING_MIN: Duration = Duration::from_secs(2);
@@ -34,6 +36,8 @@ pub(super) struct Assigner {
     /// The ranges whose preferred leader could lead but does not.
     displaced: Ages,
     reassigning: Ages,
+    /// Whether the next scan could find anything.
+    is_requested: bool,
 }
 
 /// Since when every scan has found a range in some condition, and with the same replicas.
@@ -64,8 +68,19 @@ impl Ages {
 }
 
 impl Assigner {
+    /// Lets the next repair pass start a scan.
+    pub(super) fn request_scan(&mut self) {
+        self.is_requested = true;
+    }
+
     /// Starts or continues a scan. `lost` are the nodes whose segments fail over.
     pub(super) fn step(&mut self, ctx: &mut Context, queue: &RepairQueue, lost: &SortedSet<NodeId>) {
+        if self.scan.last().is_none()
+            && !std::mem::take(&mut self.is_requested)
+            && led_reassignments(ctx) == 0
+        {
+            return;
+        }
         let mut scan = std::mem::take(&mut self.scan);
         let mut budget = ctx.rt.config.scan_batch_max;
         let mut changes = SortedMap::<TopicId, SortedMap<RangeSeq, AssignmentChange>>::new();
@@ -101,12 +116,16 @@ impl Assigner {
             Visit::Cost(cost)
         });
         self.scan = scan;
+        // A proposal may fail.
+        self.is_requested |= !changes.is_empty();
         for (topic, changes) in changes {
             ctx.propose_as_leader(&Command::Assign { topic, changes }, Proposal::Ignore);
         }
         if !is_finished {
             return ctx.rt.after(STEP_PAUSE, RepairTimer::Assignments);
         }
+        let are_returns_on = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some();
+        self.is_requested |= are_returns_on && !self.displaced.current.is_empty();
         self.displaced.end_scan();
         self.reassigning.end_scan();
         if led_reassignments(ctx) > 0 {

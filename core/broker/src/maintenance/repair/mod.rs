@@ -4,7 +4,8 @@
 //! This module schedules the work and routes replies. `failover` seals a segment. `survey` finds the sealed
 //! segments to check, `queue` runs the checks, and `sealed_segment` is one of them. `backfill` copies records
 //! between replicas, and `patch` replaces single corrupt batches. `gap_copy` copies around batches that are
-//! intact nowhere. `assigner` maintains explicit assignments. The decisions are in `core/replication`.
+//! intact nowhere. `assigner` maintains manual assignments, and `upkeep` automatic ones. The decisions are in
+//! `core/replication`.
 //!
 //! All work is derived from the metadata and from replica replies. No state has to survive a restart, and it
 //! is safe to repeat the work or run it on two nodes at once.
@@ -26,13 +27,14 @@ mod read_memory;
 mod sealed_segment;
 mod survey;
 pub(crate) mod throttle;
+mod upkeep;
 pub(super) mod witness;
 
 use std::time::Duration;
 
 use metadata::vnode::{Command, Segment, Vnode};
 use storage::store;
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RangeId, SegmentId, VnodeId};
 
 use self::sealed_segment::Progress;
@@ -74,6 +76,7 @@ pub(crate) struct Repair {
     failover: failover::Failover,
     survey: survey::Survey,
     assigner: assigner::Assigner,
+    pub(crate) upkeep: upkeep::Upkeep,
     queue: queue::RepairQueue,
     patches: patch::Patches,
     limits: sealed_segment::Limits,
@@ -118,6 +121,10 @@ impl Repair {
     }
 
     pub(super) fn on_event(&mut self, ctx: &mut Context, writer: &Writer, event: &InternalEvent) {
+        self.upkeep.on_event(ctx, event);
+        if upkeep::changed_topic(&ctx.meta, event).is_some() {
+            self.assigner.request_scan();
+        }
         let now = ctx.rt.now;
         match *event {
             InternalEvent::Serving => {
@@ -194,6 +201,11 @@ impl Repair {
             RepairTimer::LostPrimariesStep => self.step_lost_primaries(ctx, writer),
             RepairTimer::LocalRanges => self.step_local_ranges(ctx, writer),
             RepairTimer::Assignments => self.step_assignments(ctx),
+            RepairTimer::Upkeep => {
+                let lost = self.lost_primaries(ctx);
+                self.upkeep.step(ctx, &lost);
+            }
+            RepairTimer::UpkeepReview => self.review_assignments(ctx),
             RepairTimer::Prune => self.queue.step_prune(ctx),
             RepairTimer::Survey => self.survey.step(ctx, &mut self.queue),
         }
@@ -287,6 +299,7 @@ impl Repair {
         if led_reassignments(ctx) > 0 {
             ctx.emit(InternalEvent::SummariesWanted);
         }
+        self.upkeep.retry_deferred(ctx);
         self.queue.prune(ctx);
         self.survey.start(ctx, &mut self.queue);
     }
@@ -306,13 +319,25 @@ impl Repair {
         if !self.must_rescan {
             self.step_lost_primaries(ctx, writer);
         }
+        self.review_assignments(ctx);
         self.step_assignments(ctx);
     }
 
+    fn review_assignments(&mut self, ctx: &mut Context) {
+        let lost = self.lost_primaries(ctx);
+        if self.upkeep.review(ctx, &lost) {
+            self.assigner.request_scan();
+        }
+    }
+
     fn step_assignments(&mut self, ctx: &mut Context) {
-        let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
-        let lost = nodes.filter(|node| self.is_primary_lost(ctx, *node)).collect();
+        let lost = self.lost_primaries(ctx);
         self.assigner.step(ctx, &self.queue, &lost);
+    }
+
+    fn lost_primaries(&self, ctx: &Context) -> SortedSet<NodeId> {
+        let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
+        nodes.filter(|node| self.is_primary_lost(ctx, *node)).collect()
     }
 
     fn step_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
@@ -342,6 +367,7 @@ impl Repair {
         }
         for (segment, cause) in lost {
             self.failover.start(ctx, writer, segment, cause);
+            self.upkeep.on_failover(ctx, segment.range);
         }
     }
 

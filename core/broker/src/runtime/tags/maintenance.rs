@@ -58,6 +58,10 @@ pub(crate) enum RepairTimer {
     Prune,
     Survey,
     Assignments,
+    /// A step of the upkeep of automatic assignments.
+    Upkeep,
+    /// Something that the upkeep of assignments depends on may have changed.
+    UpkeepReview,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -131,6 +135,8 @@ pub(crate) enum MaintenanceProposal {
     DeleteTopic(TopicId),
     Purge(TopicId),
     SetReplicas(SegmentId),
+    /// Changes of the topic's automatic assignments.
+    Upkeep(TopicId),
     /// Without a topic, deletes an empty segment that keeps a retired range.
     RemoveRanges(Option<types::TopicId>),
     Split(RangeId),

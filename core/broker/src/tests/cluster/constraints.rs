@@ -55,11 +55,14 @@ fn changing_a_policy_moves_old_and_new_segments() {
     racked.assert_stored_in(&["d", "e"]);
     racked.constrain(require("rack notin (d,e)").with(REPLICAS, 3));
     racked.assert_stored_in(&["a", "b", "c"]);
-    racked.constrain(Policy::default().with(REPLICAS, 1).with(PREFER, "rack=e"));
+    racked.constrain(Policy::default().with(REPLICAS, 2).with(PREFER, "rack in (d,e)"));
+    racked.assert_stored_in(&["d", "e"]);
+    // A range with one replica does not move for a soft rule.
+    racked.constrain(require("rack=e").with(REPLICAS, 1));
     racked.assert_stored_in(&["e"]);
     assert_eq!(racked.violations(), 0);
     let Reply::Fetched(fetched) = racked.cluster.call(4, Request::Fetch(fetch("t"))) else { panic!() };
-    assert_eq!(Page::decode(fetched).values, ["x"; 10]);
+    assert_eq!(Page::decode(fetched).values, ["x"; 11]);
 }
 
 #[test]
