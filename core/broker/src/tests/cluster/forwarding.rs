@@ -294,7 +294,14 @@ fn records_follow_a_split_of_another_nodes_range() {
 /// Each range of a topic may have a different primary.
 #[test]
 fn fetch_spans_ranges_on_all_nodes() {
-    let (mut cluster, ..) = setup(InMemory);
+    // The hash scatters the children of a split. With an assignment, they would stay on their parent's node.
+    let mut cluster = Cluster::with_configured_nodes(InMemory, 3, pin_to_release_0_5);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.set("replication.factor", 1);
+    }
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["first"])), produced(1));
+    primary(&mut cluster, "t");
     for (node, range) in [0, 1, 2, 3, 4, 5, 6].into_iter().enumerate() {
         assert!(matches!(cluster.call(node % 3, split(range)), Reply::Ok(Payload::Split { .. })), "{range}");
     }
@@ -546,6 +553,7 @@ fn routes_name_the_primary_and_other_nodes_forward() {
     assert!(halves.iter().all(known) && !brokers.contains(&Bytes::from(format!("n{other}:4040"))));
     // Unreachable nodes are not advertised.
     cluster.disconnect(other, primary);
+    cluster.deliver_all();
     let (brokers, _) = routes(&mut cluster, other);
     assert!(!brokers.contains(&address));
 
