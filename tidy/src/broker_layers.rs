@@ -25,6 +25,7 @@ const LAYERS: &[&[&str]] = &[
     &["kafka_groups"],
     &["transactions"],
     &["tier"],
+    &["balancer"],
     &["admin"],
     &["diagnosis"],
     &["node"],

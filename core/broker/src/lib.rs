@@ -12,6 +12,7 @@
 //! | `node` | The step function, which only dispatches. |
 //! | `diagnosis` | `explain`, the overview, lag and the list of clients. |
 //! | `admin` | One handler per admin operation, and the census. |
+//! | `balancer` | Measures load, and moves ranges to even it out. |
 //! | `tier` | Uploads, eviction, backup rounds and the sweep. |
 //! | `kafka_groups` | The coordinator of Kafka groups. |
 //! | `transactions` | The coordinator of Kafka transactions. |
@@ -42,6 +43,7 @@
 
 mod admin;
 mod auth;
+mod balancer;
 mod context;
 pub mod control;
 mod deferred;

@@ -23,6 +23,7 @@ use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::api::trace::Requester;
 use crate::auth::Auth;
+use crate::balancer::{self, Balancer};
 use crate::context::Context;
 use crate::control::Control;
 use crate::control::recovery::Recovery;
@@ -85,6 +86,7 @@ pub struct Node {
     pub(crate) kafka_groups: KafkaGroups,
     transactions: Transactions,
     pub(crate) tier: Tier,
+    pub(crate) balancer: Balancer,
     pub(crate) admin: Admin,
     diagnosis: Diagnosis,
     intake: Intake,
@@ -111,6 +113,7 @@ macro_rules! deps {
             kafka_groups: &$node.kafka_groups,
             transactions: &mut $node.transactions,
             tier: &mut $node.tier,
+            balancer: &$node.balancer,
         }
     };
     ($node:ident, $module:ident) => {
@@ -147,6 +150,7 @@ impl Node {
             kafka_groups: KafkaGroups::default(),
             transactions: Transactions::default(),
             tier: Tier::default(),
+            balancer: Balancer::default(),
             admin: Admin::new(questions::decode),
             diagnosis: Diagnosis::default(),
             intake: Intake::new(),
@@ -204,6 +208,8 @@ impl Node {
                 self.on_completion(completion);
             } else if self.share_groups.jobs.is_runnable() {
                 self.share_groups.run_jobs(deps!(self, share_groups by value));
+            } else if self.balancer.jobs.is_runnable() {
+                self.balancer.run_jobs(&mut self.ctx, &self.maintenance);
             } else if self.admin.jobs.is_runnable() {
                 self.admin.run_jobs(deps!(self, admin by value));
             } else if !self.tier.run(
@@ -223,7 +229,9 @@ impl Node {
     }
 
     fn resume_job(&mut self, tag: JobTag, result: Box<dyn Any>) {
-        if tag >= Admin::FIRST_TAG {
+        if tag >= Balancer::FIRST_TAG {
+            self.balancer.jobs.complete(tag, result);
+        } else if tag >= Admin::FIRST_TAG {
             self.admin.jobs.complete(tag, result);
         } else if tag >= ShareGroups::FIRST_TAG {
             self.share_groups.jobs.complete(tag, result);
@@ -442,6 +450,9 @@ impl Node {
                 ctx.rt.respond(node, call, crate::maintenance::confirm_closed(ctx, topic, undeletes))
             }
             Message::Transaction(question) => self.transactions.on_question(ctx, node, call, question),
+            Message::Job { kind, .. } if balancer::calls::KINDS.contains(&kind) => {
+                self.balancer.on_request(ctx, node, call, message)
+            }
             Message::Job { kind, .. } if kind >= FIRST_ADMIN_KIND => {
                 calls::on_request(&mut self.admin, ctx, node, call, message)
             }
@@ -642,6 +653,7 @@ impl Node {
         self.kafka_groups.on_event(&mut self.ctx, event);
         self.transactions.on_event(&mut self.ctx, event);
         self.tier.on_event(&mut self.ctx, event);
+        self.balancer.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
         Diagnosis::on_event(&mut self.ctx, event);
         self.intake.on_event(&mut self.ctx, event);

@@ -255,7 +255,7 @@ operations! {
         max: u32,
         depth: Depth,
     } -> Segments, Reads, ADMIN;
-    /// Diagnoses a range, node or consumer group.
+    /// Diagnoses a range, a node, a consumer group or the cluster's balance.
     58 "explain" Explain(Subject) -> Explanation, Reads, ADMIN;
     /// Returns a new producer id, the broker's time and the partition count, for idempotent produce requests.
     59 "new_producer" NewProducer { topic: Str } -> Producer, Writes;

@@ -105,6 +105,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) kafka_groups: &'a KafkaGroups,
     pub(crate) transactions: &'a mut crate::transactions::Transactions,
     pub(crate) tier: &'a mut crate::tier::Tier,
+    pub(crate) balancer: &'a crate::balancer::Balancer,
 }
 
 impl Deps<'_> {

@@ -17,7 +17,7 @@ use crate::metadata::leader_calls::{Retry, Target};
 use crate::runtime::tags::JobCall;
 use crate::runtime::{CallError, CallResult};
 
-/// The lower kinds belong to `tier` and `share_groups`.
+/// The lower kinds belong to `tier` and `share_groups`, and a few of the higher ones to `balancer`.
 pub(crate) const FIRST_ADMIN_KIND: u8 = 128;
 
 /// A request. Its handler may outlive the caller's timeout.

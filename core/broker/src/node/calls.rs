@@ -17,6 +17,7 @@ use crate::admin::{self, Admin};
 use crate::api::event::CallId;
 use crate::context::Context;
 use crate::control::StatusQuery;
+use crate::diagnosis::explain::balance::ExplainBalance;
 use crate::diagnosis::explain::calls::{Explain, ExplainGroup};
 use crate::diagnosis::overview::group_states::AskFigures;
 use crate::diagnosis::{clients, group_progress, overview};
@@ -48,6 +49,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
         TurnRequest::KIND => serve::<TurnRequest>(job, body).await,
         Explain::KIND => serve::<Explain>(job, body).await,
+        ExplainBalance::KIND => serve::<ExplainBalance>(job, body).await,
         ExplainGroup::KIND => serve::<ExplainGroup>(job, body).await,
         StatusQuery::KIND => serve::<StatusQuery>(job, body).await,
         _ => None,

@@ -274,6 +274,7 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
 
         // Diagnosis.
         R::Explain(Subject::Node { node }) => explainer.explain_node(admin, caller(&request), node),
+        R::Explain(Subject::Balance) => crate::diagnosis::explain::balance::serve(admin, id, session),
         R::Explain(subject) => explainer.explain_in_topic(admin, deps!(node, admin), id, session, subject),
         R::ListSegments { topic, from_range, from_segment, max, depth } => {
             explainer.check_room(admin, &ctx.meta, session)?;

@@ -19,6 +19,8 @@ pub(super) fn gauges(node: &Node) -> Gauges {
             .fold(0, u64::saturating_add),
         unavailable_segments: repair.unavailable(),
         repairing_segments: repair.repairing(),
+        assigned_leaders: rt.loads.of(rt.config.node).leaders,
+        assigned_load: rt.loads.of(rt.config.node).load,
         reassigning_partitions: crate::maintenance::repair::led_reassignments(&node.ctx),
         under_replicated_segments: repair.under_replicated(),
         pending_fetches: node.reader.pending_fetches(),

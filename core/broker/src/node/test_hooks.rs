@@ -56,6 +56,9 @@ pub trait TestHooks {
     fn group_assignment(&self, topic: TopicId, group: types::GroupName) -> (u64, Shares);
     /// Whether a range of the consumer group waits for its previous owner.
     fn is_handing_over(&self, topic: TopicId, group: types::GroupName) -> bool;
+    /// What `explain balance` says, if this node leads the cluster Raft group. Nothing is left to do once its cause is
+    /// `balanced` or `limited`.
+    fn explain_balance(&self) -> Option<wire::response::Explanation>;
     /// Replicas queued for removal.
     fn removals(&self) -> impl Iterator<Item = SegmentId>;
     /// Expired segments with a deletion proposal in flight.
@@ -149,6 +152,12 @@ impl TestHooks for Node {
 
     fn is_handing_over(&self, topic: TopicId, group: types::GroupName) -> bool {
         !self.groups.coordinator().awaited_members(&groups::GroupKey { topic, group }).is_empty()
+    }
+
+    fn explain_balance(&self) -> Option<wire::response::Explanation> {
+        let explain =
+            || crate::diagnosis::explain::balance::explain(&self.ctx, &self.balancer, &self.control, None);
+        self.ctx.raft.leads(CLUSTER).then(explain)
     }
 
     fn removals(&self) -> impl Iterator<Item = SegmentId> {

@@ -17,6 +17,7 @@ pub(crate) mod scan;
 mod space;
 pub(crate) mod tags;
 mod timers;
+pub(crate) mod traffic;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -69,6 +70,7 @@ pub(crate) struct Runtime {
     pub(crate) phase: Phase,
     pub(crate) liveness: liveness::Liveness,
     pub(crate) loads: loads::Loads,
+    pub(crate) traffic: traffic::Traffic,
     /// When this process began to serve.
     pub(crate) serving_since: Option<Instant>,
     pub(crate) abandonment: abandonment::Abandonment,
@@ -107,6 +109,7 @@ impl Runtime {
             phase: Phase::Recovering { replicas: None, metadata: false },
             liveness: liveness::Liveness::new(config.node),
             loads: loads::Loads::default(),
+            traffic: traffic::Traffic::default(),
             serving_since: None,
             abandonment: abandonment::Abandonment::default(),
             space: space::Space::default(),

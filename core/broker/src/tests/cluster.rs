@@ -4,6 +4,7 @@ mod abandoned_writes;
 mod admin_order;
 mod admission;
 mod awaited_seals;
+mod balancing;
 mod blocked_groups;
 mod census;
 mod commit_bounds;

@@ -28,6 +28,10 @@ pub struct Gauges {
     pub unavailable_segments: usize,
     /// Sealed segments that are being checked or repaired, or are queued for it.
     pub repairing_segments: usize,
+    /// The ranges whose assignment prefers this node as their leader, as of the balancer's last round.
+    pub assigned_leaders: u64,
+    /// This node's load by its assignments, in bytes per second, as of the same round.
+    pub assigned_load: u64,
     /// Partitions with an unfinished reassignment, in the vnodes that this node leads.
     pub reassigning_partitions: usize,
     /// Sealed segments in locally led vnodes that had too few complete replicas at the last check.

@@ -1,7 +1,7 @@
 //! The nodes as the planner sees them, and what it has planned for them so far.
 
-use types::NodeId;
 use types::collections::SortedMap;
+use types::{Codec, NodeId};
 
 use super::RangeLoad;
 use crate::load::{DiskUse, NodeLoad};
@@ -14,27 +14,28 @@ const ROOM_BELOW: u64 = 850;
 const SAME_FRACTION: u64 = 10;
 
 /// What a node may keep and get.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum Standing {
     /// Healthy for the balance delay. Only such nodes take part in [`balance`](super::balance()).
-    Settled,
+    Settled = 0,
     /// Healthy for some seconds. It also gets replicas that improve zones and soft rules.
-    Steady,
+    Steady = 1,
     /// Healthy just now. It gets new ranges, and replicas that must go somewhere.
-    Up,
+    Up = 2,
     /// Its disk is slow. It gets replicas only if no healthy node can.
-    Slow,
+    Slow = 3,
     /// An operator's reassignment has lately removed it. It is the last resort among the nodes that are up.
-    Held,
+    Held = 4,
     /// Unreachable, or still joining. It keeps its places.
-    Down,
+    Down = 5,
     /// Dead for so long that it is replaced.
-    Lost,
+    Lost = 6,
     /// Draining or removed.
-    Leaving,
+    Leaving = 7,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct Node {
     pub load: NodeLoad,
     pub standing: Standing,

@@ -28,4 +28,6 @@ pub enum Subject {
     Node { node: NodeId } = 1,
     /// Whether a consumer group is making progress, and if not, why.
     Group { topic: Str, group: Str } = 2,
+    /// Whether the cluster is balanced, and if not, what it does about that. Since release 0.6.
+    Balance = 3,
 }

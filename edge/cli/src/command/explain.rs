@@ -1,4 +1,4 @@
-//! `malachi explain`: prints the responsible node's diagnosis of a range, node or consumer group.
+//! `malachi explain`: prints the responsible node's diagnosis of a range, a node, a consumer group or the balance.
 
 use std::process::ExitCode;
 
@@ -20,6 +20,8 @@ pub(crate) enum Command {
     Node(Node),
     /// Show whether a consumer group is making progress, and if not, why
     Group(Group),
+    /// Show whether the cluster is balanced, what is moving, and what it waits for
+    Balance(Balance),
 }
 
 /// Arguments of `explain range`.
@@ -62,6 +64,16 @@ pub(crate) struct Group {
     connect: ConnectArgs,
 }
 
+/// Arguments of `explain balance`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Balance {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Range(Range { topic, range, json, connect }) => {
@@ -82,6 +94,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             let names = NodeNames::new(client.node_names().await?);
             let explanation = explain_group(&mut Remote(&client), &topic, group.as_bytes()).await?;
             show(&explanation, &names, json)
+        }
+        Command::Balance(Balance { json, connect }) => {
+            let client = connect.open(connect::ADMIN).await?;
+            let names = NodeNames::new(client.node_names().await?);
+            show(&client.explain_balance().await?, &names, json)
         }
     }?;
     Ok(ExitCode::SUCCESS)

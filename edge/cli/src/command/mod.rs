@@ -96,7 +96,7 @@ pub(crate) enum Command {
     /// sealed segment accepts no more records.
     #[command(subcommand)]
     Segment(segment::Command),
-    /// Diagnose a range, node or consumer group
+    /// Diagnose a range, a node, a consumer group or the cluster's balance
     #[command(subcommand)]
     Explain(explain::Command),
     /// Check a running cluster against the production checklist, and say what to change

@@ -76,7 +76,12 @@ impl Client {
         self.explain(Subject::Group { topic: text(topic), group: string(group) }).await
     }
 
-    /// Diagnoses a range, node or consumer group.
+    /// Reports whether the cluster is balanced, what is moving, and what cannot be improved.
+    pub async fn explain_balance(&self) -> Result<Explanation, Error> {
+        self.explain(Subject::Balance).await
+    }
+
+    /// Diagnoses a range, a node, a consumer group or the cluster's balance.
     pub async fn explain(&self, subject: Subject) -> Result<Explanation, Error> {
         let payload = self.call_with_extra_timeout(Request::Explain(subject), REPLICA_QUERY_TIMEOUT).await?;
         let Payload::Explanation(explanation) = payload else { return Err(unexpected_payload()) };

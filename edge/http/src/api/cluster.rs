@@ -21,6 +21,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(cluster_status))
         .routes(routes!(describe_node))
         .routes(routes!(explain_node))
+        .routes(routes!(explain_balance))
         .routes(routes!(join_settings))
         .routes(routes!(list_vnodes))
         .routes(routes!(list_flags))
@@ -62,6 +63,17 @@ async fn describe_node(
 )]
 async fn explain_node(caller: Caller, node: Path<NodePath>) -> Result<Json<Explanation>, ApiError> {
     Ok(Json(describe_node(caller, node).await?.0.explanation))
+}
+
+/// Explain whether the cluster is balanced
+#[utoipa::path(
+    get, path = "/api/v1/cluster/balance/explain", tag = "cluster",
+    responses((status = 200, description = "The diagnosis", body = Explanation)),
+)]
+async fn explain_balance(mut caller: Caller) -> Result<Json<Explanation>, ApiError> {
+    let explanation = caller.explain(Subject::Balance).await?;
+    let names = node_names(&mut caller).await?;
+    Ok(Json(Explanation::new(&explanation, &names)))
 }
 
 /// Show how to add a node

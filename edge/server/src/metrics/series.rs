@@ -132,6 +132,8 @@ const CORE: &[Series] = &[
     ("malachi_segments_unavailable", "Segments that cannot be sealed because too few replicas can report their end offset", |s| count(s.gauges.unavailable_segments)),
     ("malachi_segments_under_replicated", "Sealed segments with fewer complete replicas than required at the last check, in the vnodes \
          this node leads", |s| count(s.gauges.under_replicated_segments)),
+    ("malachi_node_leaders", "Ranges whose assignment prefers this node as their leader", |s| s.gauges.assigned_leaders),
+    ("malachi_node_load_bytes", "Bytes that this node appends and serves each second by its assignments, plus the cost of the requests", |s| s.gauges.assigned_load),
     ("malachi_partitions_reassigning", "Partitions with an unfinished reassignment, in the vnodes this node leads", |s| count(s.gauges.reassigning_partitions)),
     ("malachi_segments_repairing", "Sealed segments whose replicas this node is checking or repairing", |s| count(s.gauges.repairing_segments)),
     ("malachi_compaction_due_ranges", "Ranges that wait for a compaction pass or are in one, in the vnodes this node leads", |s| count(s.gauges.compaction.ranges_due)),

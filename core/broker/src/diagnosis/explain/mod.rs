@@ -9,6 +9,7 @@
 //! - The number of concurrent requests is bounded.
 
 mod assignment;
+pub(crate) mod balance;
 pub(crate) mod calls;
 mod cause;
 mod clock;
@@ -187,6 +188,7 @@ fn remote_responder(deps: &mut Deps<'_>, subject: &Subject) -> Result<Option<Nod
         }
         Subject::Node { node } if deps.ctx.meta.cluster().node(*node).is_some() => Some(*node),
         Subject::Node { .. } => return Err(Reason::NoSuchNode),
+        Subject::Balance => None,
         // The leader of the topic's vnode is the group's coordinator.
         Subject::Group { topic, .. } => {
             let topic = resolve_topic(&deps.ctx.meta, topic)?;
@@ -204,6 +206,7 @@ fn explain_locally(deps: &mut Deps<'_>, subject: &Subject) -> Result<Explanation
         Subject::Range { topic, range } => {
             resolve_range(&deps.ctx.meta, topic, *range).map(|id| range::explain_range(&View::of(deps), id))
         }
+        Subject::Balance => Ok(balance::without_coordinator(deps.ctx)),
         Subject::Node { node } => node::explain_node(&View::of(deps), *node).ok_or(Reason::NoSuchNode),
         Subject::Group { topic, group } => {
             let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;

@@ -224,7 +224,7 @@ impl Reader {
     /// `rest` is what it has left of the last batch that was yielded.
     pub(crate) fn finish(
         &mut self,
-        ctx: &Context,
+        ctx: &mut Context,
         writer: &Writer,
         caller: &mut Caller,
         batches: Batches,
@@ -232,7 +232,9 @@ impl Reader {
     ) {
         let Batches { offsets, buffer_bytes, segment, stored, yielded, is_sealed, remainder, .. } = batches;
         let (taken, left) = stored.split_at(yielded);
-        caller.lookahead.on_taken(stored_bytes(taken));
+        let taken_bytes = stored_bytes(taken);
+        caller.lookahead.on_taken(taken_bytes);
+        count_as_load(ctx, writer, segment.range, taken_bytes);
         self.ranges.budget.meter(&mut caller.allowance, ctx.rt.now);
         for rest in rest.map(Remainder::from).into_iter().chain(remainder) {
             let bytes = buffer_bytes + taken.last().map_or(0, payload::decoded_bytes);
@@ -242,6 +244,15 @@ impl Reader {
             self.ranges.cache_readahead(ctx, writer, (segment, offsets.start), left.to_vec(), buffer_bytes);
         }
     }
+}
+
+/// A range that nobody writes to may have no open segment, but its readers still follow its assigned leader.
+fn count_as_load(ctx: &mut Context, writer: &Writer, range: types::RangeId, bytes: usize) {
+    let local = ctx.rt.config.node;
+    let state = || ctx.meta.state_for(range.topic);
+    let is_primary = writer.open_end(range).is_some()
+        || state().auto_assignment(range).is_some_and(|assigned| assigned.leader == local);
+    ctx.rt.traffic.on_served(range, is_primary, bytes);
 }
 
 impl RangeReader {

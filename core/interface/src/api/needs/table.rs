@@ -177,7 +177,7 @@ fn of_wire(request: &R) -> Needs<'_> {
             on_topic(Describe, topic).range(*range).vnode(Vnode::Nothing)
         }
         R::Explain(Subject::Group { topic, group }) => to_see_group(topic, group).vnode(Vnode::Nothing),
-        R::Explain(Subject::Node { .. }) => on_cluster(Describe),
+        R::Explain(Subject::Node { .. } | Subject::Balance) => on_cluster(Describe),
 
         // Users and ACLs.
         R::DeleteUser { .. }

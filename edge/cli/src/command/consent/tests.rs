@@ -32,7 +32,7 @@ const NEVER_ASKS: &str = "
     cluster: add drain init status undrain
     config: check get show
     data: export inspect verify
-    explain: group node range
+    explain: balance group node range
     flag: list
     group: create describe evict list
     import: acls

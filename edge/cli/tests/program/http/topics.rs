@@ -228,6 +228,7 @@ const VIEWER_REQUESTS: &str = r#"200 GET /topics/t/ranges
 200 GET /groups?sort=state
 200 GET /metrics/history?scope=cluster&since_ms=18446744073709551615
 200 GET /cluster/nodes/n/explain
+200 GET /cluster/balance/explain
 200 GET /cluster/join
 200 POST /cluster/nodes/n/drain {"dry_run":true}
 403 POST /topics {"topic":"x"}

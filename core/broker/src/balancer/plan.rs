@@ -1,0 +1,153 @@
+//! The second step of a round, on a vnode's leader: it plans a bounded number of moves, and proposes them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use metadata::machine::Version;
+use metadata::vnode::Command;
+use placement::plan::{Cluster, Node, Obstacle, Reason, Standing};
+use types::collections::SortedMap;
+use types::{Codec, NodeId, RangeId, VnodeId, limits};
+
+use super::pass::{MOVES_COST_MAX, Pass};
+use super::tally::Loads;
+use super::topic::TopicMoves;
+use super::{Balancer, Env, Job, ROUND_MAX};
+use crate::context::Context;
+use crate::jobs::calls::Call;
+use crate::metadata::assignments;
+use crate::runtime::VnodeResult;
+
+/// A vnode that has just lost its quorum must not hold up the others.
+pub(super) const PROPOSALS_TIME_MAX: Duration = Duration::from_secs(2);
+/// Each has the moves of one topic.
+const PROPOSALS_IN_FLIGHT_MAX: usize = 64;
+
+#[derive(Debug, Codec)]
+pub(super) struct Plan {
+    pub(super) vnode: VnodeId,
+    /// As the coordinator sees them, after the moves that this round has made so far.
+    #[codec(len = ..=limits::NODES_MAX)]
+    pub(super) nodes: SortedMap<NodeId, Node>,
+    /// How long the scan may take. It goes on in the next round.
+    pub(super) time_ms: u32,
+}
+
+#[derive(Debug, Codec)]
+pub(super) struct Planned {
+    #[codec(len = ..=limits::NODES_MAX)]
+    pub(super) loads: Loads,
+    /// The ranges whose rest begins now.
+    #[codec(len = ..=MOVES_COST_MAX)]
+    pub(super) resting: Vec<RangeId>,
+    pub(super) outcome: Outcome,
+}
+
+/// What one vnode has done in a round.
+#[derive(Debug, Default, Codec)]
+pub(crate) struct Outcome {
+    pub(crate) moved: SortedMap<Reason, u64>,
+    /// The moves that did not fit into this round, or that the open segments have yet to follow. A lower bound.
+    pub(crate) moves_left: u64,
+    /// The ranges that stay because a stand-in leads them.
+    pub(crate) displaced: u64,
+    /// Whether some topics have not been examined since the last change.
+    pub(crate) is_unfinished: bool,
+    pub(crate) findings: Vec<Finding>,
+}
+
+/// Something in a topic that no move can improve.
+#[derive(Debug, Codec)]
+pub(crate) struct Finding {
+    pub(crate) topic: String,
+    pub(crate) obstacle: Obstacle,
+}
+
+impl Call for Plan {
+    const KIND: u8 = 212;
+    /// Two passes over one vnode would share its sweep.
+    const CONCURRENT_MAX: usize = 1;
+    type Host = Balancer;
+    /// `None` if this node cannot plan for the vnode.
+    type Reply = Option<Planned>;
+
+    async fn serve(self, job: &Job) -> Option<Planned> {
+        let vnode = self.vnode;
+        let time = Duration::from_millis(self.time_ms.into()).min(ROUND_MAX) / 2;
+        let pass = job.with_env(move |env| self.begin(env, time)).await?;
+        let mut pass = job.scan(pass, Pass::step).await;
+        let planned = std::mem::take(&mut pass.moves);
+        let planned_count: usize = planned.iter().map(|moves| moves.changes.len()).sum();
+        job.timeout(PROPOSALS_TIME_MAX, propose(job, &planned)).await;
+
+        let mut reply = job.with_env(move |env| take_stock(env, planned)).await;
+        let moved_count: u64 = reply.outcome.moved.values().sum();
+        reply.loads = pass.cluster.nodes().map(|(id, node)| (id, node.load)).collect();
+        reply.outcome.moves_left = (planned_count as u64).saturating_sub(moved_count) + pass.still_moving;
+        if pass.is_full() {
+            let cluster = pass.cluster.clone();
+            let rehearsal = job.with(move |ctx| Pass::rehearsal(ctx, vnode, cluster, time)).await;
+            reply.outcome.moves_left += job.scan(rehearsal, Pass::step).await.move_count();
+        }
+        job.with_env(move |env| {
+            let led = env.balancer.led_mut(env.ctx, vnode)?;
+            led.sweeps = pass.sweeps;
+            led.sweeps.describe(env.ctx, vnode, &mut reply.outcome);
+            Some(reply)
+        })
+        .await
+    }
+}
+
+impl Plan {
+    fn begin(self, env: &mut Env<'_>, time: Duration) -> Option<Pass> {
+        let is_upgraded = env.ctx.meta.vnode_state(self.vnode).version() >= Version::RELEASE_0_6;
+        if !is_upgraded || env.ctx.rt.config.balance_delay().is_none() {
+            return None;
+        }
+        let cluster = with_local_faults(env.ctx, self.nodes);
+        Pass::begin(env, self.vnode, cluster, time)
+    }
+}
+
+/// A node that only the coordinator reaches could not open a segment in this vnode.
+fn with_local_faults(ctx: &Context, mut nodes: SortedMap<NodeId, Node>) -> Cluster {
+    for (id, node) in &mut nodes {
+        if node.standing == Standing::Settled && !ctx.rt.liveness.is_usable(*id) {
+            node.standing = Standing::Down;
+        }
+    }
+    Cluster::new(nodes)
+}
+
+async fn propose(job: &Job, planned: &[TopicMoves]) {
+    for batch in planned.chunks(PROPOSALS_IN_FLIGHT_MAX) {
+        let proposals = batch.iter().map(|moves| {
+            let changes = moves.changes.iter().map(|(seq, planned)| (*seq, planned.change.clone()));
+            let command = Command::AssignAutomatically { topic: moves.topic, changes: changes.collect() };
+            job.wait::<VnodeResult>(move |env, tag| env.ctx.propose_as_leader(&command, tag))
+        });
+        join_all(proposals).await;
+    }
+}
+
+/// Logs and counts the moves that the metadata now shows. A command may have skipped some of its ranges.
+fn take_stock(env: &mut Env<'_>, planned: Vec<TopicMoves>) -> Planned {
+    let mut reply = Planned { loads: Loads::new(), resting: Vec::new(), outcome: Outcome::default() };
+    for TopicMoves { topic, changes } in planned {
+        for (seq, planned) in changes {
+            let range = RangeId { topic, seq };
+            let stored = env.ctx.meta.state_for(topic).auto_assignment(range);
+            if stored.is_none_or(|stored| stored.replicas != planned.change.replicas) {
+                continue;
+            }
+            assignments::report_move(&mut env.ctx.rt, &env.ctx.meta, range, planned.reason);
+            *reply.outcome.moved.entry(planned.reason).or_default() += 1;
+            if planned.reason.starts_rest() {
+                env.balancer.moved.note(range, env.ctx.rt.wall);
+                reply.resting.push(range);
+            }
+        }
+    }
+    reply
+}

@@ -1,0 +1,139 @@
+//! The first step of a round, on each node: it learns the cluster's loads, and says what it knows.
+
+use placement::load::{DiskUse, NodeLoad};
+use types::collections::SortedMap;
+use types::{Codec, NodeId, RangeId, VnodeId, WallTime, limits};
+
+use super::meter::Rate;
+use super::tally::{self, Tally};
+use super::{Balancer, Env, Job, Led, REST_DELAYS, leader_term, window};
+use crate::api::event::VolumeSpace;
+use crate::context::Context;
+use crate::jobs::calls::Call;
+use crate::metadata::CLUSTER;
+
+#[derive(Clone, Debug, Codec)]
+pub(super) struct Survey {
+    /// As of the previous round. Empty if a new coordinator has no table yet.
+    #[codec(len = ..=limits::NODES_MAX)]
+    pub(super) loads: SortedMap<NodeId, NodeLoad>,
+    #[codec(len = ..=limits::NODES_MAX)]
+    pub(super) removed: SortedMap<NodeId, WallTime>,
+    pub(super) moved: SortedMap<RangeId, WallTime>,
+    /// Where the next reports go.
+    #[codec(len = ..=limits::VNODES_MAX)]
+    pub(super) leaders: SortedMap<VnodeId, NodeId>,
+    pub(super) ends_interval: bool,
+}
+
+#[derive(Debug, Codec)]
+pub(super) struct Answer {
+    pub(super) disk: Option<DiskUse>,
+    pub(super) immovable: Rate,
+    #[codec(len = ..=limits::NODES_MAX)]
+    pub(super) removed: SortedMap<NodeId, WallTime>,
+    pub(super) other_work: OtherWork,
+    /// Of the vnodes that the node leads.
+    #[codec(len = ..=limits::VNODES_MAX)]
+    pub(super) tallies: SortedMap<VnodeId, Tally>,
+}
+
+/// What `maintenance` has yet to do in some vnodes. `explain balance` reports it.
+#[derive(Clone, Copy, Debug, Default, Codec)]
+pub(crate) struct OtherWork {
+    /// At most so many assignments must follow a change of the nodes, the rules or the release.
+    pub(crate) upkeep_ranges: u64,
+    /// The vnodes in which a range should leave a node, but no other can take it.
+    pub(crate) waiting_vnodes: u64,
+}
+
+impl OtherWork {
+    fn of(env: &Env<'_>) -> Self {
+        let repair = env.maintenance.repair();
+        let upkeep = repair.upkeep.pending(&env.ctx.meta);
+        Self { upkeep_ranges: upkeep.ranges as u64, waiting_vnodes: upkeep.waiting_vnodes as u64 }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.upkeep_ranges = self.upkeep_ranges.saturating_add(other.upkeep_ranges);
+        self.waiting_vnodes = self.waiting_vnodes.saturating_add(other.waiting_vnodes);
+    }
+}
+
+impl Call for Survey {
+    const KIND: u8 = 210;
+    const CONCURRENT_MAX: usize = 1;
+    type Host = Balancer;
+    type Reply = Answer;
+
+    async fn serve(self, job: &Job) -> Answer {
+        job.with_env(|env| env.balancer.follow_leaderships(env.ctx)).await;
+        let tallies = tally::tally(job).await;
+        job.with_env(move |env| {
+            self.take_in(env);
+            Answer {
+                disk: env.ctx.rt.space.log_volume.and_then(disk_use),
+                immovable: env.balancer.meter.immovable(),
+                removed: env.balancer.removed.times().clone(),
+                other_work: OtherWork::of(env),
+                tallies,
+            }
+        })
+        .await
+    }
+}
+
+impl Survey {
+    fn take_in(self, env: &mut Env<'_>) {
+        let Env { balancer, ctx, .. } = env;
+        if !self.loads.is_empty() {
+            ctx.rt.loads.nodes = self.loads;
+        }
+        balancer.removed.merge(self.removed, ctx.rt.wall);
+        balancer.publish_held_nodes(ctx);
+        balancer.moved.merge(self.moved, ctx.rt.wall);
+        balancer.moved.expire(ctx.rt.wall, window(ctx).saturating_mul(REST_DELAYS));
+        if self.ends_interval {
+            let traffic = std::mem::take(&mut ctx.rt.traffic);
+            balancer.meter.end_interval(ctx.rt.now, ctx.rt.serving_since.unwrap_or_default(), traffic);
+            balancer.reports.end_interval();
+        }
+        for (vnode, led) in &mut balancer.led {
+            led.is_announced = self.leaders.get(vnode) == Some(&ctx.rt.config.node);
+        }
+        balancer.follow_policies(ctx);
+        balancer.report_soon(self.leaders);
+    }
+}
+
+impl Balancer {
+    /// No event announces a changed policy.
+    fn follow_policies(&mut self, ctx: &Context) {
+        let policies = || ctx.meta.cluster().policies();
+        if !policies().eq(&self.policies) {
+            self.policies = policies().map(|(name, policy)| (name.clone(), policy.clone())).collect();
+            self.generation += 1;
+        }
+    }
+
+    fn follow_leaderships(&mut self, ctx: &Context) {
+        self.led.retain(|vnode, led| leader_term(ctx, *vnode) == Some(led.term));
+        for vnode in ctx.raft.led_groups().filter(|group| *group != CLUSTER) {
+            let Some(term) = leader_term(ctx, vnode) else { continue };
+            self.led.entry(vnode).or_insert_with(|| Led {
+                term,
+                is_announced: false,
+                corrections: None,
+                busy: SortedMap::new(),
+                sweeps: Default::default(),
+            });
+        }
+    }
+}
+
+fn disk_use(space: VolumeSpace) -> Option<DiskUse> {
+    (space.total_bytes > 0).then(|| DiskUse {
+        used_bytes: space.total_bytes.saturating_sub(space.free_bytes),
+        capacity_bytes: space.total_bytes.saturating_sub(space.headroom_bytes),
+    })
+}

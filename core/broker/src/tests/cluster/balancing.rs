@@ -1,0 +1,317 @@
+//! The balancer's rounds: joins, hot partitions, and what must not move.
+
+use metadata::cluster::NodeState;
+use types::{RangeId, RangeSeq};
+use wire::request::{ConfigScope, Routing, Subject};
+use wire::response::Explanation;
+
+use super::explain::{as_explanation, text};
+use super::*;
+
+const DELAY: Duration = Duration::from_secs(4);
+/// Producers send once in this time.
+const TICK: Duration = Duration::from_millis(200);
+
+/// The replicas of every range with an automatic assignment.
+type Lists = SortedMap<RangeId, Vec<NodeId>>;
+
+fn settled(nodes: usize, vnodes: usize) -> Cluster {
+    let mut cluster = Cluster::new_with(|config| {
+        configure(config);
+        config.bootstrap = BootstrapMode::Create { vnodes: vnodes.try_into().unwrap() };
+    });
+    for _ in 1..nodes {
+        cluster.join_with(configure);
+    }
+    cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    wait_for_cause(&mut cluster, "balanced");
+    cluster
+}
+
+fn configure(config: &mut Config) {
+    config.set_balance_delay(DELAY);
+    config.snapshot_entries = 100_000;
+}
+
+/// Returns once the node is active.
+fn add_node(cluster: &mut Cluster) -> usize {
+    let node = cluster.join_with(configure);
+    cluster.wait_until("the node is active", |cluster| {
+        let row = cluster.nodes[0].node.ctx.meta.cluster().node(id(node));
+        row.is_some_and(|row| row.state == NodeState::Active)
+    });
+    node
+}
+
+fn create_fixed(topic: &str, partitions: u32, assignments: Vec<Vec<NodeId>>) -> wire::Request {
+    let topic = Some(Bytes::copy_from_slice(topic.as_bytes()));
+    wire::Request::CreateFixedTopic {
+        topic,
+        partitions,
+        settings: Default::default(),
+        dry_run: false,
+        assignments,
+    }
+}
+
+fn lists(cluster: &Cluster) -> Lists {
+    let mut lists = Lists::new();
+    for ctx in cluster.nodes.iter().map(|node| &node.node.ctx) {
+        for state in ctx.raft.led_groups().filter_map(|vnode| ctx.meta.vnode(vnode)) {
+            let assigned = state.topic_ids().flat_map(|topic| state.auto_assignments_of(topic));
+            lists.extend(assigned.map(|(range, assigned)| (range, assigned.replicas.clone())));
+        }
+    }
+    lists
+}
+
+fn led_by(lists: &Lists, node: usize) -> usize {
+    lists.values().filter(|replicas| replicas[0] == id(node)).count()
+}
+
+fn held_by(lists: &Lists, node: usize) -> usize {
+    lists.values().filter(|replicas| replicas.contains(&id(node))).count()
+}
+
+fn verdict(cluster: &Cluster) -> Option<Explanation> {
+    cluster.nodes.iter().find_map(|node| node.node.explain_balance())
+}
+
+#[track_caller]
+fn wait_for_cause(cluster: &mut Cluster, cause: &str) {
+    for _ in 0..300 {
+        if verdict(cluster).is_some_and(|verdict| verdict.cause == cause) {
+            return;
+        }
+        cluster.advance(TICK);
+    }
+    panic!("expected {cause}, but found {:?}", verdict(cluster));
+}
+
+/// Writes to the topic `t` for this long. Each tick, partition `n` gets a record of `sizes[n]` bytes.
+fn write(cluster: &mut Cluster, sizes: &[usize], time: Duration) {
+    for _ in 0..time.as_millis() / TICK.as_millis() {
+        let mut requests = Vec::new();
+        for (partition, size) in sizes.iter().enumerate().filter(|(_, size)| **size > 0) {
+            requests.push(cluster.nodes[0].send(produce_to(partition, *size)));
+        }
+        cluster.advance(TICK);
+        for request in requests {
+            let reply = cluster.await_reply(0, request);
+            assert!(!matches!(reply, Reply::Failed(_)), "{reply:?}");
+        }
+    }
+}
+
+fn produce_to(partition: usize, size: usize) -> Request {
+    let Request::Produce(batch) = produce("t", &[&"x".repeat(size)]) else { unreachable!() };
+    Request::Produce(Produce { routing: Routing::Partition(partition as u32), ..batch })
+}
+
+/// Six nodes and 24 partitions. Returns the sizes with which the four that one node leads are hot.
+fn with_four_hot_partitions() -> (Cluster, Vec<usize>) {
+    let mut cluster = settled(6, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 24, Vec::new())), Reply::DONE);
+    cluster.advance(DELAY);
+    let size = |replicas: &Vec<NodeId>| if replicas[0] == id(1) { 16_000 } else { 0 };
+    let sizes = Vec::from_iter(lists(&cluster).values().map(size));
+    assert_eq!(sizes.iter().filter(|size| **size > 0).count(), 4);
+    (cluster, sizes)
+}
+
+#[test]
+fn ninth_node_gets_its_leaders_with_few_moves() {
+    let mut cluster = settled(8, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 72, Vec::new())), Reply::DONE);
+    let before = lists(&cluster);
+    let ninth = add_node(&mut cluster);
+    cluster.advance(DELAY / 2);
+    assert_eq!(lists(&cluster), before, "the node is not settled yet");
+    let waiting = as_explanation(cluster.call(3, wire::Request::Explain(Subject::Balance)));
+    assert_eq!(waiting.cause, "node_not_settled");
+    assert!(text(&waiting.text).contains("n8"), "{waiting:?}");
+
+    cluster.advance(DELAY * 5 / 2);
+    let after = lists(&cluster);
+    assert_eq!(Vec::from_iter((0..9).map(|node| led_by(&after, node))), [8; 9]);
+    assert_eq!(held_by(&after, ninth), 24);
+    assert!(after.iter().filter(|(range, replicas)| before[*range][0] != replicas[0]).count() <= 16);
+    assert_eq!(verdict(&cluster).unwrap().cause, "balanced");
+    assert!(cluster.nodes.iter().all(|node| node.node.ctx.rt.loads.of(id(ninth)).leaders == 8));
+}
+
+#[test]
+fn hot_partitions_spread_within_three_delays_and_then_stay() {
+    let (mut cluster, sizes) = with_four_hot_partitions();
+    let before = lists(&cluster);
+    write(&mut cluster, &sizes, DELAY);
+    assert_eq!(lists(&cluster), before, "the load has not lasted a delay");
+    assert_eq!(verdict(&cluster).unwrap().cause, "measuring");
+
+    write(&mut cluster, &sizes, 2 * DELAY);
+    let after = lists(&cluster);
+    let hot = after.values().zip(&sizes).filter(|(_, size)| **size > 0);
+    assert_eq!(SortedSet::from_iter(hot.map(|(replicas, _)| replicas[0])).len(), 4, "{after:?}");
+    assert_eq!(Vec::from_iter((0..6).map(|node| led_by(&after, node))), [4; 6]);
+    let loads = Vec::from_iter((0..6).map(|node| cluster.nodes[0].node.ctx.rt.loads.of(id(node)).load));
+    let total: u64 = loads.iter().sum();
+    assert!(loads.iter().all(|load| load * 6 * 4 <= total * 5), "{loads:?}");
+    assert!((950_000..1_020_000).contains(&total), "three replicas of four times 80 kB/s: {loads:?}");
+
+    // Neither a new leader of the vnode nor the end of the rests changes the figures or the plan.
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let members = cluster.nodes[leader].node.ctx.meta.placement(FIRST_VNODE);
+    let successor = members.into_iter().find(|node| *node != id(leader));
+    cluster.with_context(leader, |ctx| ctx.raft.transfer_leadership(&mut ctx.rt, FIRST_VNODE, successor));
+    cluster.deliver_all();
+    assert_ne!(cluster.leader(FIRST_VNODE), Some(leader));
+    for _ in 0..12 {
+        write(&mut cluster, &sizes, DELAY);
+        let now: u64 = cluster.nodes[0].node.ctx.rt.loads.nodes.values().map(|node| node.load).sum();
+        assert!(now.abs_diff(total) < total / 10, "{now} after {total}");
+    }
+    assert_eq!(lists(&cluster), after);
+}
+
+#[test]
+fn partition_that_exceeds_a_share_is_named_only_to_those_who_may_see_it() {
+    let mut cluster = settled(5, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 5, Vec::new())), Reply::DONE);
+    write(&mut cluster, &[0, 0, 16_000], 3 * DELAY);
+    let explanation = as_explanation(cluster.call(3, wire::Request::Explain(Subject::Balance)));
+    assert_eq!(explanation.cause, "limited");
+    assert!(text(&explanation.text).contains("range 2 of topic t alone exceeds"), "{explanation:?}");
+    let coordinator = &cluster.nodes[cluster.leader(CLUSTER).unwrap()].node;
+    let stranger = Session::new("stranger".into(), 0);
+    let hidden = crate::diagnosis::explain::balance::explain(
+        &coordinator.ctx,
+        &coordinator.balancer,
+        &coordinator.control,
+        Some(&stranger),
+    );
+    assert!(text(&hidden.text).contains("of topic (hidden) alone"), "{hidden:?}");
+}
+
+#[test]
+fn fifth_node_gets_its_share_of_a_thousand_topics_in_four_vnodes() {
+    let mut cluster = settled(4, 4);
+    for batch in 0..20 {
+        let create = |number: usize| create_fixed(&format!("t{batch}-{number}"), 1, Vec::new());
+        let requests = Vec::from_iter((0..50).map(|number| cluster.nodes[0].send(create(number))));
+        for request in requests {
+            assert_eq!(cluster.await_reply(0, request), Reply::DONE);
+        }
+    }
+    cluster.advance(DELAY);
+    add_node(&mut cluster);
+    cluster.advance(3 * DELAY);
+    let after = lists(&cluster);
+    let shares = Vec::from_iter((0..5).map(|node| (led_by(&after, node), held_by(&after, node))));
+    let is_even =
+        |(leaders, replicas): &(usize, usize)| leaders.abs_diff(200) <= 10 && replicas.abs_diff(600) <= 30;
+    assert!(shares.iter().all(is_even), "{shares:?}");
+    wait_for_cause(&mut cluster, "balanced");
+}
+
+#[test]
+fn flapping_node_attracts_nothing_and_stops_nothing() {
+    let mut cluster = settled(3, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 12, Vec::new())), Reply::DONE);
+    let steady = add_node(&mut cluster);
+    let flapping = add_node(&mut cluster);
+    for _ in 0..6 {
+        cluster.isolate(flapping);
+        cluster.advance(DELAY / 4);
+        cluster.reconnect(flapping);
+        cluster.advance(DELAY / 2);
+    }
+    let after = lists(&cluster);
+    assert_eq!(held_by(&after, flapping), 0);
+    assert_eq!(led_by(&after, steady), 3);
+}
+
+#[test]
+fn node_that_is_down_keeps_its_assignments() {
+    let mut cluster = settled(4, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 8, Vec::new())), Reply::DONE);
+    write(&mut cluster, &[2000; 8], 3 * DELAY);
+    let before = lists(&cluster);
+    cluster.isolate(3);
+    cluster.advance(DELAY / 2);
+    write(&mut cluster, &[2000; 8], 3 * DELAY);
+    assert_eq!(lists(&cluster), before);
+    assert!(format!("{:?}", verdict(&cluster)).contains("down, and left out"), "{:?}", verdict(&cluster));
+}
+
+#[test]
+fn delay_of_zero_moves_nothing_but_loads_are_still_known() {
+    let mut cluster = settled(3, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 12, Vec::new())), Reply::DONE);
+    let before = lists(&cluster);
+    let fourth = add_node(&mut cluster);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.set_balance_delay(Duration::ZERO);
+    }
+    write(&mut cluster, &[1000], Duration::from_secs(35));
+    assert_eq!(lists(&cluster), before);
+    assert_eq!(verdict(&cluster).unwrap().cause, "balancing_off");
+    let loads = &cluster.nodes[fourth].node.ctx.rt.loads;
+    assert!((0..3).all(|node| loads.of(id(node)).leaders == 4 && loads.of(id(node)).load > 0), "{loads:?}");
+}
+
+#[test]
+fn only_followers_move_while_returns_are_off() {
+    let mut cluster = settled(3, 1);
+    let off =
+        crate::tests::settings::set(ConfigScope::Cluster, types::settings::AUTO_LEADER_REBALANCE, "false");
+    assert_eq!(cluster.call(0, off), Reply::DONE);
+    assert_eq!(cluster.call(0, create_fixed("t", 12, Vec::new())), Reply::DONE);
+    let fourth = add_node(&mut cluster);
+    cluster.advance(3 * DELAY);
+    let after = lists(&cluster);
+    assert_eq!(led_by(&after, fourth), 0);
+    assert!(held_by(&after, fourth) >= 6, "{after:?}");
+}
+
+#[test]
+fn manual_assignment_counts_but_never_changes() {
+    let mut cluster = settled(3, 1);
+    let by_hand = vec![id(0), id(1), id(2)];
+    assert_eq!(cluster.call(0, create_fixed("t", 4, vec![by_hand.clone(); 4])), Reply::DONE);
+    add_node(&mut cluster);
+    write(&mut cluster, &[4000; 4], 3 * DELAY);
+    let ctx = &cluster.nodes[0].node.ctx;
+    let topic = cluster.nodes[0].root_range().topic;
+    for seq in 0..4 {
+        let range = RangeId { topic, seq: RangeSeq(seq) };
+        assert_eq!(ctx.meta.state_for(topic).assignment(range).unwrap().replicas, by_hand);
+    }
+    assert_eq!(lists(&cluster), Lists::new());
+    assert_eq!(ctx.rt.loads.of(id(0)).leaders, 4);
+    assert!(format!("{:?}", verdict(&cluster)).contains("is assigned by hand"), "{:?}", verdict(&cluster));
+}
+
+#[test]
+fn node_that_a_reassignment_removed_is_held_for_an_hour_through_a_rolling_restart() {
+    let mut cluster = settled(4, 1);
+    cluster.use_topics(&["t"]);
+    assert_eq!(cluster.call(0, create_fixed("t", 1, vec![vec![id(0), id(1), id(3)]])), Reply::DONE);
+    assert_eq!(super::reassignment::reassign(&mut cluster, &[0, 1, 2]), None);
+    cluster.wait_until("the reassignment ends", |cluster| {
+        cluster.nodes[0].node.ctx.meta.vnode_state(FIRST_VNODE).reassignment_count() == 0
+    });
+    let is_held = |node: &TestBroker| node.node.ctx.rt.loads.held.contains(&id(3));
+    for node in 0..4 {
+        cluster.restart(node);
+        cluster.wait_until("all nodes hold it", |cluster| cluster.nodes.iter().all(is_held));
+    }
+    assert_eq!(cluster.call(0, create_fixed("u", 12, Vec::new())), Reply::DONE);
+    cluster.advance(3 * DELAY);
+    assert_eq!(held_by(&lists(&cluster), 3), 0);
+    wait_for_cause(&mut cluster, "node_held");
+
+    for node in &mut cluster.nodes {
+        node.wall = WallTime(node.wall.0 + 3_600_000);
+    }
+    cluster.wait_until("the node gets its share", |cluster| led_by(&lists(cluster), 3) == 3);
+}
