@@ -1,5 +1,7 @@
 //! Chooses sealed replicas to move to underloaded nodes, typically new ones.
 //!
+//! [`Balance`] is the rule of release 0.5, which compares bytes. A finalized cluster uses `disk_balance`.
+//!
 //! After every move, the source is still at or above the mean and the destination at or below it. Nothing
 //! therefore moves back, and repeated balancing converges.
 

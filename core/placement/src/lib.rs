@@ -4,6 +4,7 @@
 //! node, in whatever order they were learned. The broker supplies the metadata and carries out the decisions.
 
 pub mod balance;
+pub mod disk_balance;
 pub mod domains;
 pub mod leaders;
 pub mod lease;

@@ -3,11 +3,32 @@
 //! The caller decides which nodes count as alive. A live replica is kept regardless of its rank, because
 //! moving it would copy data for no gain.
 
-use types::collections::{SharedSort, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{NodeId, SegmentId};
 
 use crate::domains::Domains;
 use crate::rank::{Item, rank};
+
+/// A disk is emptier than another if that is fuller by this many thousandths.
+const EMPTIER_BY: u64 = 20;
+
+/// What makes one node a better target for a new replica than another.
+#[derive(Clone, Debug, Default)]
+pub struct Preferences {
+    /// Chosen only if no other node is left, even in a domain that has a replica.
+    pub last_resort: SortedSet<NodeId>,
+    /// Nodes that have just been given a copy.
+    pub complete: SortedSet<NodeId>,
+    /// The used fraction of each disk whose size is known.
+    pub thousandths: SortedMap<NodeId, u64>,
+}
+
+impl Preferences {
+    fn is_emptier(&self, node: NodeId, other: NodeId) -> bool {
+        let fractions = self.thousandths.get(&node).zip(self.thousandths.get(&other));
+        fractions.is_some_and(|(own, others)| others.saturating_sub(*own) >= EMPTIER_BY)
+    }
+}
 
 /// Keeps the live nodes of `current` in order, and adds nodes until there are `min(rf, alive)`. Each new node
 /// is the highest-ranked one in the least represented domains. Surplus replicas are kept, and domain
@@ -19,6 +40,20 @@ pub fn repaired_set(
     alive: &SortedSet<NodeId>,
     rf: usize,
     spread: Option<&Domains>,
+) -> Vec<NodeId> {
+    preferred_set(item, current, alive, rf, spread, &Preferences::default())
+}
+
+/// Like [`repaired_set`], but of the two highest-ranked nodes, the emptier one is added. The emptiest of all would get
+/// every copy, and the repair of a lost node would run at its pace.
+#[must_use]
+pub fn preferred_set(
+    item: Item,
+    current: &[NodeId],
+    alive: &SortedSet<NodeId>,
+    rf: usize,
+    spread: Option<&Domains>,
+    preferences: &Preferences,
 ) -> Vec<NodeId> {
     let mut set: Vec<NodeId> = Vec::new();
     for node in current {
@@ -34,9 +69,15 @@ pub fn repaired_set(
                 set.iter().filter(|member| domains.of(**member) == domains.of(*node)).count()
             })
         };
-        // `min_by_key` returns the first minimum, which has the highest rank.
-        let Some(at) = (0..candidates.len()).min_by_key(|at| domain_load(&candidates[*at])) else { break };
-        set.push(candidates.remove(at));
+        let drawbacks = |node: &NodeId| {
+            (preferences.last_resort.contains(node), domain_load(node), !preferences.complete.contains(node))
+        };
+        let least = candidates.iter().map(drawbacks).min();
+        let mut best = candidates.iter().copied().filter(|node| Some(drawbacks(node)) == least);
+        let Some(first) = best.next() else { break };
+        let chosen = best.next().filter(|second| preferences.is_emptier(*second, first)).unwrap_or(first);
+        candidates.retain(|node| *node != chosen);
+        set.push(chosen);
     }
     set
 }

@@ -127,3 +127,19 @@ fn improve_spread(
 ) -> Option<Vec<NodeId>> {
     crate::rules::Rules { domains: Some(domains.clone()), ..Default::default() }.improve(item, set, alive)
 }
+
+#[test]
+fn emptier_disks_get_more_copies_but_not_all_and_a_last_resort_gets_none() {
+    let alive: SortedSet<NodeId> = (0..8).map(NodeId).collect();
+    let mut preferences = Preferences::default();
+    preferences.thousandths.extend(alive.iter().map(|node| (*node, 500)));
+    preferences.thousandths.insert(NodeId(0), 0);
+    preferences.last_resort.insert(NodeId(7));
+    let mut counts = [0; 8];
+    for number in 0..700 {
+        let set = preferred_set(Item::Vnode(types::VnodeId(number)), &[], &alive, 1, None, &preferences);
+        counts[set[0].0 as usize] += 1;
+    }
+    assert!((160..240).contains(&counts[0]) && counts[7] == 0, "{counts:?}");
+    assert_eq!(preferred_set(Item::Cluster, &[], &alive, 8, None, &preferences).last(), Some(&NodeId(7)));
+}
