@@ -432,6 +432,8 @@ impl Node {
             Message::Replica(request) => {
                 ctx.replicas.on_peer_request(&mut ctx.rt, &ctx.meta, node, call, request)
             }
+            Message::Copy(order) => self.maintenance.repair_mut().on_order(ctx, node, call, order),
+            Message::CopyCharge { bytes } => self.maintenance.repair_mut().on_charge(ctx, node, call, bytes),
             Message::Newcomer(question) => ctx.rt.respond(node, call, self.writer.confirm_newcomer(question)),
             Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),
             Message::MemberHeartbeats(_)
@@ -476,6 +478,7 @@ impl Node {
             Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), tag, response),
             Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),
+            Some(Rpc::Copy(tag)) => self.maintenance.repair_mut().on_rpc(ctx, node, tag, response),
             Some(Rpc::Recovery) => self.recovery.on_rpc(ctx, node, rpc, response),
             Some(Rpc::Job(tag)) => self.complete_job(tag, response),
             None => {}

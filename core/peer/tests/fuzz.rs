@@ -10,7 +10,7 @@ use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
     ClockPeriod, ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, Revocations,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, Revocations, copy,
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
         MembersReply, OffsetCommit,
@@ -233,6 +233,21 @@ fn message() -> impl Strategy<Value = Message> {
             Kind::ReplicaReply => {
                 Message::ReplicaReply(replica_reply(selector, index.0, offset, (long, short)))
             }
+            Kind::Copy => Message::Copy(copy::Order {
+                segment: segment(a, b),
+                source: types::NodeId(a.into()),
+                from: Offset(offset),
+                end: Offset(index.0),
+                epoch: Epoch(offset),
+                largest_batch: selector.into(),
+                is_throttled: variant == 0,
+                priority: copy::Priority { is_balancing: a < b, copies: selector },
+            }),
+            Kind::CopyReply => {
+                Message::CopyReply(copy::Progress { next: (a < b).then_some(Offset(offset)), bytes: a })
+            }
+            Kind::CopyCharge => Message::CopyCharge { bytes: a },
+            Kind::CopyChargeReply => Message::CopyChargeReply { wait_micros: a },
             Kind::Append => {
                 let count = 1 + u32::from(selector);
                 let producer = ProducerId(a.max(1));

@@ -9,7 +9,7 @@ use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
     ClockPeriod, ClockSample, DiskSpeed, Heartbeat, JobReply, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, Revocations,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, Revocations, copy,
     follow::{Changes, Follow, FollowReply, TopicKey},
     group::{
         self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
@@ -40,7 +40,31 @@ fn raft_message(vnode: u64, message: &'static str) -> RaftGroupMessage {
 const NODE: &str = "0100000000000000000000000000000005";
 
 fn vectors() -> Vec<(Message, String)> {
-    [raft_vectors(), replica_vectors(), primary_vectors(), consumer_group_vectors()].concat()
+    [raft_vectors(), replica_vectors(), copy_vectors(), primary_vectors(), consumer_group_vectors()].concat()
+}
+
+fn copy_vectors() -> Vec<(Message, String)> {
+    let order = copy::Order {
+        segment: SegmentId { range: RANGE, seq: SegmentSeq(3) },
+        source: NodeId(5),
+        from: Offset(6),
+        end: Offset(7),
+        epoch: Epoch(8),
+        largest_batch: 9,
+        is_throttled: true,
+        priority: copy::Priority { is_balancing: false, copies: 2 },
+    };
+    let progress = |next| Message::CopyReply(copy::Progress { next, bytes: 4 });
+    vec![
+        (
+            Message::Copy(order),
+            format!("{RANGE_HEX}{}{:032x}{}{}{}00000009010002", n(3), 5, n(6), n(7), n(8)),
+        ),
+        (progress(Some(Offset(6))), format!("01{}{}", n(6), n(4))),
+        (progress(None), format!("00{}", n(4))),
+        (Message::CopyCharge { bytes: 4 }, n(4)),
+        (Message::CopyChargeReply { wait_micros: 5 }, n(5)),
+    ]
 }
 
 fn raft_vectors() -> Vec<(Message, String)> {

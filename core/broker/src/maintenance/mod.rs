@@ -65,7 +65,6 @@ impl Maintenance {
         &self.repair
     }
 
-    #[cfg(test)]
     pub(crate) fn repair_mut(&mut self) -> &mut repair::Repair {
         &mut self.repair
     }

@@ -12,9 +12,12 @@ use crate::metadata::Catalog;
 
 /// Batches up to this size need no reservation. It is above the default of `max.message.bytes`.
 pub(crate) const SMALL_BATCH_BYTES: usize = 2 * 1024 * 1024;
+/// How many reads for repairs a node holds at once. That bounds the memory of their small batches.
+const REPAIR_READS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct CopyBudget {
+    repair_reads: Pool,
     repairs_and_uploads: Pool,
     seals_and_compaction: Pool,
 }
@@ -22,9 +25,16 @@ pub(crate) struct CopyBudget {
 impl CopyBudget {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
+            // An account gets half of its pool.
+            repair_reads: Pool::new(2 * REPAIR_READS_MAX),
             repairs_and_uploads: Pool::new(limits.replica_bytes),
             seals_and_compaction: Pool::new(limits.replica_bytes),
         }
+    }
+
+    /// Takes one of the turns to hold a read for a repair. Returns `None` only while other repairs have them all.
+    pub(crate) fn take_repair_turn(&mut self) -> Option<Charge> {
+        self.repair_reads.account("repair").try_take(1)
     }
 
     /// Reserves memory for one read. Returns `None` only while other repairs hold some.

@@ -301,6 +301,11 @@ impl Replicas {
     }
 }
 
+/// How long a node may take to read a batch from a peer, and to append it.
+pub(crate) fn copy_timeout(batch_bytes: usize) -> Duration {
+    READ_TIMEOUT + WRITE_TIMEOUT + Duration::from_secs((batch_bytes / BYTES_PER_SECOND_MIN) as u64)
+}
+
 fn is_write(reply: &store::Reply) -> bool {
     use store::Reply::{Appended, Created, Fenced, Sealed};
     matches!(reply, Created | Appended { .. } | Fenced(_) | Sealed(_))

@@ -4,6 +4,7 @@
 //! client requests are carried as opaque slices. Framing, calls and flow control are in `link`.
 
 mod checksummed;
+pub mod copy;
 pub mod follow;
 pub mod group;
 pub(crate) mod kind;
@@ -59,6 +60,17 @@ pub enum Message {
     /// A request to a segment replica on the receiver.
     Replica(replica::ReplicaRequest) = 0x2005,
     ReplicaReply(replica::Reply) = 0x3005,
+    /// Orders the receiver to pull a sealed segment's records from another node.
+    Copy(copy::Order) = 0x20c0,
+    CopyReply(copy::Progress) = 0x30c0,
+    /// The sender has read this much from the receiver for an ordered copy.
+    CopyCharge {
+        bytes: u64,
+    } = 0x20c1,
+    /// How long the source's repair rate limit takes to make up for all reads so far.
+    CopyChargeReply {
+        wait_micros: u64,
+    } = 0x30c1,
     /// Asks the primary of a range to append records.
     Append(primary::Append) = 0x2006,
     AppendReply(primary::AppendReply) = 0x3006,

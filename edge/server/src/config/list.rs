@@ -333,7 +333,7 @@ const CLUSTER: &[Setting] = &[
     advanced("REPLICATE_TIMEOUT_MS", MILLIS_FROM_1, "15s", "Time allowed for a record to reach a quorum. On timeout, the producer gets `no_quorum` and the segment is sealed.").alias("LOG_REPLICATE_TIMEOUT_MS"),
     advanced("FOLLOWER_LAG_MS", MILLIS_FROM_1, "10s", "Time a follower may be unreachable or lagging. After that, the segment is sealed and the next one is placed without that follower, provided this yields more in-sync replicas.").alias("LOG_FOLLOWER_LAG_MS"),
     advanced("FOLLOWER_LAG_BYTES", BYTES_FROM_1, "64MiB", "Bytes a follower may lag before it is replaced as described for `MALACHI_FOLLOWER_LAG_MS`.").alias("LOG_FOLLOWER_LAG_BYTES"),
-    advanced("REPAIR_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on each node's average read rate for repairing and moving replicas, in bytes per second."),
+    advanced("REPAIR_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on the average rate at which each node sends replicas for repairs and moves, and on that at which it receives them, in bytes per second."),
     basic("INITIAL_VNODES", up_to(limits::VNODES_MAX), "1", "Initial number of vnodes (metadata shards). Used only by the node that bootstraps the cluster, which later grows to one for each node.").alias("LOG_VNODES"),
     basic("REPLACE_AFTER_MS", MILLIS_FROM_1, "5m", "Time a node must be dead before its replicas are rebuilt on other nodes. Set it longer than a restart takes.").alias("LOG_REPLACE_AFTER_MS"),
     basic("NODE_ATTRIBUTES", Pairs, "", "This node's placement attributes as `key=value` pairs, such as `rack=r1`.").alias("LOG_ATTRIBUTES"),

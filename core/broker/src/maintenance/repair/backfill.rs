@@ -2,22 +2,29 @@
 //!
 //! Batches are forwarded unchanged, with bounded read size and appends in flight. The target checks each
 //! batch's offset against its own end.
+//!
+//! A backfill runs on the node that wants the copy. If it has an `order_priority`, the records do not pass through that
+//! node: it orders the target to run a backfill of its own (see `pulls`), again and again until all are there.
 
 use std::collections::VecDeque;
 
+use peer::Message;
+use peer::message::copy::{Order, Priority, Progress};
 use replication::sealing::BackfillResult;
 use storage::format::batch::Batch;
 use storage::store::{Error, Reply, Request};
 use types::{Epoch, NodeId, Offset, SegmentId};
 
 use super::failover::replica_status;
+use super::pulls::LEASE;
 use super::rate_limit::RateLimit;
 use super::read_memory::{ReadMemory, largest_sealed_batch};
 use super::throttle::Transfer;
 use crate::context::Context;
-use crate::replica::{SMALL_BATCH_BYTES, Source};
+use crate::probe::probe;
+use crate::replica::{SMALL_BATCH_BYTES, Source, copy_timeout};
 use crate::runtime::ReplicaResponse;
-use crate::runtime::tags::maintenance::{BackfillStep, FailoverStep, RepairIo, RepairStep};
+use crate::runtime::tags::maintenance::{BackfillStep, CopyRpc, FailoverStep, RepairIo, RepairStep};
 
 /// Maximum size of one read. A single batch may exceed it.
 pub(super) const READ_BYTES: usize = 512 * 1024;
@@ -33,6 +40,8 @@ pub(super) enum BackfillPurpose {
     Seal { job: u64, round: u32, number: u64 },
     /// The repair of a sealed segment's replica.
     Repair,
+    /// The target's part of the ordered copy with this number. Its owner starts each read, and ends it.
+    Pull(u64),
 }
 
 /// A backfill in progress.
@@ -52,7 +61,8 @@ pub(super) struct Backfill {
     in_flight: usize,
     /// Pays for a read until its batches are appended.
     memory: ReadMemory,
-    /// An estimate in bytes. A failover sets it, because the metadata has no size for an active segment.
+    /// An estimate in bytes. A failover sets it, because the metadata has no size for an active segment. So does a
+    /// pull, whose node may lack the metadata.
     pub(super) largest_batch: Option<usize>,
     /// The first failure. It is reported once the in-flight appends have finished.
     failure: Option<BackfillResult>,
@@ -63,6 +73,10 @@ pub(super) struct Backfill {
     throttled: bool,
     /// Whether the replication throttles apply too.
     pub(super) obeys_throttles: bool,
+    /// Set if the target should pull the records.
+    pub(super) order_priority: Option<Priority>,
+    has_order_failed: bool,
+    bytes_read: u64,
 }
 
 impl Backfill {
@@ -88,13 +102,25 @@ impl Backfill {
             failure: None,
             resync: None,
             resyncs: 0,
-            throttled: false,
+            throttled: matches!(purpose, BackfillPurpose::Pull(_)),
             obeys_throttles: false,
+            order_priority: None,
+            has_order_failed: false,
+            bytes_read: 0,
         }
     }
 
     pub(super) fn is_throttled(&self) -> bool {
         self.throttled
+    }
+
+    pub(super) fn next_offset(&self) -> Offset {
+        self.next_offset
+    }
+
+    /// What this node has read itself.
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.bytes_read
     }
 
     pub(super) fn target(&self) -> NodeId {
@@ -131,6 +157,7 @@ impl Backfill {
                 RepairIo::Failover { segment, job, round, step: FailoverStep::Backfill(number, step) }
             }
             BackfillPurpose::Repair => RepairIo::Job(segment, RepairStep::Backfill(step)),
+            BackfillPurpose::Pull(number) => RepairIo::Pull(number, step),
         }
     }
 
@@ -151,16 +178,49 @@ impl Backfill {
                 Request::Inspect { segment },
             );
         }
+        let batch_bytes = self.largest_batch.unwrap_or_else(|| largest_sealed_batch(&ctx.meta, segment));
+        // Source and target limit every order, so this node makes an unlimited copy itself.
+        if let Some(order) = self.next_order(ctx, batch_bytes).filter(|_| limit.is_some()) {
+            let timeout = LEASE + copy_timeout(batch_bytes);
+            ctx.rt.call(self.to, CopyRpc::Order(segment), Message::Copy(order), timeout);
+            return;
+        }
         self.throttled = match limit {
-            Some(limit) => !limit.admits(ctx) || !self.memory.reserve(ctx, segment),
-            None => {
-                let bytes = self.largest_batch.unwrap_or_else(|| largest_sealed_batch(&ctx.meta, segment));
-                !self.memory.reserve_for_seal(ctx, bytes)
-            }
+            Some(limit) => !limit.admits(ctx) || !self.memory.reserve_batch(ctx, batch_bytes),
+            None => !self.memory.reserve_for_seal(ctx, batch_bytes),
         };
         if !self.throttled {
             let request = Request::Read { segment, from: self.next_offset, bytes_max: READ_BYTES };
             ctx.request_replica(self.from, self.tag(BackfillStep::Read), request);
+        }
+    }
+
+    fn next_order(&self, ctx: &Context, batch_bytes: usize) -> Option<Order> {
+        let priority =
+            self.order_priority.filter(|_| !self.has_order_failed && ctx.rt.liveness.is_up(self.to))?;
+        Some(Order {
+            segment: self.segment,
+            source: self.from.node()?,
+            from: self.next_offset,
+            end: self.end,
+            epoch: self.epoch,
+            largest_batch: batch_bytes.try_into().unwrap_or(u32::MAX),
+            is_throttled: self.transfer().is_some_and(|transfer| !transfer.throttles(&ctx.meta).is_empty()),
+            priority,
+        })
+    }
+
+    /// Takes the answer to an order. After a failure, this node copies the rest itself. It then meets the same error,
+    /// and knows whose it is, or gets around a broken link between source and target.
+    pub(super) fn on_progress(&mut self, ctx: &Context, limit: &mut RateLimit, progress: Progress) {
+        probe!("repair: a target has pulled records", progress.bytes > 0);
+        probe!("repair: the leader takes over a failed order", progress.next.is_none());
+        if let Some(transfer) = self.transfer() {
+            limit.debts.charge(ctx, transfer, progress.bytes);
+        }
+        match progress.next {
+            Some(next) => self.next_offset = next,
+            None => self.has_order_failed = true,
         }
     }
 
@@ -176,6 +236,7 @@ impl Backfill {
             (BackfillStep::Read, ReplicaResponse::Store(Reply::Read(batches))) => {
                 self.buffer(batches);
                 let bytes: u64 = self.buffered.iter().map(|batch| batch.header.frame_len()).sum();
+                self.bytes_read += bytes;
                 self.memory.shrink(ctx, usize::try_from(bytes).unwrap_or(usize::MAX));
                 if let Some(limit) = &mut limit {
                     limit.charge(ctx, bytes);
@@ -200,7 +261,9 @@ impl Backfill {
             (self.next_offset, self.resyncs) = (at, self.resyncs + 1);
         }
         let failure = self.failure.or((self.resyncs > RESYNCS_MAX).then_some(BackfillResult::TargetFailed));
-        if failure.is_none() {
+        if matches!(self.purpose, BackfillPurpose::Pull(_)) {
+            self.throttled = true;
+        } else if failure.is_none() {
             self.advance(ctx, limit.as_deref());
         }
         failure

@@ -4,7 +4,8 @@
 //! This module schedules the work and routes replies. `failover` seals a segment. `survey` finds the sealed
 //! segments to check, `queue` runs the checks, and `sealed_segment` is one of them. `backfill` copies records
 //! between replicas, and `patch` replaces single corrupt batches. `gap_copy` copies around batches that are
-//! intact nowhere. `assigner` maintains manual assignments, and `upkeep` automatic ones. The decisions are in
+//! intact nowhere. `pulls` makes the copies that leaders order from this node, and `balance` plans moves to emptier
+//! disks. `assigner` maintains manual assignments, and `upkeep` automatic ones. The decisions are in
 //! `core/replication`.
 //!
 //! All work is derived from the metadata and from replica replies. No state has to survive a restart, and it
@@ -21,18 +22,23 @@ mod failover;
 mod gap_copy;
 mod log_throttle;
 mod patch;
+mod pulls;
 mod queue;
 mod rate_limit;
 mod read_memory;
 mod sealed_segment;
 mod survey;
+mod targets;
 pub(crate) mod throttle;
 mod upkeep;
 pub(super) mod witness;
 
 use std::time::Duration;
 
+use metadata::machine::Version;
 use metadata::vnode::{Command, Segment, Vnode};
+use peer::Message;
+use peer::message::copy::Order;
 use storage::store;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RangeId, SegmentId, VnodeId};
@@ -41,12 +47,13 @@ use self::sealed_segment::Progress;
 use super::Deps;
 use super::scrub::Scrubber;
 use crate::api::action::{LogEvent, SealCause};
+use crate::api::event::CallId;
 use crate::context::Context;
-use crate::metadata::{forced, nodes, placement_rules};
+use crate::metadata::{Catalog, forced, nodes, placement_rules};
 use crate::replica::Source;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
-use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairStep, RepairTimer};
+use crate::runtime::tags::maintenance::{CopyRpc, MaintenanceIo, RepairIo, RepairStep, RepairTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::Writer;
 use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_over};
@@ -54,7 +61,8 @@ use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_o
 pub(crate) use assigner::led_reassignments;
 pub(crate) use failover::SealProgress;
 
-/// Maximum number of segments being checked or repaired at once. As many again may be ones that producers wait for.
+/// How many segments a leader checks or repairs at once in a small cluster. As many again may be ones that producers
+/// wait for.
 pub(crate) const REPAIRS_MAX: usize = 16;
 /// Maximum number of queued segments. The next pass finds the rest.
 const REPAIR_QUEUE_MAX: usize = 8_192;
@@ -79,6 +87,7 @@ pub(crate) struct Repair {
     pub(crate) upkeep: upkeep::Upkeep,
     queue: queue::RepairQueue,
     patches: patch::Patches,
+    pulls: pulls::Pulls,
     limits: sealed_segment::Limits,
     /// When each disconnected peer was lost.
     disconnected: SortedMap<NodeId, Instant>,
@@ -86,6 +95,20 @@ pub(crate) struct Repair {
     active_segments: Scan<(VnodeId, SegmentId)>,
     /// A primary may have been lost since the scan of active segments began.
     must_rescan: bool,
+}
+
+/// The sealed segments of locally led vnodes that are being copied, or are queued for it. Routine checks do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SealedWork {
+    /// For a lost or damaged replica, a drain, a placement rule, a reassignment or a recall.
+    pub(crate) repairing: usize,
+    /// To even out the disks.
+    pub(crate) moving: usize,
+}
+
+/// Whether targets pull their copies, and disks are balanced by fractions. Until then, repair works as in release 0.5.
+fn uses_whole_cluster(meta: &Catalog) -> bool {
+    meta.cluster().version() >= Version::RELEASE_0_6
 }
 
 impl Repair {
@@ -102,6 +125,10 @@ impl Repair {
     /// The number of segments being checked or repaired, or queued for it.
     pub(crate) fn repairing(&self) -> usize {
         self.queue.len()
+    }
+
+    pub(crate) fn sealed_work(&self) -> SealedWork {
+        self.queue.sealed_work()
     }
 
     /// Returns `None` if this node is not sealing the segment.
@@ -196,6 +223,7 @@ impl Repair {
                 self.queue.resume_throttled(ctx, &self.limits.reads);
                 self.queue.start_awaited_jobs(ctx, &mut self.limits);
                 self.patches.resume_throttled(ctx, &self.limits.reads);
+                self.pulls.resume(ctx, &self.limits.reads);
             }
             RepairTimer::Pass => self.run_pass(ctx, writer, scrubber),
             RepairTimer::LostPrimariesStep => self.step_lost_primaries(ctx, writer),
@@ -231,6 +259,7 @@ impl Repair {
                 self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, source, step, reply));
                 self.queue.start_awaited_jobs(ctx, limits);
             }
+            RepairIo::Pull(number, step) => self.pulls.on_reply(ctx, &mut limits.reads, number, step, reply),
             RepairIo::Witness(segment) => witness::on_reply(ctx, segment, source.expect_node(), reply),
             RepairIo::Patch(segment) => self.patches.on_reply(ctx, reader, &mut limits.reads, segment, reply),
             RepairIo::Drop(segment) => {
@@ -238,6 +267,41 @@ impl Repair {
                 if let ReplicaResponse::Store(store::Reply::Failed(error)) = reply {
                     let node = source.expect_node();
                     ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: format!("on {node}: {error}") });
+                }
+            }
+        }
+    }
+
+    pub(crate) fn on_order(&mut self, ctx: &mut Context, leader: NodeId, call: CallId, order: Order) {
+        self.pulls.on_order(ctx, &self.limits.reads, leader, call, order);
+    }
+
+    pub(crate) fn on_charge(&mut self, ctx: &mut Context, target: NodeId, call: CallId, bytes: u64) {
+        let reply = self.pulls.charge_as_source(ctx, bytes);
+        ctx.rt.respond(target, call, reply);
+    }
+
+    pub(crate) fn on_rpc(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        tag: CopyRpc,
+        response: Option<Message>,
+    ) {
+        match tag {
+            CopyRpc::Order(segment) => {
+                let progress = match response {
+                    Some(Message::CopyReply(progress)) => Some(progress),
+                    _ => None,
+                };
+                let limits = &mut self.limits;
+                limits.is_throttle_full = self.queue.is_throttle_full(&ctx.meta, segment);
+                self.queue.advance(ctx, segment, |job, ctx| job.on_order_ended(ctx, limits, progress));
+                self.queue.start_awaited_jobs(ctx, limits);
+            }
+            CopyRpc::Charge => {
+                if let Some(Message::CopyChargeReply { wait_micros }) = response {
+                    self.pulls.on_charged(ctx.rt.now, node, Duration::from_micros(wait_micros));
                 }
             }
         }
@@ -301,6 +365,7 @@ impl Repair {
         }
         self.upkeep.retry_deferred(ctx);
         self.queue.prune(ctx);
+        self.queue.resize(ctx);
         self.survey.start(ctx, &mut self.queue);
     }
 

@@ -7,21 +7,34 @@ use placement::balance::Move;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId};
 
+use super::balance::Share;
 use super::rate_limit::RateLimit;
 use super::sealed_segment::{Limits, Progress, RepairJob};
-use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX};
+use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX, SealedWork, uses_whole_cluster};
 use crate::context::Context;
-use crate::metadata::{Catalog, assignments, placement_rules};
+use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
 
-/// The other slots stay free for repairs.
-const THROTTLED_MAX: usize = REPAIRS_MAX / 2;
+/// All leaders together run about this many jobs for each node. Sources and targets are chosen by a hash, so with
+/// fewer, many nodes would be idle.
+const JOBS_PER_NODE: usize = 4;
+const JOBS_MAX: usize = 512;
+
+/// A segment that waits for a job.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Waiting {
+    pub(super) segment: SegmentId,
+    /// Nothing is known to be wrong with it.
+    pub(super) is_routine: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct RepairQueue {
     jobs: SortedMap<SegmentId, RepairJob>,
-    waiting: VecDeque<SegmentId>,
+    /// This leader's share of the jobs that the cluster has nodes for.
+    share_of_jobs: usize,
+    waiting: VecDeque<Waiting>,
     /// Segments that producers wait for. They have slots of their own, because the others can be taken for hours.
     awaited: SortedSet<SegmentId>,
     /// The probes in flight that no job waits for any more.
@@ -44,7 +57,7 @@ pub(super) struct RepairQueue {
     led_vnodes: Option<(u64, Vec<VnodeId>)>,
     /// Segments that had too few complete replicas at their last check, and since when.
     under_replicated: SortedMap<SegmentId, Instant>,
-    /// Replica moves to emptier nodes, planned by the last pass.
+    /// Replica moves to emptier nodes that the last pass has planned, and that have not begun.
     moves: SortedMap<SegmentId, Move>,
     /// Picks healthy segments for a periodic recheck.
     rechecks: Scan<SegmentId>,
@@ -57,6 +70,45 @@ impl RepairQueue {
 
     pub(super) fn len(&self) -> usize {
         self.jobs.len() + self.waiting.len() + self.awaited.len()
+    }
+
+    pub(super) fn sealed_work(&self) -> SealedWork {
+        let running = self.jobs.values().filter(|job| job.planned_move().is_none() && job.has_work()).count();
+        let queued = self.waiting.iter().filter(|waiting| !waiting.is_routine).count();
+        SealedWork {
+            repairing: running + queued + self.awaited.len() + self.deferred.len(),
+            moving: self.running_moves().count() + self.moves.len(),
+        }
+    }
+
+    pub(super) fn running_moves(&self) -> impl Iterator<Item = (SegmentId, Move)> {
+        self.jobs.iter().filter_map(|(segment, job)| Some((*segment, job.planned_move()?)))
+    }
+
+    pub(super) fn is_moving(&self, segment: SegmentId) -> bool {
+        self.jobs.get(&segment).is_some_and(|job| job.planned_move().is_some())
+    }
+
+    /// Whether the last check found too few complete replicas.
+    pub(super) fn was_short(&self, segment: SegmentId) -> bool {
+        self.under_replicated.contains_key(&segment)
+    }
+
+    /// Adapts the number of jobs at once to the size of the cluster.
+    pub(super) fn resize(&mut self, ctx: &Context) {
+        if uses_whole_cluster(&ctx.meta) {
+            let nodes = nodes::reachable_active_nodes(&ctx.rt, &ctx.meta).count();
+            self.share_of_jobs = Share::new(ctx).of(nodes * JOBS_PER_NODE);
+        }
+    }
+
+    fn slots(&self) -> usize {
+        self.share_of_jobs.clamp(REPAIRS_MAX, JOBS_MAX)
+    }
+
+    /// Throttled copies may have this many slots, and so may moves. Either can take long, and repairs need the rest.
+    fn slow_slots(&self) -> usize {
+        self.slots() / 2
     }
 
     pub(super) fn has_waiting(&self) -> bool {
@@ -92,28 +144,57 @@ impl RepairQueue {
     pub(super) fn check(&mut self, ctx: &mut Context, segment: SegmentId) {
         self.healthy.remove(&segment);
         if is_led(ctx, segment) && self.waiting.len() < REPAIR_QUEUE_MAX {
-            self.extend(ctx, [segment]);
+            self.extend(ctx, [Waiting { segment, is_routine: true }]);
         }
     }
 
-    pub(super) fn extend(&mut self, ctx: &mut Context, segments: impl IntoIterator<Item = SegmentId>) {
+    /// Checks a new replica set ahead of the queue, because its segment counts as under-replicated until then.
+    fn check_changed(&mut self, ctx: &mut Context, segment: SegmentId) {
+        self.healthy.remove(&segment);
+        self.start_job(ctx, segment, None);
+    }
+
+    pub(super) fn extend(&mut self, ctx: &mut Context, segments: impl IntoIterator<Item = Waiting>) {
         self.waiting.extend(segments);
         self.start_jobs(ctx);
     }
 
+    /// The next survey finds these segments again.
+    pub(super) fn clear_waiting(&mut self) {
+        self.waiting.clear();
+    }
+
     fn start_jobs(&mut self, ctx: &mut Context) {
-        while self.jobs.len() < REPAIRS_MAX
-            && let Some(segment) = self.waiting.pop_front()
+        let moves_come_last = uses_whole_cluster(&ctx.meta);
+        while self.jobs.len() < self.slots()
+            && let Some(Waiting { segment, .. }) = self.waiting.pop_front()
         {
-            self.start_job(ctx, segment);
+            let takes_move = !moves_come_last && !self.jobs.contains_key(&segment);
+            let planned_move = if takes_move { self.moves.remove(&segment) } else { None };
+            self.start_job(ctx, segment, planned_move);
+        }
+        if moves_come_last {
+            self.start_moves(ctx);
+        }
+    }
+
+    fn start_moves(&mut self, ctx: &mut Context) {
+        // A move whose segment is being checked waits for that job.
+        while self.jobs.len() < self.slots()
+            && let Some(segment) = self.moves.keys().copied().find(|id| !self.jobs.contains_key(id))
+            && self.running_moves().count() < self.slow_slots()
+        {
+            let planned_move = self.moves.remove(&segment);
+            self.healthy.remove(&segment);
+            self.start_job(ctx, segment, planned_move);
         }
     }
 
     /// Does nothing if the segment has a job.
-    fn start_job(&mut self, ctx: &mut Context, segment: SegmentId) {
+    fn start_job(&mut self, ctx: &mut Context, segment: SegmentId, planned_move: Option<Move>) {
         if !self.jobs.contains_key(&segment) {
             let since = self.under_replicated.get(&segment).copied();
-            let job = RepairJob::start(ctx, segment, self.moves.remove(&segment), since);
+            let job = RepairJob::start(ctx, segment, planned_move, since);
             self.jobs.extend(job.map(|job| (segment, job)));
         }
     }
@@ -130,13 +211,20 @@ impl RepairQueue {
 
     /// Call this whenever a job may have ended.
     pub(super) fn start_awaited_jobs(&mut self, ctx: &mut Context, limits: &mut Limits) {
-        while self.jobs.len() < 2 * REPAIRS_MAX
+        while self.has_slot_for_awaited()
             && let Some(segment) = self.awaited.pop_first()
         {
             self.healthy.remove(&segment);
-            self.start_job(ctx, segment);
+            self.moves.remove(&segment);
+            self.start_job(ctx, segment, None);
             self.expedite_job(ctx, limits, segment);
         }
+    }
+
+    /// The other jobs may exceed their slots, after the cluster has shrunk.
+    fn has_slot_for_awaited(&self) -> bool {
+        self.jobs.len() < self.slots() + REPAIRS_MAX
+            || self.jobs.values().filter(|job| job.is_awaited()).count() < REPAIRS_MAX
     }
 
     fn expedite_job(&mut self, ctx: &mut Context, limits: &mut Limits, segment: SegmentId) {
@@ -182,10 +270,15 @@ impl RepairQueue {
         }
         self.jobs.remove(&segment);
         ctx.rt.space.recall.on_repair_ended(segment);
-        self.start_jobs(ctx);
         if progress == Progress::Healthy {
             self.healthy.insert(segment, self.connections);
-        } else if progress == Progress::Changed {
+        }
+        let checks_at_once = uses_whole_cluster(&ctx.meta) && self.jobs.len() < self.slots();
+        if progress == Progress::Changed && checks_at_once {
+            self.check_changed(ctx, segment);
+        }
+        self.start_jobs(ctx);
+        if progress == Progress::Changed && !checks_at_once {
             self.check(ctx, segment);
         }
         if progress == Progress::Deferred {
@@ -202,7 +295,7 @@ impl RepairQueue {
     /// Whether the jobs of other segments use all the slots for throttled copies.
     pub(super) fn is_throttle_full(&self, meta: &Catalog, segment: SegmentId) -> bool {
         let throttled = self.jobs.iter().filter(|(id, job)| **id != segment && job.is_throttled(meta));
-        self.jobs.len() >= THROTTLED_MAX && throttled.count() >= THROTTLED_MAX
+        self.jobs.len() >= self.slow_slots() && throttled.count() >= self.slow_slots()
     }
 
     pub(super) fn resume_throttled(&mut self, ctx: &mut Context, limit: &RateLimit) {
@@ -210,7 +303,7 @@ impl RepairQueue {
             Vec::from_iter(self.jobs.iter().filter(|(_, job)| job.is_parked(&ctx.meta)).map(|(id, _)| *id));
         for (index, segment) in parked.into_iter().enumerate() {
             // More jobs than there are slots can have begun before the throttle was set.
-            if index >= THROTTLED_MAX || self.jobs[&segment].is_outdated(ctx) {
+            if index >= self.slow_slots() || self.jobs[&segment].is_outdated(ctx) {
                 self.advance(ctx, segment, |_, _| Progress::Unresolved);
                 self.check(ctx, segment);
             }
@@ -218,8 +311,9 @@ impl RepairQueue {
         self.jobs.values_mut().for_each(|job| job.resume_throttled(ctx, limit));
     }
 
-    pub(super) fn set_moves(&mut self, moves: SortedMap<SegmentId, Move>) {
-        for segment in moves.keys() {
+    pub(super) fn set_moves(&mut self, meta: &Catalog, moves: SortedMap<SegmentId, Move>) {
+        // Release 0.5 makes a move when the survey has queued its segment for a check.
+        for segment in moves.keys().filter(|_| !uses_whole_cluster(meta)) {
             self.healthy.remove(segment);
         }
         self.moves = moves;

@@ -1,4 +1,4 @@
-//! The limit on the rate at which repairs and patches read.
+//! The limit on the rate at which repairs and patches read, or at which a source is read.
 
 use std::time::Duration;
 
@@ -29,6 +29,11 @@ impl RateLimit {
         let Some(wait) = self.debts.wait(ctx, transfer) else { return true };
         ctx.rt.timers.set_earliest(RepairTimer::Read, ctx.rt.now.plus(wait));
         false
+    }
+
+    /// The time until the rate has made up for all that was charged.
+    pub(super) fn wait(&self, now: Instant) -> Duration {
+        self.next_read.since(now)
     }
 
     pub(super) fn charge(&mut self, ctx: &Context, bytes: u64) {

@@ -16,6 +16,7 @@
 mod assigned;
 mod awaited;
 mod claims;
+mod ordered;
 mod sources;
 mod throttled;
 mod with_gaps;
@@ -26,7 +27,7 @@ use std::time::Duration;
 use metadata::vnode::{Command, Segment, SetSegmentReplicas};
 use placement::balance::Move;
 use placement::rank::Item;
-use placement::repair as placement_repair;
+use placement::repair::Preferences;
 use replication::repair::{Diagnosis, Failure, Repair, RepairAction, RepairReply, SealedExtent};
 use replication::sealing::BackfillResult;
 use storage::store::{Error, Reply, Request};
@@ -39,9 +40,9 @@ use super::backfill::{Backfill, BackfillPurpose};
 use super::failover::{create_replica_request, replica_status};
 use super::gap_copy::GapCopy;
 use super::log_throttle::{LogThrottle, ThrottleKey};
-use super::quarantine_replica;
 use super::rate_limit::RateLimit;
 use super::witness::ask_if_witness;
+use super::{quarantine_replica, targets, uses_whole_cluster};
 use crate::api::action::LogEvent;
 use crate::api::maintenance_config::{self, ScrubResult};
 use crate::api::repair_log::RepairLogEvent;
@@ -182,6 +183,19 @@ impl RepairJob {
 
     pub(super) fn complete_in_set(&self) -> usize {
         self.complete_replicas().count()
+    }
+
+    pub(super) fn planned_move(&self) -> Option<Move> {
+        self.planned_move
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// Whether the job has found more to do than a check.
+    pub(super) fn has_work(&self) -> bool {
+        self.current.is_some() || !self.tried.is_empty()
     }
 
     /// Queues one in-place rebuild for broken replicas that have no replacement, since a full disk may have
@@ -420,6 +434,7 @@ impl RepairJob {
                 let mut backfill =
                     Backfill::new(segment, BackfillPurpose::Repair, (from, to), (at, end), epoch);
                 backfill.obeys_throttles = self.obeys_throttles();
+                backfill.order_priority = self.order_priority(ctx);
                 let limit = (!self.completes_seal).then_some(&limits.reads);
                 self.backfill.insert(backfill).advance(ctx, limit);
                 return Progress::Waiting;
@@ -508,6 +523,18 @@ impl RepairJob {
         is_complete && self.redundancy(&ctx.meta).is_met_by(&ctx.rt, &ctx.meta, set)
     }
 
+    /// A node that has been given a copy stays the best choice, although that has made it fuller.
+    fn preferences(&self, ctx: &Context, candidates: &SortedSet<NodeId>) -> Preferences {
+        let mut preferences = targets::preferences(ctx, candidates);
+        if uses_whole_cluster(&ctx.meta) {
+            preferences
+                .complete
+                .extend(self.tried.iter().filter(|node| self.is(**node, Condition::Complete)));
+            preferences.last_resort.retain(|node| !self.is(*node, Condition::Complete));
+        }
+        preferences
+    }
+
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         let segment = self.segment;
@@ -540,21 +567,24 @@ impl RepairJob {
             Some(goal) => self.step_toward(&ctx.meta, goal, &keep, &alive, rf),
             None => assigned::Step { set: keep.clone(), width: rf },
         };
-        let repaired =
-            placement_repair::repaired_set(item, &step.set, &alive, step.width, rules.domains.as_ref());
+        let preferences = self.preferences(ctx, &alive);
+        let repaired = targets::fill(&rules, item, &step.set, step.width, &alive, &preferences);
         // Complete replicas move only when nothing else is wrong with the set.
         let all_healthy =
             self.replicas.iter().all(|node| keep.contains(node) && self.is(*node, Condition::Complete));
         let improved = rules
             .shrink(item, &repaired, rf)
             .filter(|_| may_shrink)
-            .or_else(|| rules.improve(item, &repaired, &alive))
+            .or_else(|| {
+                rules.improve(item, &repaired, &targets::for_rules(&rules, &repaired, &alive, &preferences))
+            })
             .filter(|_| all_healthy);
         let is_allowed = |planned: &Move| {
             all_healthy
                 && repaired.contains(&planned.from)
                 && !repaired.contains(&planned.to)
                 && alive.contains(&planned.to)
+                && !preferences.last_resort.contains(&planned.to)
                 && rules.permits(&repaired, *planned)
         };
         let desired = improved

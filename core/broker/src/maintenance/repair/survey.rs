@@ -13,16 +13,16 @@
 //! causes a check: the repair job decides from the replicas' replies and the metadata at that time.
 
 use metadata::vnode::Segment;
-use placement::rank::Item;
-use types::collections::{SortedMap, SortedSet};
-use types::{SegmentId, VnodeId};
+use placement::rank::{Item, score};
+use types::collections::{SharedSort, SortedMap, SortedSet};
+use types::{Instant, NodeId, SegmentId, VnodeId};
 
-use super::REPAIR_QUEUE_MAX;
 use super::balance::{Plan, SUMMARY_AGE_MAX};
-use super::queue::RepairQueue;
+use super::queue::{RepairQueue, Waiting};
 use super::sealed_segment::needs_replicas;
+use super::{REPAIR_QUEUE_MAX, targets, uses_whole_cluster};
 use crate::context::Context;
-use crate::metadata::{assignments, nodes, placement_rules};
+use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::RepairTimer;
@@ -31,9 +31,44 @@ use crate::runtime::tags::maintenance::RepairTimer;
 pub(super) struct Survey {
     stage: Option<Stage>,
     has_refreshed: bool,
+    /// When a plan last found no move, although the nodes differ. Unequal zones always do.
+    fruitless_at: Option<Instant>,
     scan: Scan<(VnodeId, SegmentId)>,
     /// The last segment that the previous scan could queue.
-    last_queued: Option<SegmentId>,
+    last_queued: Option<Candidate>,
+    /// The nodes that were down when the last collection began, and whether each was lost.
+    outages: SortedSet<(NodeId, bool)>,
+}
+
+/// A segment that needs a job. The least comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    need: Need,
+    /// Mixes the ranges. Consecutive segments of one have the same holders, which would be the only sources.
+    shuffle: u64,
+    segment: SegmentId,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    /// The segment lacks copies, and has this many.
+    Copies(usize),
+    /// It may lack some.
+    Check,
+    /// It has enough, but belongs elsewhere.
+    Relocation,
+    Recall,
+}
+
+impl Candidate {
+    fn new(meta: &Catalog, segment: SegmentId, need: Need) -> Self {
+        if !uses_whole_cluster(meta) {
+            return Self { need: Need::Check, shuffle: 0, segment };
+        }
+        // Consecutive segments may share an object in the bucket.
+        let shuffle = if need == Need::Recall { 0 } else { score(Item::Segment(segment), NodeId(0)) };
+        Self { need, shuffle, segment }
+    }
 }
 
 #[derive(Debug)]
@@ -41,7 +76,7 @@ enum Stage {
     Refreshing,
     Planning(Plan),
     /// Segments to check. The flag marks those that the previous scan already reached, which sort last.
-    Collecting(SortedSet<(bool, SegmentId)>),
+    Collecting(SortedSet<(bool, Candidate)>),
 }
 
 /// A topic's placement rules, with the number of eligible nodes that they allow, and of those nodes' zones.
@@ -56,8 +91,12 @@ impl Survey {
     pub(super) fn start(&mut self, ctx: &mut Context, queue: &mut RepairQueue) {
         if self.stage.is_none() {
             queue.schedule_rechecks();
-            queue.set_moves(SortedMap::new());
-            (self.stage, self.has_refreshed) = (planning(ctx, queue), false);
+            // Moves that wait behind repairs keep their turn, or endless checks could keep them from ever starting.
+            if !(uses_whole_cluster(&ctx.meta) && queue.has_waiting()) {
+                queue.set_moves(&ctx.meta, SortedMap::new());
+            }
+            self.stage = self.planning(ctx, queue);
+            self.has_refreshed = false;
             self.step(ctx, queue);
         }
     }
@@ -70,23 +109,60 @@ impl Survey {
                 return ctx.rt.after(STEP_PAUSE, RepairTimer::Survey);
             }
             match stage {
-                Stage::Refreshing => self.stage = planning(ctx, queue),
+                Stage::Refreshing => self.stage = self.planning(ctx, queue),
                 Stage::Planning(plan) => {
+                    if plan.is_fruitless() {
+                        self.fruitless_at = Some(ctx.rt.now);
+                    }
                     let moves = plan.into_moves();
                     if moves.is_none() && !self.has_refreshed {
                         (self.stage, self.has_refreshed) = (Some(Stage::Refreshing), true);
                         ctx.emit(InternalEvent::SummariesWanted);
                         return ctx.rt.after(SUMMARY_AGE_MAX / 2, RepairTimer::Survey);
                     }
-                    queue.set_moves(moves.unwrap_or_default());
-                    self.stage = collecting(queue);
+                    queue.set_moves(&ctx.meta, moves.unwrap_or_default());
+                    self.stage = self.collecting(ctx, queue);
                 }
-                Stage::Collecting(candidates) => {
-                    self.last_queued = candidates.last().map(|(_, id)| *id);
-                    queue.extend(ctx, candidates.into_iter().map(|(_, id)| id));
+                Stage::Collecting(found) => {
+                    self.enqueue(ctx, queue, found.into_iter().map(|(_, candidate)| candidate).collect());
                 }
             }
         }
+    }
+
+    fn planning(&mut self, ctx: &Context, queue: &mut RepairQueue) -> Option<Stage> {
+        let delay = ctx.rt.config.balance_delay().unwrap_or_default();
+        let is_resting = self.fruitless_at.is_some_and(|at| ctx.rt.now.since(at) < delay);
+        let plan = if is_resting { None } else { Plan::new(ctx, queue) };
+        plan.map(Stage::Planning).or_else(|| self.collecting(ctx, queue))
+    }
+
+    /// Skips collection while the repair queue is not empty, unless a further outage has changed what is most urgent.
+    fn collecting(&mut self, ctx: &Context, queue: &mut RepairQueue) -> Option<Stage> {
+        if uses_whole_cluster(&ctx.meta) {
+            let lost = nodes::node_view(&ctx.rt, &ctx.meta).lost;
+            let all = ctx.meta.cluster().nodes().map(|(node, _)| node);
+            let down = all.filter(|node| !ctx.rt.liveness.is_up(*node));
+            let outages: SortedSet<_> = down.map(|node| (node, lost.contains(&node))).collect();
+            if !outages.iter().all(|outage| self.outages.contains(outage)) {
+                queue.clear_waiting();
+                self.last_queued = None;
+            }
+            self.outages = outages;
+        }
+        (!queue.has_waiting()).then(|| Stage::Collecting(SortedSet::new()))
+    }
+
+    fn enqueue(&mut self, ctx: &mut Context, queue: &mut RepairQueue, mut candidates: Vec<Candidate>) {
+        self.last_queued = candidates.last().copied();
+        if uses_whole_cluster(&ctx.meta) {
+            candidates.shared_sort();
+        }
+        let waiting = |candidate: Candidate| Waiting {
+            segment: candidate.segment,
+            is_routine: candidate.need == Need::Check,
+        };
+        queue.extend(ctx, candidates.into_iter().map(waiting));
     }
 
     /// Returns whether the stage has finished.
@@ -94,9 +170,13 @@ impl Survey {
         let meta = &ctx.meta;
         let view = nodes::node_view(&ctx.rt, &ctx.meta);
         let mut rules_by_topic = SortedMap::new();
-        let mut needs_check = |id: SegmentId, entry: &Segment| {
+        let preferences = targets::preferences(ctx, &view.eligible);
+        let mut need_of = |id: SegmentId, entry: &Segment| {
             if entry.is_evicted() {
-                return needs_replicas(ctx, id, entry);
+                return needs_replicas(ctx, id, entry).then_some(Need::Recall);
+            }
+            if entry.is_active() {
+                return None;
             }
             let topic = id.range.topic;
             let set = &entry.replicas;
@@ -124,11 +204,25 @@ impl Survey {
                 // A segment from a time without one of the zones looks healthy, and nothing else would revisit it.
                 let lacks_zone =
                     rules.domains.as_ref().is_some_and(|domains| domains.count(set) < set.len().min(*zones));
+                let can_improve = || {
+                    let candidates = targets::for_rules(rules, set, &view.eligible, &preferences);
+                    rules.improve(Item::Segment(id), set, &candidates).is_some()
+                };
                 config.replicas.is_chosen() && set.len() > factor
-                    || (config.has_constraints || lacks_zone)
-                        && rules.improve(Item::Segment(id), set, &view.eligible).is_some()
+                    || (config.has_constraints || lacks_zone) && can_improve()
             };
-            !entry.is_active() && (is_under_replicated || !queue.is_healthy(id, set) || is_misplaced())
+            let reachable = || set.iter().filter(|node| ctx.rt.liveness.is_up(**node)).count();
+            if is_under_replicated {
+                let copies = reachable();
+                return Some(if copies < factor { Need::Copies(copies) } else { Need::Relocation });
+            }
+            if queue.is_healthy(id, set) {
+                return is_misplaced().then_some(Need::Relocation);
+            }
+            if queue.was_short(id) {
+                return Some(Need::Copies(reachable().min(set.len().saturating_sub(1))));
+            }
+            Some(Need::Check)
         };
         let include = |vnode| ctx.raft.is_ready_leader(vnode);
         let segments = |after| meta.segments_after(after, include);
@@ -136,28 +230,21 @@ impl Survey {
             match stage {
                 Stage::Refreshing => return Visit::Finish,
                 Stage::Planning(plan) if plan.is_complete() => return Visit::Finish,
-                Stage::Planning(plan) => plan.offer(&ctx.meta, id, entry),
-                // A migrating topic may appear in two vnodes.
-                Stage::Collecting(candidates)
-                    if needs_check(id, entry) && meta.owner_of(id.range.topic) == Some(vnode) =>
-                {
-                    candidates.insert((Some(id) <= self.last_queued, id));
+                Stage::Planning(plan) => return Visit::Cost(plan.offer(meta, queue, id, entry)),
+                Stage::Collecting(candidates) => {
+                    // A migrating topic may appear in two vnodes.
+                    if let Some(need) = need_of(id, entry)
+                        && meta.owner_of(id.range.topic) == Some(vnode)
+                    {
+                        let candidate = Candidate::new(meta, id, need);
+                        candidates.insert((Some(candidate) <= self.last_queued, candidate));
+                    }
                     if candidates.len() > REPAIR_QUEUE_MAX {
                         candidates.pop_last();
                     }
                 }
-                Stage::Collecting(_) => {}
             }
             Visit::Cost(1)
         })
     }
-}
-
-fn planning(ctx: &Context, queue: &RepairQueue) -> Option<Stage> {
-    Plan::new(ctx).map(Stage::Planning).or_else(|| collecting(queue))
-}
-
-/// Skips collection while the repair queue is not empty.
-fn collecting(queue: &RepairQueue) -> Option<Stage> {
-    (!queue.has_waiting()).then(|| Stage::Collecting(SortedSet::new()))
 }

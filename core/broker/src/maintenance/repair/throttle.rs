@@ -1,6 +1,6 @@
 //! Kafka's replication throttles: rates for what one node sends or receives of the replicas that a topic lists.
 //!
-//! They slow the copying of sealed segments, and never the replication of new records. The vnodes' leaders do that
+//! They slow the copying of sealed segments, and never the replication of new records. The vnodes' leaders pace that
 //! copying, so those with reassignments divide each rate among them.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use types::collections::SortedMap;
 use types::settings::{
     FOLLOWER_THROTTLED_RATE, FOLLOWER_THROTTLED_REPLICAS, LEADER_THROTTLED_RATE, LEADER_THROTTLED_REPLICAS,
 };
-use types::{Instant, NodeId, RangeId};
+use types::{Instant, NodeId, RangeId, TopicId};
 
 use crate::context::Context;
 use crate::metadata::{Catalog, assignments};
@@ -50,6 +50,12 @@ impl Throttle {
         let rate = self.rate(&ctx.meta).unwrap_or(u64::MAX);
         (rate / own.max(busy.len() as u64) * own).max(1)
     }
+}
+
+/// Whether any throttle can apply to the topic.
+pub(super) fn has_throttled_replicas(meta: &Catalog, topic: TopicId) -> bool {
+    let lists = [FOLLOWER_THROTTLED_REPLICAS, LEADER_THROTTLED_REPLICAS];
+    meta.stored(topic).is_some_and(|topic| lists.iter().any(|list| topic.settings.get(*list).is_some()))
 }
 
 impl Transfer {

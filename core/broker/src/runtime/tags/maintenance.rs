@@ -78,6 +78,16 @@ pub(crate) enum RepairIo {
         step: FailoverStep,
     },
     Job(SegmentId, RepairStep),
+    /// A step of the ordered copy with this number, on its target.
+    Pull(u64, BackfillStep),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CopyRpc {
+    /// The segment's repair job has ordered a copy.
+    Order(SegmentId),
+    /// A target has told its source of a read.
+    Charge,
 }
 
 impl From<RepairTimer> for super::Timer {

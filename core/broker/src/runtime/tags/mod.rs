@@ -71,6 +71,7 @@ by_owner! {
         Read(read::ReadRpc),
         Groups(groups::GroupsRpc),
         Close(maintenance::CloseRpc),
+        Copy(maintenance::CopyRpc),
         Recovery,
         Job(JobTag),
     }

@@ -101,7 +101,7 @@ fn former_leader_begins_no_copy() {
 #[test]
 fn former_leader_abandons_its_copy_without_a_failure() {
     let (mut cluster, segment, leader, slow) = with_held_repair();
-    pause_reads(&mut cluster, leader, Duration::from_secs(1));
+    pause_reads(&mut cluster, slow, Duration::from_secs(1));
     cluster.release();
     cluster.wait_until("the copy begins", |cluster| cluster.extent(slow, segment).is_some());
     depose(&mut cluster, leader, slow);

@@ -547,8 +547,6 @@ fn repair_is_rate_limited() {
 
 #[test]
 fn repairs_of_large_batches_take_turns() {
-    use peer::message::replica::{ReplicaRequest, Request::Append};
-
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
     for node in 0..3 {
         cluster.nodes[node].config.segment_bytes = 1;
@@ -564,7 +562,7 @@ fn repairs_of_large_batches_take_turns() {
     let wiped = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
     cluster.nodes[wiped].log.wipe();
     cluster.hold(|_, _, message| {
-        matches!(message, peer::Message::Replica(ReplicaRequest { request: Append { .. }, .. }))
+        matches!(message, peer::Message::ReplicaReply(peer::message::replica::Reply::Read(_)))
     });
     cluster.restart(wiped);
     cluster.wait_until("a batch is in flight", |cluster| !cluster.held.is_empty());
@@ -586,7 +584,11 @@ fn rebalancing_works_with_small_scan_batches() {
 
 fn check_rebalance(scan_batch_max: usize) {
     let mut cluster = Cluster::with_nodes(3);
-    let set = |config: &mut Config| (config.segment_bytes, config.scan_batch_max) = (1, scan_batch_max);
+    let set = |config: &mut Config| {
+        config.segment_bytes = 1;
+        config.scan_batch_max = scan_batch_max;
+        config.set_balance_delay(Duration::from_secs(1));
+    };
     cluster.nodes.iter_mut().for_each(|node| set(&mut node.node.ctx.rt.config));
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for _ in 0..20 {

@@ -1,6 +1,7 @@
 //! Where a repair looks for records: in other replicas, and last in the location.
 
 use metadata::vnode::Segment;
+use placement::rank::{Item, rank};
 use replication::repair::RepairReply;
 use storage::store::{Reply, Request};
 use types::{NodeId, Offset, SegmentId};
@@ -8,6 +9,7 @@ use types::{NodeId, Offset, SegmentId};
 use super::{Condition, RepairJob};
 use crate::context::Context;
 use crate::maintenance::repair::backfill::READ_BYTES;
+use crate::maintenance::repair::uses_whole_cluster;
 use crate::metadata::Catalog;
 use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
@@ -28,11 +30,16 @@ impl RepairJob {
     /// Backfill sources, complete replicas first. A damaged replica is the last resort: every frame is
     /// checksummed in transit, and a read that failed may succeed now.
     pub(super) fn sources(&self, meta: &Catalog, target: NodeId) -> Vec<Source> {
-        let others = || self.conditions.keys().copied().filter(move |node| *node != target);
+        let mut others: Vec<NodeId> =
+            self.conditions.keys().copied().filter(|node| *node != target).collect();
+        // Each segment has its own order, so that all its holders share the reads.
+        if uses_whole_cluster(meta) {
+            others = rank(Item::Segment(self.segment), &others);
+        }
         let best_first = [Condition::Complete, Condition::Repairable, Condition::Failed, Condition::Damaged];
         best_first
             .into_iter()
-            .flat_map(|condition| others().filter(move |node| self.is(*node, condition)))
+            .flat_map(|condition| others.iter().copied().filter(move |node| self.is(*node, condition)))
             .map(Source::Node)
             .chain(self.is_uploaded(meta).then_some(Source::Location))
             .collect()

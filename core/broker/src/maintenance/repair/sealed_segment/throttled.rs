@@ -5,7 +5,7 @@ use types::NodeId;
 use super::{Condition, RepairJob};
 use crate::context::Context;
 use crate::maintenance::repair::backfill::Backfill;
-use crate::maintenance::repair::throttle::Transfer;
+use crate::maintenance::repair::throttle::{Transfer, has_throttled_replicas};
 use crate::metadata::{Catalog, assignments};
 
 impl RepairJob {
@@ -17,6 +17,10 @@ impl RepairJob {
 
     pub(super) fn would_be_throttled(&self, meta: &Catalog, to: NodeId) -> bool {
         let range = self.segment.range;
+        // Every reply asks this of every job.
+        if !has_throttled_replicas(meta, range.topic) {
+            return false;
+        }
         let transfer = self.sources(meta, to).first().map(|from| Transfer { range, from: *from, to });
         self.obeys_throttles() && transfer.is_some_and(|transfer| !transfer.throttles(meta).is_empty())
     }
