@@ -66,9 +66,11 @@ pub(crate) fn node_view(rt: &Runtime, meta: &Catalog) -> NodeView {
 pub(crate) fn is_settled(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
     let delay = rt.config.balance_delay().unwrap_or_default();
     let is_active = meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Active);
-    let has_just_started =
-        node == rt.config.node && rt.serving_since.is_none_or(|since| rt.now.since(since) < delay);
-    is_active && !has_just_started && rt.liveness.is_healthy_for(node, rt.now, delay)
+    let has_just_started = rt.serving_since.is_none_or(|since| rt.now.since(since) < delay);
+    // A node that was cut off has been healthy all along in its own view, and may lead a vnode as soon as it is back.
+    let is_back_lately =
+        node == rt.config.node && (has_just_started || rt.liveness.has_rejoined_within(rt.now, delay));
+    is_active && !is_back_lately && rt.liveness.is_healthy_for(node, rt.now, delay)
 }
 
 /// The nodes as the planner needs them, with the loads that were last reported.

@@ -220,6 +220,13 @@ impl Liveness {
         self.is_usable(node) && !self.is_slow(node) && !has_changed
     }
 
+    /// Whether this node has peers, and has regained every one of them within `period`, as after a partition.
+    pub(crate) fn has_rejoined_within(&self, now: Instant, period: Duration) -> bool {
+        let longest =
+            self.peers.values().filter(|peer| peer.is_up).map(|peer| now.since(peer.changed_at)).max();
+        longest.is_some_and(|time| time < period)
+    }
+
     /// Implements the table in the module documentation.
     pub(crate) fn health(&self, node: NodeId) -> Health {
         if node == self.local {

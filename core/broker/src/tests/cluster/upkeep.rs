@@ -262,7 +262,13 @@ fn failover_stores_a_stand_in_only_for_an_open_segment_and_it_returns_after_the_
     assert_eq!(open_segments(&cluster)[0][0], stand_in);
 
     cluster.reconnect(lost);
-    cluster.advance(DELAY / 2);
+    // The delay also holds if the node itself decides.
+    cluster.advance(Duration::from_secs(2));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    cluster
+        .with_context(leader, |ctx| ctx.raft.transfer_leadership(&mut ctx.rt, FIRST_VNODE, Some(id(lost))));
+    cluster.advance(DELAY / 4);
+    assert_eq!(cluster.leader(FIRST_VNODE), Some(lost));
     assert_eq!(leaders(&cluster)[busy], stand_in);
     cluster.wait_until("the leader returns without a write", |it| leaders(it) == preferred);
     cluster.wait_until("the stand-in has sealed, and opened nothing", |it| open_segments(it).is_empty());
