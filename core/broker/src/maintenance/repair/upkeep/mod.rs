@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A range is visited only after a change to itself, its topic, the [`Inputs`] or the vnode's leader.
 //! - One step's proposals are in flight at a time, so the next step plans on what they have stored.
-//! - Every changed row is visited again, whoever proposed it. That catches a proposer's stale view of the nodes.
+//! - Every changed row is visited again, also if another owner proposed it. That catches a proposer's stale view of the nodes.
 //! - A range whose change failed is visited again, unless another node leads its vnode by then.
 
 mod backlog;
