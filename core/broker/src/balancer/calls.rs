@@ -87,13 +87,15 @@ mod tests {
             disk: Some(DiskUse { used_bytes: 9, capacity_bytes: 9 }),
             immovable: RATE,
             removed: survey.removed,
-            other_work: OtherWork { upkeep_ranges: 9, waiting_vnodes: 9 },
+            other_work: OtherWork { upkeep_ranges: 9, waiting_vnodes: 9, sealed_repairs: 9, sealed_moves: 9 },
             tallies: [(VnodeId(9), tally)].into(),
         };
         let tallies = format!("00000001 {NINE} {loads} {loads} 01");
         assert_golden(
             &answer,
-            &format!("01 {NINE} {NINE} {ONE_TO_FOUR} {ONE_NODE} {NINE} {NINE} {NINE} {tallies}"),
+            &format!(
+                "01 {NINE} {NINE} {ONE_TO_FOUR} {ONE_NODE} {NINE} {NINE} {NINE} {NINE} {NINE} {tallies}"
+            ),
         );
         let report = Report { node: NODE, ranges: vec![(RANGE, RATE)] };
         assert_golden(&report, &format!("{:032x} {ONE_RANGE} {ONE_TO_FOUR}", 5));

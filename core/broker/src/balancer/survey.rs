@@ -45,18 +45,30 @@ pub(crate) struct OtherWork {
     pub(crate) upkeep_ranges: u64,
     /// The vnodes in which a range should leave a node, but no other can take it.
     pub(crate) waiting_vnodes: u64,
+    /// The sealed segments that need a copy for another reason than balance.
+    pub(crate) sealed_repairs: u64,
+    /// Those that are on their way to emptier disks.
+    pub(crate) sealed_moves: u64,
 }
 
 impl OtherWork {
     fn of(env: &Env<'_>) -> Self {
         let repair = env.maintenance.repair();
         let upkeep = repair.upkeep.pending(&env.ctx.meta);
-        Self { upkeep_ranges: upkeep.ranges as u64, waiting_vnodes: upkeep.waiting_vnodes as u64 }
+        let sealed = repair.sealed_work();
+        Self {
+            upkeep_ranges: upkeep.ranges as u64,
+            waiting_vnodes: upkeep.waiting_vnodes as u64,
+            sealed_repairs: sealed.repairing as u64,
+            sealed_moves: sealed.moving as u64,
+        }
     }
 
     pub(super) fn add(&mut self, other: Self) {
         self.upkeep_ranges = self.upkeep_ranges.saturating_add(other.upkeep_ranges);
         self.waiting_vnodes = self.waiting_vnodes.saturating_add(other.waiting_vnodes);
+        self.sealed_repairs = self.sealed_repairs.saturating_add(other.sealed_repairs);
+        self.sealed_moves = self.sealed_moves.saturating_add(other.sealed_moves);
     }
 }
 

@@ -174,6 +174,15 @@ impl Report<'_> {
                 work.upkeep_ranges
             ));
         }
+        if work.sealed_repairs > 0 {
+            texts.push(format!(
+                "at least {} sealed segments are being repaired or relocated",
+                work.sealed_repairs
+            ));
+        }
+        if work.sealed_moves > 0 {
+            texts.push(format!("{} sealed segments are moving to emptier disks", work.sealed_moves));
+        }
         texts.extend(self.vnode_moves());
         texts
     }
