@@ -17,7 +17,7 @@ use super::survey::{Answer, OtherWork, Survey};
 use super::tally::{self, Loads, Tally};
 use super::{Env, Job, coordinates, interval, is_supported, round_period};
 use crate::context::Context;
-use crate::metadata::nodes;
+use crate::metadata::{Catalog, nodes};
 
 /// What the latest round has found, for `explain balance`.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub(super) async fn run(job: Job) {
     let mut coordinator = Coordinator::default();
     while job.with_env(goes_on).await {
         let next_at = job.with(|ctx| ctx.rt.now.plus(round_period(ctx))).await;
-        if job.with(|ctx| is_supported(ctx)).await {
+        if job.with(|ctx| is_supported(&ctx.meta)).await {
             coordinator = run_round(&job, coordinator).await;
         }
         let now = job.with(|ctx| ctx.rt.now).await;
@@ -167,7 +167,7 @@ impl Coordinator {
                 self.note_tally(vnode, node, tally);
             }
         }
-        self.forget_removed(ctx, &vnodes);
+        self.forget_removed(&ctx.meta, &vnodes);
         balancer.publish_held_nodes(ctx);
 
         let lasting = self.lasting_loads();
@@ -194,11 +194,11 @@ impl Coordinator {
         }
     }
 
-    fn forget_removed(&mut self, ctx: &Context, vnodes: &SortedMap<VnodeId, Progress>) {
+    fn forget_removed(&mut self, meta: &Catalog, vnodes: &SortedMap<VnodeId, Progress>) {
         self.tallies.retain(|vnode, _| vnodes.contains_key(vnode));
         self.leaders.retain(|vnode, _| vnodes.contains_key(vnode));
-        self.nodes.retain(|node, _| ctx.meta.cluster().node(*node).is_some());
-        for (node, _) in ctx.meta.cluster().nodes() {
+        self.nodes.retain(|node, _| meta.cluster().node(*node).is_some());
+        for (node, _) in meta.cluster().nodes() {
             self.nodes.entry(node).or_default();
         }
     }

@@ -35,7 +35,7 @@ use types::{NodeId, RangeId, Term, TopicId, VnodeId};
 
 use crate::context::Context;
 use crate::jobs::{self, Host, Jobs};
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, Catalog};
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::JobTag;
 use meter::Meter;
@@ -136,7 +136,7 @@ impl Balancer {
     /// A reassignment may begin and end between two surveys.
     fn hold_removed_nodes(&mut self, ctx: &mut Context, topic: TopicId) {
         let state = ctx.meta.state_for(topic);
-        if state.reassignment_count() == 0 || !is_supported(ctx) {
+        if state.reassignment_count() == 0 || !is_supported(&ctx.meta) {
             return;
         }
         let assignments = state.leaf_ranges_of(topic).filter_map(|(_, range)| range.assignment.as_ref());
@@ -159,8 +159,8 @@ impl Balancer {
 }
 
 /// Whether every node has a release that knows the balancer's calls.
-pub(crate) fn is_supported(ctx: &Context) -> bool {
-    ctx.meta.cluster().version() >= Version::RELEASE_0_6
+pub(crate) fn is_supported(meta: &Catalog) -> bool {
+    meta.cluster().version() >= Version::RELEASE_0_6
 }
 
 fn coordinates(ctx: &Context) -> bool {

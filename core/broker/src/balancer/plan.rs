@@ -92,7 +92,7 @@ impl Call for Plan {
         job.with_env(move |env| {
             let led = env.balancer.led_mut(env.ctx, vnode)?;
             led.sweeps = pass.sweeps;
-            led.sweeps.describe(env.ctx, vnode, &mut reply.outcome);
+            led.sweeps.describe(&env.ctx.meta, vnode, &mut reply.outcome);
             Some(reply)
         })
         .await

@@ -10,8 +10,8 @@ use types::{Codec, NodeId, RangeId, VnodeId};
 use super::calls::TIMEOUT;
 use super::meter::{BUSY_RANGES_MAX, Rate};
 use super::{Balancer, Job, round_period};
-use crate::context::Context;
 use crate::jobs::calls::Call;
+use crate::metadata::Catalog;
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
@@ -84,11 +84,11 @@ impl Balancer {
         }
     }
 
-    fn take_due_reports(&mut self, ctx: &Context) -> SortedMap<NodeId, Vec<(RangeId, Rate)>> {
+    fn take_due_reports(&mut self, meta: &Catalog) -> SortedMap<NodeId, Vec<(RangeId, Rate)>> {
         let leaders = self.reports.due_to.take().unwrap_or_default();
         let mut by_leader = SortedMap::<NodeId, Vec<(RangeId, Rate)>>::new();
         for (range, rate) in self.meter.ranges() {
-            let Some(vnode) = ctx.meta.owner_of(range.topic) else { continue };
+            let Some(vnode) = meta.owner_of(range.topic) else { continue };
             if let Some(leader) = leaders.get(&vnode) {
                 by_leader.entry(*leader).or_default().push((range, rate));
             }
@@ -105,7 +105,7 @@ async fn send(job: Job) {
     let period = job.with(|ctx| round_period(ctx)).await;
     job.sleep(period / 2).await;
     let node = job.with(|ctx| ctx.rt.config.node).await;
-    let due = job.with_env(|env| env.balancer.take_due_reports(env.ctx)).await;
+    let due = job.with_env(|env| env.balancer.take_due_reports(&env.ctx.meta)).await;
     // The next report makes up for one that is lost.
     join_all(due.into_iter().map(|(leader, ranges)| job.call(leader, Report { node, ranges }, TIMEOUT)))
         .await;

@@ -10,7 +10,7 @@ use super::{Balancer, Env, Job, Led, REST_DELAYS, leader_term, window};
 use crate::api::event::VolumeSpace;
 use crate::context::Context;
 use crate::jobs::calls::Call;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, Catalog};
 
 #[derive(Clone, Debug, Codec)]
 pub(super) struct Survey {
@@ -113,15 +113,15 @@ impl Survey {
         for (vnode, led) in &mut balancer.led {
             led.is_announced = self.leaders.get(vnode) == Some(&ctx.rt.config.node);
         }
-        balancer.follow_policies(ctx);
+        balancer.follow_policies(&ctx.meta);
         balancer.report_soon(self.leaders);
     }
 }
 
 impl Balancer {
     /// No event announces a changed policy.
-    fn follow_policies(&mut self, ctx: &Context) {
-        let policies = || ctx.meta.cluster().policies();
+    fn follow_policies(&mut self, meta: &Catalog) {
+        let policies = || meta.cluster().policies();
         if !policies().eq(&self.policies) {
             self.policies = policies().map(|(name, policy)| (name.clone(), policy.clone())).collect();
             self.generation += 1;

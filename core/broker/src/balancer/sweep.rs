@@ -16,7 +16,7 @@ use super::tally::BusyRanges;
 use super::topic::TopicPlan;
 use super::{Env, REST_DELAYS, window};
 use crate::context::Context;
-use crate::metadata::assignments;
+use crate::metadata::{Catalog, assignments};
 use crate::runtime::scan::Scan;
 
 /// The examples that are kept of each kind of obstacle.
@@ -139,16 +139,14 @@ impl Sweeps {
     }
 
     /// Completes a round's outcome, and forgets the topics that have left the vnode.
-    pub(super) fn describe(&mut self, ctx: &Context, vnode: VnodeId, outcome: &mut Outcome) {
-        let state = ctx.meta.vnode_state(vnode);
+    pub(super) fn describe(&mut self, meta: &Catalog, vnode: VnodeId, outcome: &mut Outcome) {
+        let state = meta.vnode_state(vnode);
         self.displaced.retain(|topic, _| state.stored(*topic).is_some());
         self.obstacles.retain(|(topic, _)| state.stored(*topic).is_some());
         outcome.displaced = self.displaced.values().sum();
         outcome.is_unfinished = !self.is_idle() || self.fruitless.is_none();
         for (topic, obstacle) in &self.obstacles {
-            outcome
-                .findings
-                .push(Finding { topic: ctx.meta.topic_display_name(*topic), obstacle: *obstacle });
+            outcome.findings.push(Finding { topic: meta.topic_display_name(*topic), obstacle: *obstacle });
         }
     }
 }

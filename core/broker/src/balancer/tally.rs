@@ -12,6 +12,7 @@ use types::{Codec, NodeId, RangeId, TopicId, VnodeId, limits};
 use super::meter::Rate;
 use super::{Env, Job};
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::scan::{Scan, Visit};
 
 pub(super) type Loads = SortedMap<NodeId, NodeLoad>;
@@ -73,26 +74,26 @@ pub(super) async fn tally(job: &Job) -> SortedMap<VnodeId, Tally> {
 async fn fold_in_steps<I: Iterator + 'static, S: Default + 'static>(
     job: &Job,
     items: I,
-    visit: fn(&Context, &mut S, I::Item),
+    visit: fn(&Catalog, &mut S, I::Item),
 ) -> S {
     let folded = job.scan((items, S::default()), move |(items, sum), env| {
         for _ in 0..env.ctx.rt.config.scan_batch_max {
             let Some(item) = items.next() else { return true };
-            visit(env.ctx, sum, item);
+            visit(&env.ctx.meta, sum, item);
         }
         false
     });
     folded.await.1
 }
 
-fn add_rate(_: &Context, rates: &mut SortedMap<RangeId, Rate>, (range, rate): (RangeId, Rate)) {
+fn add_rate(_: &Catalog, rates: &mut SortedMap<RangeId, Rate>, (range, rate): (RangeId, Rate)) {
     let sum = rates.entry(range).or_default();
     *sum = sum.plus(rate);
 }
 
-fn book_rate(ctx: &Context, booked: &mut SortedMap<VnodeId, Booked>, (range, rate): (RangeId, Rate)) {
-    let Some(vnode) = ctx.meta.owner_of(range.topic) else { return };
-    let state = ctx.meta.vnode_state(vnode);
+fn book_rate(meta: &Catalog, booked: &mut SortedMap<VnodeId, Booked>, (range, rate): (RangeId, Rate)) {
+    let Some(vnode) = meta.owner_of(range.topic) else { return };
+    let state = meta.vnode_state(vnode);
     let Some(replicas) = nodes_of(state, range).filter(|_| !state.is_trashed(range.topic)) else { return };
     let Booked { tally, busy } = booked.entry(vnode).or_default();
     add_load(&mut tally.measured, replicas, rate.average.into());

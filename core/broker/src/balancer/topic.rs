@@ -8,7 +8,7 @@ use types::{NodeId, RangeId, RangeSeq, TopicId, VnodeId};
 use super::recent::Recent;
 use super::tally::BusyRanges;
 use crate::context::Context;
-use crate::metadata::{assignments, placement_rules};
+use crate::metadata::{Catalog, assignments, placement_rules};
 
 /// What is the same for all topics of a step.
 pub(super) struct Inputs<'a> {
@@ -65,7 +65,8 @@ pub(super) fn plan_topic(
     let Inputs { ctx, vnode, busy, resting } = *inputs;
     let state = ctx.meta.vnode_state(vnode);
     let may_move_leaders = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some();
-    let shown = if may_change(ctx, vnode, topic) { show(state, topic, may_move_leaders) } else { Vec::new() };
+    let shown =
+        if may_change(&ctx.meta, vnode, topic) { show(state, topic, may_move_leaders) } else { Vec::new() };
     let count = |freedom: Freedom| shown.iter().filter(|range| range.freedom == freedom).count() as u64;
     let mut result = TopicPlan {
         moves: TopicMoves { topic, changes: SortedMap::new() },
@@ -104,9 +105,9 @@ pub(super) fn plan_topic(
 }
 
 /// A topic that is being deleted, is in the trash or is migrating stays as it is.
-fn may_change(ctx: &Context, vnode: VnodeId, topic: TopicId) -> bool {
-    let state = ctx.meta.vnode_state(vnode);
-    ctx.meta.owner_of(topic) == Some(vnode)
+fn may_change(meta: &Catalog, vnode: VnodeId, topic: TopicId) -> bool {
+    let state = meta.vnode_state(vnode);
+    meta.owner_of(topic) == Some(vnode)
         && state.migration_of(topic).is_none()
         && state.stored(topic).is_some_and(|row| !row.life.is_deleted())
 }

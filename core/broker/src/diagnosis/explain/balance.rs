@@ -31,7 +31,7 @@ pub(crate) fn serve(admin: &mut Admin, id: RequestId, session: &Session) -> Outc
     let request = ExplainBalance { session: session.clone() };
     admin.serve_in_share(id, session, move |job| async move {
         // A node of release 0.5 does not know the call.
-        let reply = match job.with(|ctx| balancer::is_supported(ctx)).await {
+        let reply = match job.with(|ctx| balancer::is_supported(&ctx.meta)).await {
             true => job.call_leader(CLUSTER, request, NODE_TIMEOUT).await,
             false => None,
         };
@@ -65,7 +65,7 @@ impl Call for ExplainBalance {
 
 /// What a node can say that has not heard from the leader of the cluster Raft group.
 pub(super) fn without_coordinator(ctx: &Context) -> Explanation {
-    let cause = if balancer::is_supported(ctx) {
+    let cause = if balancer::is_supported(&ctx.meta) {
         let text = "no leader of the cluster Raft group has answered, and nothing is balanced without one";
         Cause::waiting("no_coordinator", text, "if it lasts, run `malachi cluster status`")
     } else {
@@ -82,7 +82,7 @@ pub(crate) fn explain(
     control: &Control,
     session: Option<&Session>,
 ) -> Explanation {
-    if !balancer::is_supported(ctx) {
+    if !balancer::is_supported(&ctx.meta) {
         return without_coordinator(ctx);
     }
     let Some(round) = balancer.last_round() else {
