@@ -19,6 +19,7 @@ pub mod share_groups;
 pub mod share_offsets;
 pub mod share_stats;
 pub mod transactions;
+mod unassigned;
 
 use std::sync::Arc;
 
