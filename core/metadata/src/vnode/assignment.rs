@@ -18,7 +18,7 @@ use types::{NodeId, RangeId, RangeSeq, TopicId};
 
 use super::segment::is_valid_replica_set;
 use super::tables::Tables;
-use super::{Refusal, Reply, Segment, Vnode};
+use super::{Refusal, Reply, Segment, SegmentState, Vnode};
 
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[codec(valid = Self::is_valid)]
@@ -185,7 +185,8 @@ impl Segment {
     /// Whether its replicas hold records, or may yet get some.
     #[must_use]
     pub fn has_local_records(&self) -> bool {
-        !self.is_evicted() && self.end() != Some(self.start)
+        let is_empty = matches!(self.state, SegmentState::Sealed(sealed) if sealed.length == 0);
+        !self.is_evicted() && !is_empty
     }
 }
 

@@ -83,6 +83,8 @@ pub enum Command {
     } = 191,
     /// Replaces a topic's manual assignments by automatic ones on the same nodes. Idempotent.
     ReleaseAssignments(super::ReleaseAssignments) = 192,
+    /// Records that nodes may lack records of ranges, or have caught up. Refused if it would change nothing.
+    ChangeLags { topic: TopicId, changes: Vec<super::LagChange> } = 193,
     /// Merges two active buddy ranges into one.
     MergeRanges { a: RangeId, b: RangeId } = 9,
     /// An automatic split. Its children are eligible for `MergeByLoad`.
@@ -225,6 +227,7 @@ impl Command {
             Self::GrowTopic { .. }
             | Self::DeleteGroup { .. }
             | Self::AssignAutomatically { .. }
+            | Self::ChangeLags { .. }
             | Self::ReleaseAssignments(_) => Version::RELEASE_0_6,
             _ => Version::FIRST,
         }

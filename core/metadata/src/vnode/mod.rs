@@ -43,9 +43,11 @@ mod fold;
 mod footprint;
 mod forced;
 mod group_deletion;
+mod holders;
 mod import;
 mod kafka_offsets;
 mod kind;
+mod lags;
 mod layout;
 mod ledger;
 mod life;
@@ -112,9 +114,11 @@ pub use fold::Fold;
 pub use footprint::Footprint;
 pub use forced::Inventory;
 pub use group_deletion::GroupBasis;
+pub use holders::Holders;
 pub use import::Origin;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
 pub use kind::{Attribution, RangeKind};
+pub use lags::{Lag, LagChange, LagStep, RangeReplica};
 pub use layout::Layout;
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use life::{Former, Life, LifeProgress};
@@ -366,6 +370,9 @@ impl Vnode {
             }
             Command::GrowTopic { topic, total, by, assignments } => {
                 self.grow_topic(topic, total, by, assignments)
+            }
+            Command::ChangeLags { topic, changes } => {
+                self.writable_tables(topic)?.change_lags(topic, &changes)
             }
             Command::MergeRanges { a, b } => {
                 self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Manual)

@@ -81,6 +81,7 @@ impl Command {
             Self::StoreGroup(store) => Scope::Client(store.topic),
 
             Self::Trash { topic, .. }
+            | Self::ChangeLags { topic, .. }
             | Self::Assign { topic, .. }
             | Self::AssignAutomatically { topic, .. }
             | Self::RemoveRanges { topic, .. } => Scope::Upkeep(*topic),

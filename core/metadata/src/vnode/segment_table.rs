@@ -15,7 +15,7 @@ use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, TopicId};
 use super::range::id_bounds;
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
-use super::{Removed, Segment};
+use super::{Holders, Removed, Segment};
 use crate::machine::Version;
 use crate::sections::Error;
 
@@ -27,6 +27,8 @@ pub(super) struct Segments {
     totals: TotalsByTopic,
     /// Has an entry for exactly the nodes in some replica set.
     by_node: SortedMap<NodeId, TotalsByTopic>,
+    /// The XOR of the digests of the ranges' holders.
+    pub(super) holders_digest: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +38,7 @@ struct RangeSegments {
     /// Lookup by offset needs an index, because deleting empty segments leaves gaps in the numbering.
     by_start: OrdSet<(Offset, SegmentSeq)>,
     totals: Totals,
+    holders: Arc<Holders>,
 }
 
 /// Running totals over segments, so that monitoring need not visit them.
@@ -233,6 +236,10 @@ impl Segments {
         self.by_range.get(&range).map(|segments| segments.totals).unwrap_or_default()
     }
 
+    pub(super) fn holders(&self, range: RangeId) -> Option<&Holders> {
+        self.by_range.get(&range).map(|segments| &*segments.holders)
+    }
+
     pub(super) fn sum(&self) -> Totals {
         self.totals.sum
     }
@@ -247,6 +254,9 @@ impl Segments {
         self.active.extend(segment.is_active().then_some(id));
         let segments = self.by_range.entry(id.range).or_default();
         segments.totals.add(Totals::of(&segment));
+        let before = segments.holders.digest();
+        Arc::make_mut(&mut segments.holders).add(id.range, &segment);
+        self.holders_digest ^= before ^ segments.holders.digest();
         segments.by_start.insert((segment.start, id.seq));
         segments.rows.insert(id.seq, Arc::new(segment));
     }
@@ -254,6 +264,9 @@ impl Segments {
     pub(super) fn remove(&mut self, id: SegmentId) -> Option<Segment> {
         let segments = self.by_range.get_mut(&id.range)?;
         let segment = segments.remove(id.seq)?;
+        let before = segments.holders.digest();
+        Arc::make_mut(&mut segments.holders).subtract(id.range, &segment);
+        self.holders_digest ^= before ^ segments.holders.digest();
         if segments.rows.is_empty() {
             self.by_range.remove(&id.range);
         }
@@ -297,12 +310,14 @@ impl Table for Segments {
         for (range, segments) in from.by_range.range(id_bounds(topic)) {
             self.active.extend(segments.active(*range).map(|(id, _)| id));
             self.by_range.insert(*range, segments.clone());
+            self.holders_digest ^= segments.holders.digest();
         }
     }
 
     fn remove_topic(&mut self, topic: TopicId) {
         for (range, segments) in &self.to_removed(topic, VecDeque::new()).ranges {
             self.by_range.remove(range);
+            self.holders_digest ^= segments.holders.digest();
             if let Some((id, _)) = segments.active(*range) {
                 self.active.remove(&id);
             }

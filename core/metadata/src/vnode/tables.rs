@@ -11,6 +11,7 @@ use types::collections::SharedSort;
 use types::{RangeId, SegmentId, TopicId, limits};
 
 use super::automatic::AutoAssignments;
+use super::lags::Lags;
 use super::overlay::is_canonical;
 use super::pending_offsets::PendingOffsets;
 use super::position::{GroupPositions, Positions};
@@ -99,6 +100,7 @@ tables! {
     positions: Positions,
     pending_offsets: PendingOffsets,
     automatic: AutoAssignments,
+    lags: Lags,
 }
 
 impl Tables {

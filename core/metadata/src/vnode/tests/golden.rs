@@ -338,6 +338,7 @@ fn layout_and_automatic_assignments_match_golden_file() {
 fn every_kind_of_command_has_golden_bytes() {
     let pinned = [
         commands(),
+        super::lags::commands(),
         kafka_commands(),
         compaction_commands(),
         other_commands(),

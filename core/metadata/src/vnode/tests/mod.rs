@@ -11,6 +11,7 @@ mod fuzz;
 mod golden;
 mod histories;
 mod kafka_offsets;
+mod lags;
 mod ledgers;
 mod migrations;
 mod model;

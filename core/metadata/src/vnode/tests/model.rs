@@ -168,6 +168,7 @@ impl Model {
             | Command::ReleaseAssignments(_)
             | Command::MakeFixed { .. }
             | Command::MakeElastic { .. }
+            | Command::ChangeLags { .. }
             | Command::FinishImport { .. }
             | Command::GrowImport { .. }
             | Command::ReportImport { .. }
