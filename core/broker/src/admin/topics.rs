@@ -264,7 +264,10 @@ pub(super) fn on_proposal(
             log_change(ctx, change, applied);
             return ctx.emit(InternalEvent::TopicClosed(id, topic, closure));
         }
-        (TopicChange::Assign(obstacles), Ok(_)) => {
+        (TopicChange::Assign { obstacles, elected }, Ok(_)) => {
+            if !super::kafka::automatic::are_elected(&ctx.meta, elected) {
+                return ctx.reply(id, Err(Reason::Unavailable));
+            }
             return ctx.reply(id, kafka::admin::Reply::Obstacles(obstacles.clone()));
         }
         (TopicChange::Grow(topic), Ok(_)) => {

@@ -214,6 +214,7 @@ impl Maintenance {
                     repair::witness::on_testified(ctx, segment, end);
                 }
             }
+            MaintenanceProposal::Lags(topic) => self.repair.on_lags_result(ctx, topic, &result),
             MaintenanceProposal::FailoverSeal(id) => self.repair.on_seal_result(ctx, writer, id),
             MaintenanceProposal::SetReplicas(id) => {
                 self.repair.on_replica_set_result(ctx, id, result.is_ok())

@@ -1,5 +1,7 @@
 //! Queries that combine the registered nodes with their liveness and free space.
 
+use std::time::Duration;
+
 use metadata::cluster::NodeState;
 use placement::plan::{self, Standing};
 use types::collections::SortedSet;
@@ -14,6 +16,9 @@ use crate::runtime::Runtime;
 
 /// The smallest Raft group that survives a failure.
 pub(crate) const FAULT_TOLERANT_MIN: usize = 3;
+
+/// Longer than a vnode needs to elect a leader, and to record what a node that restarted at once has missed.
+const JUST_RETURNED: Duration = Duration::from_secs(2);
 
 /// The cluster's nodes, classified for placement decisions.
 #[derive(Clone, Debug, Default)]
@@ -89,6 +94,19 @@ pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
     plan::Cluster::new(meta.cluster().nodes().map(|(id, _)| {
         (id, plan::Node { load: rt.loads.of(id), standing: standing(id), is_full: is_full(rt, id) })
     }))
+}
+
+/// Whether `node` has reconnected within `period`, or is this node and has started within it.
+pub(crate) fn has_returned_within(rt: &Runtime, node: NodeId, period: Duration) -> bool {
+    if node == rt.config.node {
+        return rt.serving_since.is_none_or(|since| rt.now.since(since) < period);
+    }
+    rt.liveness.returned_at(node).is_some_and(|at| rt.now.since(at) < period)
+}
+
+/// Whether `node` may lack records although no vnode has recorded that yet.
+pub(crate) fn has_just_returned(rt: &Runtime, node: NodeId) -> bool {
+    has_returned_within(rt, node, JUST_RETURNED)
 }
 
 /// Whether this node, or a connected one, has no disk space for records.

@@ -221,6 +221,9 @@ impl Replicas {
                         rt.emit(InternalEvent::ReplicaDeleted);
                     }
                     let (tag, segment) = self.waiters.remove(&id).expect("the store answers a request once");
+                    if matches!(reply, store::Reply::Quarantined) {
+                        rt.emit(InternalEvent::ReplicaLags(segment, rt.config.node));
+                    }
                     if let store::Reply::Fenced(extent) = &mut reply
                         && self.store.torn_end(segment).is_some()
                     {
@@ -244,6 +247,9 @@ impl Replicas {
                     probe!("replica: a lost state log fences the replicas", event == StateLogLost);
                     probe!("replica: a write to the state log fails", matches!(event, StateLogFailed { .. }));
                     self.disk_health.on_log_event(&event);
+                    if let store::LogEvent::Quarantined { segment, .. } = event {
+                        rt.emit(InternalEvent::ReplicaLags(segment, rt.config.node));
+                    }
                     rt.log(LogEvent::Store(event));
                 }
             }

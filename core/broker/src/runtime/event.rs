@@ -127,6 +127,8 @@ pub(crate) enum InternalEvent {
     FailoverNeeded(SegmentId, SealCause),
     /// This primary refuses retries until the sealed segment has more complete replicas. Repeated while it does.
     RetriesRefused(SegmentId),
+    /// The replica of the segment on the given node lags, has failed or is quarantined.
+    ReplicaLags(SegmentId, NodeId),
     /// A read of the local replica failed.
     ReadFailed(SegmentId),
     /// Verifying the local replica found corruption.

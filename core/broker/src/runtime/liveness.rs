@@ -46,6 +46,8 @@ pub(crate) enum Health {
 struct PeerState {
     is_up: bool,
     disconnected_at: Option<Instant>,
+    /// When the peer last connected, unless that was its first connection.
+    returned_at: Option<Instant>,
     /// When the peer last connected, or the failure detector last changed its opinion.
     changed_at: Instant,
     /// When the peer withdrew or fell silent. It may still answer the failure detector.
@@ -82,6 +84,7 @@ impl Liveness {
         match event {
             PeerEvent::Up => {
                 if let Some(peer) = self.peer_mut(node) {
+                    peer.returned_at = (peer.is_up || peer.disconnected_at.is_some()).then_some(now);
                     peer.is_up = true;
                     peer.excluded_at = None;
                     peer.changed_at = now;
@@ -160,6 +163,11 @@ impl Liveness {
     /// Whether `node` is connected or is this node.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.local || self.peers.get(&node).is_some_and(|peer| peer.is_up)
+    }
+
+    /// When `node` last connected again. `None` for this node, and for a peer on its first connection.
+    pub(crate) fn returned_at(&self, node: NodeId) -> Option<Instant> {
+        self.peers.get(&node)?.returned_at
     }
 
     /// Whether this node has lost the connections to all its peers a while ago. Its writes should then fail

@@ -28,6 +28,7 @@ mod hand_over;
 mod hidden_topics;
 mod import;
 mod interrupted_repair;
+mod isr;
 mod kafka_fetch;
 mod kafka_groups;
 mod kafka_metadata;

@@ -88,3 +88,27 @@ fn responses_match_their_golden_bytes() {
         "00000002 0000000000000001 010000000300000004 010000000000000005 0000000000000002 00 00 0000000178",
     );
 }
+
+#[test]
+fn pages_of_the_directory_match_their_golden_bytes() {
+    use crate::admin::kafka::automatic::Electable;
+    use crate::admin::kafka::directory::{Page, Partitions};
+    use crate::admin::kafka::directory_0_5::{OldPage, OldPartitions};
+
+    fn decode<T: Codec>(hex: &str) -> T {
+        let hex = hex.replace(' ', "");
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        T::from_bytes((0..hex.len()).step_by(2).map(byte).collect()).unwrap()
+    }
+
+    assert_question(&decode::<OldPartitions>("00"), 31, "00");
+    assert_question(&decode::<Partitions>("00"), 83, "00");
+    assert_question(&Electable {}, 84, "");
+    let name = format!("{:x}", types::TopicName::new(b"t").unwrap().to_bytes());
+    let topic = format!("00000000 00000001 {name} {name} {TOPIC} 03 01 00000002 00000001");
+    let partition = "0000000000000004 00000001 00000007 01 00";
+    let old = format!("{topic} {partition} 00");
+    assert_golden(&decode::<OldPage>(&old), &old);
+    let new = format!("{topic} {partition} 01 00000001 {NODE} {NODE} 01 00000001 {NODE} 00000000 01 00");
+    assert_golden(&decode::<Page>(&new), &new);
+}

@@ -2,19 +2,20 @@
 //!
 //! - Each request waits for a round that started after it arrived, and concurrent requests share one.
 //! - A round reads each vnode's digest behind a read barrier. It lists the topics again only if a digest has
-//!   changed or the list is old, so new topics show at once and new primaries soon.
+//!   changed or the list is old, so new topics and shrunken ISRs show at once, and new primaries soon.
 //! - A topic leaves the list only if its vnode confirms that. Otherwise an outage would make the consumers that
-//!   subscribe by pattern drop it.
+//!   subscribe by pattern drop it. Its ISRs are not full meanwhile.
 
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metadata::machine::Version;
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Instant, TopicName, VnodeId, limits};
 use wire::Reason;
 
-use super::{allowed, describe};
+use super::{allowed, describe, directory_0_5};
 use crate::admin::census::{Answers, Barriers, Merge, Question};
 use crate::admin::job::Job;
 use crate::admin::{Admin, Outcome, PENDING};
@@ -54,10 +55,10 @@ struct Round {
 
 #[derive(Debug, Default, Codec)]
 pub(crate) struct Page {
-    digests: SortedMap<VnodeId, u128>,
-    topics: SortedMap<TopicName, Arc<Topic>>,
+    pub(super) digests: SortedMap<VnodeId, u128>,
+    pub(super) topics: SortedMap<TopicName, Arc<Topic>>,
     /// The page is complete up to and including this name. `None` on the last page.
-    end: Option<TopicName>,
+    pub(super) end: Option<TopicName>,
 }
 
 impl Directory {
@@ -106,13 +107,15 @@ impl Directory {
             self.round = Some(Round { is_listing: true, ..round });
             return Some(question);
         }
-        for vnode in round.silent.into_iter().filter(|vnode| round.is_listing && ctx.meta.is_partial(*vnode))
+        for vnode in
+            round.silent.iter().copied().filter(|vnode| round.is_listing && ctx.meta.is_partial(*vnode))
         {
             // This node may never have listed the vnode, but knows the topics that it uses.
             let state = ctx.meta.vnode_state(vnode);
             let loaded = state.topics().filter_map(|(id, row)| describe(&ctx.meta, state, id, row));
             self.topics.extend(loaded.map(|topic| (topic.name.clone(), Arc::new(topic))));
         }
+        self.mark_unconfirmed(&ctx.meta, &round.silent);
         for (id, viewer) in round.waiting {
             let reply = match viewer {
                 Some(session) => Reply::AllTopics(self.visible_to(ctx, &session)),
@@ -121,6 +124,19 @@ impl Directory {
             ctx.reply(id, reply);
         }
         None
+    }
+
+    /// The vnodes lose their digests, so that the first round in which they answer lists them again.
+    fn mark_unconfirmed(&mut self, meta: &Catalog, silent: &SortedSet<VnodeId>) {
+        if silent.is_empty() {
+            return;
+        }
+        self.digests.retain(|vnode, _| !silent.contains(vnode));
+        for (name, topic) in &mut self.topics {
+            if silent.contains(&meta.vnode_for_name(name)) {
+                Arc::make_mut(topic).mark_unconfirmed();
+            }
+        }
     }
 
     fn is_current(&self, ctx: &Context, page: &Page) -> bool {
@@ -180,15 +196,23 @@ async fn run_round(job: Job) {
     loop {
         let next = job.with_env(move |env| env.admin.directory.on_answers(env.deps.ctx, answers)).await;
         let Some(question) = next else { break };
+        let is_finalized = job.with(|ctx| ctx.meta.cluster().version() >= Version::RELEASE_0_6).await;
         // Without barriers, the members of a vnode that lacks a quorum answer too.
-        answers = job.ask_vnodes(question, Barriers::None, None).await;
+        answers = if is_finalized {
+            job.ask_vnodes(question, Barriers::None, None).await
+        } else {
+            directory_0_5::ask(&job, question).await
+        };
     }
     job.with_env(|env| env.admin.directory.start_round(&mut env.admin.jobs)).await;
 }
 
 impl Page {
     fn add_digest(&mut self, meta: &Catalog, vnode: VnodeId) {
-        self.digests.entry(vnode).or_insert_with(|| meta.vnode_state(vnode).topics_digest());
+        let state = meta.vnode_state(vnode);
+        // Nodes of release 0.5 must get the same digest.
+        let of_replicas = if state.version() >= Version::RELEASE_0_6 { state.replicas_digest() } else { 0 };
+        self.digests.entry(vnode).or_insert(state.topics_digest() ^ u128::from(of_replicas));
     }
 
     fn end_by(&mut self, name: Option<TopicName>) {
@@ -227,7 +251,7 @@ impl Question for Digests {
     }
 }
 
-/// A page of topics with their partitions.
+/// A page of topics with their partitions. It belongs to machine version 6.
 #[derive(Debug, Codec)]
 pub(crate) struct Partitions {
     after: Option<TopicName>,
@@ -240,7 +264,7 @@ pub(crate) struct Listing {
 }
 
 impl Question for Partitions {
-    const KIND: u8 = 31;
+    const KIND: u8 = 83;
     type Answer = Page;
     type Progress = Listing;
 

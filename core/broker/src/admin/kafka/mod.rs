@@ -1,7 +1,9 @@
 //! Answers the node requests behind Kafka's Metadata and administration requests.
 
+pub(crate) mod automatic;
 mod configs;
 pub(crate) mod directory;
+pub(crate) mod directory_0_5;
 pub(crate) mod native_members;
 pub(crate) mod partitions;
 pub(crate) mod reassignments;
@@ -10,6 +12,7 @@ pub(crate) mod topic_ids;
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
+use metadata::machine::Version;
 use metadata::vnode::{self, Vnode};
 use storage::store::Status;
 use types::collections::SortedSet;
@@ -22,10 +25,11 @@ use super::{Admin, Deps, Outcome, ready, text, topics};
 use crate::api::event::{RequestId, VolumeSpace};
 use crate::api::kafka::Listener;
 use crate::api::kafka::admin::{Cluster, LogDir, Member, Partition, Reply, Request, Topic, VisibleTopic};
+use crate::api::kafka::automatic::Copies;
 use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
-use crate::metadata::{Catalog, brokers};
+use crate::metadata::{Catalog, assignments, brokers, nodes, placement_rules};
 use crate::runtime::tags::admin::Deletion;
 
 /// How long librdkafka caches an unused coordinator by default.
@@ -89,6 +93,13 @@ impl Admin {
                 ready(Reply::Violation(super::settings::conflict(&ctx.meta, &scope, &changes)))
             }
             Request::MayPlace => ready(Reply::Obstacles(Default::default())),
+            Request::Unsettled { to_change: true }
+                if ctx.meta.cluster().version() >= Version::RELEASE_0_6 =>
+            {
+                self.after_census(id, automatic::Electable {}, Barriers::All, None, |_, _, answers| {
+                    ready(Reply::Unsettled(answers.complete()?))
+                })
+            }
             Request::Unsettled { .. } => {
                 // A partial list would tell the operator that a reassignment has ended.
                 self.after_census(id, reassignments::Unsettled {}, Barriers::All, None, |_, _, answers| {
@@ -116,7 +127,9 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
     let members = members.filter_map(|(node, row)| {
         let is_up = ctx.rt.liveness.is_up(node);
         let is_draining = row.state == NodeState::Draining;
-        Some((node, Member { id: state.broker_id(node)?, is_up, is_draining }))
+        let can_lead = assignments::can_lead(&ctx.rt, &ctx.meta, node);
+        let has_just_returned = nodes::has_just_returned(&ctx.rt, node);
+        Some((node, Member { id: state.broker_id(node)?, is_up, is_draining, can_lead, has_just_returned }))
     });
     let nodes: types::collections::SortedMap<_, _> = members.collect();
     let peers = nodes.iter().filter(|(node, member)| member.is_up && **node != config.node);
@@ -155,7 +168,10 @@ fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
         return Reply::Missing { may_create: ctx.rt.config.settings().auto_create };
     };
     match describe(&ctx.meta, ctx.meta.state_for(id), id, row) {
-        Some(topic) => {
+        Some(mut topic) => {
+            if ctx.raft.is_topic_in_doubt(&ctx.meta, id) {
+                topic.mark_unconfirmed();
+            }
             Reply::Topic(VisibleTopic { topic: topic.into(), allowed: allowed(ctx, session, name.as_str()) })
         }
         None => Reply::Missing { may_create: false },
@@ -237,9 +253,21 @@ fn describe_partitions(
     if row.life.is_deleted() {
         return None;
     }
+    let factor = meta.config(id).replicas.value;
     let partition = |number| {
-        let range = state.chain(id, number)?.leaf();
+        let chain = state.chain(id, number)?;
+        let range = chain.leaf();
         let assignment = reassignments::describe(state, range);
+        let automatic = automatic::describe(state, range);
+        // An assignment is shorter than the factor if the cluster or a hard rule allows no more nodes.
+        let wanted = match (&assignment, &automatic) {
+            (_, Some(automatic)) => Some(factor.min(automatic.replicas.len())),
+            (Some(manual), None) if !manual.is_reassigning => {
+                Some(placement_rules::replication_factor(meta, range).min(manual.replicas.len()))
+            }
+            // A reassignment has its own rule for the ISR.
+            (_, None) => None,
+        };
         // An empty segment does not follow a reassignment.
         let counts = |segment: &vnode::Segment| assignment.is_none() || segment.end() != Some(segment.start);
         let newest = state.segments_of(range).rfind(|(_, segment)| counts(segment));
@@ -250,12 +278,14 @@ fn describe_partitions(
             replicas: replicas.collect(),
             is_active: state.active_segment(range).is_some(),
             assignment,
+            automatic,
+            copies: wanted.map_or_else(Copies::default, |wanted| automatic::copies(state, chain, wanted)),
         })
     };
     Some(Topic {
         name: row.name.clone(),
         id,
-        replication_factor: meta.config(id).replicas.value.try_into().unwrap_or(u8::MAX),
+        replication_factor: factor.try_into().unwrap_or(u8::MAX),
         is_fixed: row.is_fixed(),
         leader_epoch: row.name_epoch,
         partitions: numbers.map_while(partition).collect(),

@@ -1,12 +1,13 @@
 //! Starts, cancels and lists reassignments, and elects preferred leaders. Repair does the rest.
 
 use bytes::Bytes;
-use metadata::vnode::{Assignment, AssignmentChange, Command, Vnode};
+use metadata::vnode::{Assignment, AssignmentChange, Chain, Command, Vnode};
 use types::collections::{SortedMap, SortedSet};
 use types::settings::REPLICAS_MAX;
-use types::{Codec, NodeId, RangeId, RangeSeq, TopicName, VnodeId};
+use types::{Codec, NodeId, RangeId, TopicName, VnodeId};
 use wire::Reason;
 
+use super::automatic;
 use crate::admin::census::Question;
 use crate::admin::{Outcome, propose, ready, text};
 use crate::api::event::RequestId;
@@ -16,6 +17,7 @@ use crate::context::Context;
 use crate::metadata::redundancy::Redundancy;
 use crate::metadata::{Catalog, assignments, placement_rules};
 use crate::runtime::scan::{Scan, Visit};
+use crate::runtime::tags::Proposal;
 use crate::runtime::tags::admin::TopicChange;
 
 pub(super) fn place(
@@ -27,11 +29,21 @@ pub(super) fn place(
     let found = ctx.meta.topic_by_name(name).filter(|(_, row)| !row.life.is_deleted());
     let (topic, row) = found.ok_or(Reason::NoSuchTopic)?;
     let mut changes = SortedMap::new();
+    let mut elections = SortedMap::new();
     let mut obstacles = SortedMap::new();
     for (number, change) in asked {
-        let range = RangeId { topic, seq: RangeSeq(number.into()) };
+        let Some(range) = ctx.meta.state_for(topic).chain(topic, number).map(Chain::leaf) else {
+            obstacles.insert(number, Obstacle::NoSuchPartition);
+            continue;
+        };
+        if let (Change::ElectPreferred, Some(current)) = (&change, assignments::automatic(&ctx.meta, range)) {
+            match automatic::elect(ctx, range, current) {
+                Ok(election) => _ = elections.insert(range.seq, election),
+                Err(obstacle) => _ = obstacles.insert(number, obstacle),
+            }
+            continue;
+        }
         let decision = match change {
-            _ if number as usize >= row.partition_count() => Err(Obstacle::NoSuchPartition),
             Change::Reassign { .. } if !row.is_fixed() => Err(Obstacle::Elastic),
             Change::Reassign { target, reported } => reassign(&ctx.meta, range, target, reported),
             Change::Cancel => cancel(&ctx.meta, range),
@@ -47,10 +59,20 @@ pub(super) fn place(
             }
         }
     }
-    if changes.is_empty() {
-        return ready(Reply::Obstacles(obstacles));
+    let elected: Vec<RangeId> = elections.keys().map(|seq| RangeId { topic, seq: *seq }).collect();
+    let mut commands = Vec::new();
+    if !elections.is_empty() {
+        commands.push(Command::AssignAutomatically { topic, changes: elections });
     }
-    propose(ctx, id, &Command::Assign { topic, changes }, TopicChange::Assign(obstacles))
+    if !changes.is_empty() {
+        commands.push(Command::Assign { topic, changes });
+    }
+    // The reply waits for the last command, and then looks at what the elections have done.
+    let Some(last) = commands.pop() else { return ready(Reply::Obstacles(obstacles)) };
+    for command in commands {
+        ctx.propose(&command, Proposal::Ignore);
+    }
+    propose(ctx, id, &last, TopicChange::Assign { obstacles, elected })
 }
 
 fn reassign(
@@ -69,11 +91,24 @@ fn reassign(
             // A cancellation must not shrink the segments that are wider than a lowered default.
             let widest = state.segments_of(range).map(|(_, segment)| segment.replicas.len()).max();
             let factor = Redundancy::of(meta, range, widest.unwrap_or(0)).wanted.clamp(1, REPLICAS_MAX) as u8;
-            Assignment { factor, ..Assignment::new(reported).ok_or(Obstacle::Invalid)? }
+            Assignment { factor, ..starting_point(meta, range, reported).ok_or(Obstacle::Invalid)? }
         }
     };
     let factor = target.len() as u8;
     Ok(current.reassigned(target, factor))
+}
+
+/// What a partition without a manual assignment has now, and so what a cancellation returns to.
+fn starting_point(meta: &Catalog, range: RangeId, reported: Vec<NodeId>) -> Option<Assignment> {
+    let Some(current) = assignments::automatic(meta, range) else { return Assignment::new(reported) };
+    let mut replicas = current.replicas.clone();
+    replicas.retain(|node| meta.cluster().node(*node).is_some());
+    let mut start = Assignment::new(replicas).or_else(|| Assignment::new(reported))?;
+    let leader = automatic::leader(meta.state_for(range.topic), range, current);
+    if start.replicas.contains(&leader) {
+        start.leader = leader;
+    }
+    Some(start)
 }
 
 fn cancel(meta: &Catalog, range: RangeId) -> Result<Assignment, Obstacle> {
@@ -86,8 +121,14 @@ fn elect(ctx: &Context, range: RangeId) -> Result<Assignment, Obstacle> {
     // Without an assignment, Metadata lists the leader first.
     let current = assignments::of(&ctx.meta, range).ok_or(Obstacle::ElectionNotNeeded)?;
     let preferred = current.preferred_leader();
+    check_preferred(ctx, preferred, current.leader)?;
+    Ok(Assignment { leader: preferred, ..current.clone() })
+}
+
+/// Refuses an election that is not needed, or cannot succeed.
+pub(super) fn check_preferred(ctx: &Context, preferred: NodeId, leader: NodeId) -> Result<(), Obstacle> {
     let is_up = ctx.rt.liveness.is_up(preferred);
-    if is_up && current.leader == preferred {
+    if is_up && leader == preferred {
         return Err(Obstacle::ElectionNotNeeded);
     }
     // A node that has just returned is in the ISR before the failure detector has confirmed it.
@@ -95,7 +136,7 @@ fn elect(ctx: &Context, range: RangeId) -> Result<Assignment, Obstacle> {
     if !is_up || !is_active || ctx.rt.liveness.is_slow(preferred) {
         return Err(Obstacle::PreferredUnavailable);
     }
-    Ok(Assignment { leader: preferred, ..current.clone() })
+    Ok(())
 }
 
 pub(super) fn describe(state: &Vnode, range: RangeId) -> Option<Box<Assigned>> {
@@ -120,7 +161,7 @@ pub(super) fn placement(meta: &Catalog, name: &TopicName) -> Outcome {
     ready(Reply::Placement(super::describe(meta, meta.state_for(id), id, row).ok_or(Reason::NoSuchTopic)?))
 }
 
-/// The topics with a reassignment, or with a leader other than the preferred one.
+/// The topics with a reassignment, or with a manual assignment whose leader is not the preferred one.
 #[derive(Debug, Codec)]
 pub(crate) struct Unsettled {}
 

@@ -6,7 +6,7 @@
 //! between replicas, and `patch` replaces single corrupt batches. `gap_copy` copies around batches that are
 //! intact nowhere. `pulls` makes the copies that leaders order from this node, and `balance` plans moves to emptier
 //! disks. `assigner` maintains manual assignments, and `upkeep` automatic ones. The decisions are in
-//! `core/replication`.
+//! `core/replication`. `isr` records which nodes lag, for Kafka's Metadata.
 //!
 //! All work is derived from the metadata and from replica replies. No state has to survive a restart, and it
 //! is safe to repeat the work or run it on two nodes at once.
@@ -20,6 +20,7 @@ mod backfill;
 mod balance;
 mod failover;
 mod gap_copy;
+mod isr;
 mod log_throttle;
 mod patch;
 mod pulls;
@@ -41,7 +42,7 @@ use peer::Message;
 use peer::message::copy::Order;
 use storage::store;
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, RangeId, SegmentId, VnodeId};
+use types::{Instant, NodeId, RangeId, SegmentId, TopicId, VnodeId};
 
 use self::sealed_segment::Progress;
 use super::Deps;
@@ -54,7 +55,7 @@ use crate::replica::Source;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{CopyRpc, MaintenanceIo, RepairIo, RepairStep, RepairTimer};
-use crate::runtime::{InternalEvent, ReplicaResponse};
+use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
 use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_over};
 
@@ -88,6 +89,7 @@ pub(crate) struct Repair {
     queue: queue::RepairQueue,
     patches: patch::Patches,
     pulls: pulls::Pulls,
+    isr: isr::Isr,
     limits: sealed_segment::Limits,
     /// When each disconnected peer was lost.
     disconnected: SortedMap<NodeId, Instant>,
@@ -152,6 +154,7 @@ impl Repair {
         if upkeep::changed_topic(&ctx.meta, event).is_some() {
             self.assigner.request_scan();
         }
+        self.isr.on_event(ctx, event);
         let now = ctx.rt.now;
         match *event {
             InternalEvent::Serving => {
@@ -234,6 +237,7 @@ impl Repair {
                 self.upkeep.step(ctx, &lost);
             }
             RepairTimer::UpkeepReview => self.review_assignments(ctx),
+            RepairTimer::Isr(timer) => self.isr.on_timer(ctx, timer),
             RepairTimer::Prune => self.queue.step_prune(ctx),
             RepairTimer::Survey => self.survey.step(ctx, &mut self.queue),
         }
@@ -255,6 +259,9 @@ impl Repair {
             RepairIo::Job(segment, RepairStep::Probe)
                 if self.queue.take_abandoned_probe(segment, source.expect_node()) => {}
             RepairIo::Job(segment, step) => {
+                if let RepairStep::Probe = step {
+                    self.isr.on_probed(ctx, segment, source.expect_node(), &reply);
+                }
                 limits.is_throttle_full = self.queue.is_throttle_full(&ctx.meta, segment);
                 self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, source, step, reply));
                 self.queue.start_awaited_jobs(ctx, limits);
@@ -262,6 +269,11 @@ impl Repair {
             RepairIo::Pull(number, step) => self.pulls.on_reply(ctx, &mut limits.reads, number, step, reply),
             RepairIo::Witness(segment) => witness::on_reply(ctx, segment, source.expect_node(), reply),
             RepairIo::Patch(segment) => self.patches.on_reply(ctx, reader, &mut limits.reads, segment, reply),
+            RepairIo::Rejoin(segment, node) => {
+                if let Some(incomplete) = self.isr.on_inspected(ctx, segment, node, reply) {
+                    self.queue.check(ctx, incomplete);
+                }
+            }
             RepairIo::Drop(segment) => {
                 // Orphan collection on that node removes the replica later.
                 if let ReplicaResponse::Store(store::Reply::Failed(error)) = reply {
@@ -319,6 +331,10 @@ impl Repair {
         self.queue.start_awaited_jobs(ctx, &mut self.limits);
     }
 
+    pub(super) fn on_lags_result(&mut self, ctx: &mut Context, topic: TopicId, result: &VnodeResult) {
+        self.isr.on_result(ctx, topic, result);
+    }
+
     /// Only the metadata decides, because another node may have sealed the segment first.
     pub(super) fn on_seal_result(&mut self, ctx: &mut Context, writer: &mut Writer, segment: SegmentId) {
         if !self.finish_failover(ctx, writer, segment) {
@@ -364,6 +380,7 @@ impl Repair {
             ctx.emit(InternalEvent::SummariesWanted);
         }
         self.upkeep.retry_deferred(ctx);
+        self.isr.on_pass(ctx);
         self.queue.prune(ctx);
         self.queue.resize(ctx);
         self.survey.start(ctx, &mut self.queue);

@@ -50,7 +50,11 @@ pub(crate) enum TopicChange {
     /// Changes the topic's settings, binding, pin or kind.
     Configure,
     /// Changes assignments. The reply names the partitions that were left out.
-    Assign(SortedMap<u32, Obstacle>),
+    Assign {
+        obstacles: SortedMap<u32, Obstacle>,
+        /// The ranges with an automatic assignment whose preferred leader is elected.
+        elected: Vec<types::RangeId>,
+    },
     /// Adds partitions.
     Grow(TopicName),
     Recall,

@@ -56,12 +56,29 @@ pub(crate) enum RepairTimer {
     Pass,
     LocalRanges,
     Prune,
+    Isr(IsrTimer),
     Survey,
     Assignments,
     /// A step of the upkeep of automatic assignments.
     Upkeep,
     /// Something that the upkeep of assignments depends on may have changed.
     UpkeepReview,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IsrTimer {
+    /// Scans the open segments for nodes that are or were away.
+    Suspects,
+    /// Scans the lags for nodes that have caught up.
+    Rejoin,
+    Propose,
+    Retry,
+}
+
+impl From<IsrTimer> for super::Timer {
+    fn from(tag: IsrTimer) -> Self {
+        RepairTimer::Isr(tag).into()
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +88,8 @@ pub(crate) enum RepairIo {
     Patch(SegmentId),
     /// Fences a replica that missed a lossy seal.
     Witness(SegmentId),
+    /// Inspects a replica to learn whether this node has caught up.
+    Rejoin(SegmentId, types::NodeId),
     Failover {
         segment: SegmentId,
         job: u64,
@@ -144,6 +163,7 @@ pub(crate) enum MaintenanceProposal {
     Testimony(SegmentId, types::Offset),
     DeleteTopic(TopicId),
     Purge(TopicId),
+    Lags(TopicId),
     SetReplicas(SegmentId),
     /// Changes of the topic's automatic assignments.
     Upkeep(TopicId),

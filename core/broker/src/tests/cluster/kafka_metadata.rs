@@ -87,14 +87,30 @@ fn replicas(cluster: &mut Cluster, node: usize) -> Replicas {
     let Answer::Topic(it) = ask(cluster, node, Ask::Topic(topic_name("t"))) else { panic!("no topic") };
     let Answer::Cluster(view) = ask(cluster, node, Ask::Cluster(Listener::Main)) else { panic!("no view") };
     let replicas = view.replicas(&it.topic, &it.topic.partitions[0]);
-    assert_eq!(view.brokers[&replicas.all[0]].host, format!("n{}", replicas.all[0] - 1));
+    let leader = replicas.leader.unwrap();
+    assert_eq!(view.brokers[&leader].host, format!("n{}", leader - 1));
+    assert_eq!(replicas.in_sync[0], leader);
     assert_eq!(replicas.all.len(), 3);
     replicas
 }
 
 #[test]
 fn nodes_agree_on_the_leader_and_on_its_substitute() {
-    let mut cluster = Cluster::with_nodes(3);
+    agree_on_the_leader_and_on_its_substitute(Cluster::with_nodes(3));
+}
+
+#[test]
+fn nodes_agree_on_the_leader_and_on_its_substitute_before_the_upgrade_is_finalized() {
+    let mut cluster = Cluster::new_with(pin_to_release_0_5);
+    cluster.join_with(pin_to_release_0_5);
+    cluster.join_with(pin_to_release_0_5);
+    cluster.wait_until("the Raft groups have their voters", |cluster| {
+        [CLUSTER, FIRST_VNODE].iter().all(|group| cluster.voters(*group) == 3)
+    });
+    agree_on_the_leader_and_on_its_substitute(cluster);
+}
+
+fn agree_on_the_leader_and_on_its_substitute(mut cluster: Cluster) {
     for node in 0..3 {
         cluster.nodes[node].config.kafka.address = Some(format!("n{node}:9092").into());
         cluster.restart(node);

@@ -3,7 +3,7 @@
 //! A majority still commits such a write, and seals count as always. Only its acknowledgement waits, and with it the
 //! high watermark. If the other replicas do not follow, the write fails although its records stay in the log.
 
-use replication::primary::FollowerActivity;
+use replication::primary::{FollowerActivity, ReplicationStatus};
 use types::{Acks, Instant, NodeId, Offset, RangeId, quorum};
 
 use super::{Env, Error, InFlightAppend, RETRY_AFTER, RangeWriter, ReplicaSet, placement};
@@ -11,6 +11,7 @@ use crate::api::action::SealCause;
 use crate::context::Context;
 use crate::metadata::{Catalog, placement_rules, redundancy};
 use crate::payload::Records;
+use crate::runtime::InternalEvent;
 
 /// The number of replicas that must store `records`, even if a majority is fewer.
 pub(super) fn replicas_min(meta: &Catalog, range: RangeId, records: &Records) -> usize {
@@ -47,6 +48,23 @@ impl ReplicaSet {
         let is_overdue = ctx.rt.now.since(append.at) >= ctx.rt.config.replication_timeout;
         let gives_up = is_overdue || self.lacks_replicas(ctx.rt.now, append.replicas_min);
         gives_up.then_some(Err(Error::NotEnoughReplicasAfterAppend))
+    }
+
+    /// Takes the nodes that lag or have failed out of the ISR, as `replica.lag.time.max.ms` does in Kafka.
+    pub(super) fn report_lagging_nodes(&self, ctx: &mut Context, status: ReplicationStatus) {
+        let topic = self.segment.range.topic;
+        let lag_max = ctx.rt.config.follower_lag_max;
+        let slow = self.primary.lagging_followers(ctx.rt.now, lag_max, ctx.rt.config.follower_lag_bytes_max);
+        let local = (status.local_lag >= lag_max).then_some(0);
+        for index in slow.chain(self.primary.failed_followers()).chain(local) {
+            let node = self.replicas[index];
+            // A primary that is cut off would blame all its followers.
+            if ctx.meta.state_for(topic).is_new_lag(self.segment, node)
+                && !ctx.raft.is_topic_in_doubt(&ctx.meta, topic)
+            {
+                ctx.emit(InternalEvent::ReplicaLags(self.segment, node));
+            }
+        }
     }
 
     fn unresponsive_followers(&self) -> Vec<NodeId> {

@@ -328,6 +328,7 @@ impl RangeWriter {
         let status = set.primary.status(now);
         let waited = now.since(set.since);
         set.avoid_unhealthy_nodes(env.ctx, status);
+        set.report_lagging_nodes(env.ctx, status);
         self.seal_if_unhealthy(env, status, timeout);
         self.fail_overdue_appends(env, timeout);
         if is_cut_off {

@@ -114,7 +114,7 @@ fn refusal(obstacle: Obstacle) -> Failure {
         Obstacle::Invalid => Reason::InvalidAssignment.into(),
         Obstacle::Elastic => Failure::new(
             ErrorCode::InvalidReplicaAssignment,
-            "An elastic topic has no replica assignments. Move it with a policy or `malachi cluster drain`.",
+            "An elastic topic cannot be assigned by hand. Move it with a policy or `malachi cluster drain`.",
         ),
         Obstacle::NoReassignment => {
             Failure::new(ErrorCode::NoReassignmentInProgress, "No partition reassignment is in progress.")
@@ -138,9 +138,10 @@ fn partition_of(topic: &Topic, number: i32) -> Option<&Partition> {
 
 /// The partition's number of replicas, or the one that it is being reassigned to.
 pub(super) fn factor_of(cluster: &Cluster, topic: &Topic, partition: &Partition) -> usize {
-    match &partition.assignment {
-        Some(assigned) => assigned.replicas.len(),
-        None => usize::from(topic.replication_factor).min(cluster.nodes.len()),
+    match (&partition.assignment, &partition.automatic) {
+        (Some(assigned), _) => assigned.replicas.len(),
+        (None, Some(automatic)) => automatic.replicas.len(),
+        (None, None) => usize::from(topic.replication_factor).min(cluster.nodes.len()),
     }
 }
 

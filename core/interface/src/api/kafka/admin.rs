@@ -12,6 +12,7 @@ use wire::request::{ConfigScope, SettingChanges};
 use wire::response::RulePage;
 
 use super::assignments::{Assigned, Change, Obstacle};
+use super::automatic::{Automatic, Copies};
 use super::{Access, Listener, Metadata, Needs};
 use crate::api::event::VolumeSpace;
 use crate::api::session::{Operation, Resource, Role};
@@ -68,8 +69,8 @@ pub enum Request {
     Conflict(ConfigScope, SettingChanges),
     /// Only checks the permission for [`Request::Place`], and is answered like that.
     MayPlace,
-    /// The topics that may have a reassignment, or a partition that its preferred leader does not lead. Fails unless
-    /// every vnode answers. With `to_change`, needs the permission for [`Request::Place`].
+    /// The topics that may have a reassignment. Fails unless every vnode answers. With `to_change`, also those with a
+    /// partition that its preferred leader may not lead, and it needs the permission for [`Request::Place`].
     Unsettled {
         to_change: bool,
     },
@@ -296,6 +297,10 @@ pub struct Member {
     pub id: i32,
     pub is_up: bool,
     pub is_draining: bool,
+    /// Whether it is active, and neither suspected nor slow.
+    pub can_lead: bool,
+    /// Whether it has been back so briefly that the vnodes may not have recorded yet what it has missed.
+    pub has_just_returned: bool,
 }
 
 /// A topic, with the bit field of the operations that the session may perform on it.
@@ -326,7 +331,10 @@ pub struct Partition {
     pub replicas: Vec<u32>,
     /// Whether that segment must be sealed before other brokers can continue the partition.
     pub is_active: bool,
+    /// The manual assignment. A partition has at most one of the two.
     pub assignment: Option<Box<Assigned>>,
+    pub automatic: Option<Box<Automatic>>,
+    pub copies: Copies,
 }
 
 /// The broker ids of a partition.
@@ -334,7 +342,7 @@ pub struct Partition {
 pub struct Replicas {
     /// `None` while the partition waits for replicas that are all down.
     pub leader: Option<i32>,
-    /// Without an assignment, the leader first, and equally many for all partitions, as Kafka's tools expect.
+    /// The preferred leader first.
     pub all: Vec<i32>,
     pub in_sync: Vec<i32>,
     pub offline: Vec<i32>,
@@ -363,10 +371,9 @@ impl Cluster {
     /// the next segment. Nodes that reach the same nodes agree.
     #[must_use]
     pub fn replicas(&self, topic: &Topic, partition: &Partition) -> Replicas {
-        if let Some(replicas) = self.assigned_replicas(partition) {
-            return replicas;
-        }
-        self.guessed_replicas(topic, partition)
+        self.automatic_replicas(topic, partition)
+            .or_else(|| self.assigned_replicas(partition))
+            .unwrap_or_else(|| self.guessed_replicas(topic, partition))
     }
 
     /// An in-sync replica in `rack`. A node in that rack names only itself or the leader.

@@ -9,7 +9,7 @@ use super::admin::{Cluster, Partition, Replicas};
 pub enum Change {
     Reassign {
         target: Vec<NodeId>,
-        /// What Metadata reports, leader first. A partition without an assignment starts from these.
+        /// What Metadata reports, leader first. A partition with neither kind of assignment starts from these.
         reported: Vec<NodeId>,
     },
     Cancel,
@@ -92,6 +92,8 @@ impl Cluster {
                 in_sync.push(id);
             }
         }
-        Some(Replicas { leader: Some(leader), all, in_sync, offline })
+        let mut replicas = Replicas { leader: Some(leader), all, in_sync, offline };
+        self.shrink_isr(partition, &mut replicas);
+        Some(replicas)
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod assignments;
+pub mod automatic;
 pub mod consumer_groups;
 pub mod fetch;
 pub mod group_config;
