@@ -132,7 +132,9 @@ impl World {
             ProcessEvent::Flush => Self::after_flush,
             ProcessEvent::DiskStep(_) => Self::after_disk_step,
             ProcessEvent::DiskDone(..) => Self::after_disk_completion,
-            ProcessEvent::Wake(_) | ProcessEvent::Compute(..) => return driver::handle(self, event),
+            ProcessEvent::Wake(_) | ProcessEvent::Input | ProcessEvent::Compute(..) => {
+                return driver::handle(self, event);
+            }
         };
         driver::handle(self, event)?;
         follow_up(self)

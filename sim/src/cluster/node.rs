@@ -207,13 +207,12 @@ impl World {
         self.nodes[&id].process.as_ref().map_or(Instant(now), |process| process.instant(now))
     }
 
-    /// Feeds one event to a node and performs the resulting actions.
+    /// Feeds one event to a node and performs the resulting actions. A paused node gets it when it resumes.
     pub(super) fn step(&mut self, id: NodeId, event: Event) -> Result<(), Violation> {
-        let event = self.intercept_clock_event(id, event);
-        self.drive_node(id, |node, now, actions| node.step(now, event, actions))
+        driver::deliver(self, id, event)
     }
 
-    /// Calls `operation` on a node, possibly ends the event batch, and performs the resulting actions.
+    /// Calls `operation` on a node that is not paused, possibly ends the event batch, and performs the resulting actions.
     pub(super) fn drive_node(
         &mut self,
         id: NodeId,

@@ -35,7 +35,8 @@ impl Host for World {
     }
 
     fn step_node(&mut self, id: NodeId, event: Event) -> Result<(), Violation> {
-        self.step(id, event)
+        let event = self.intercept_clock_event(id, event);
+        self.drive_node(id, |node, now, actions| node.step(now, event, actions))
     }
 
     fn task_micros(&mut self, priority: Priority) -> u64 {

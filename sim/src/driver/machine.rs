@@ -1,6 +1,8 @@
 //! A simulated machine: its two disks, its clocks and its current process.
 
-use broker::Priority;
+use std::collections::VecDeque;
+
+use broker::{Event, Priority};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, WallTime};
 
@@ -47,6 +49,8 @@ pub(crate) struct Process<P> {
     /// Offset of the node's monotonic clock from virtual time.
     pub(super) clock_offset: u64,
     pub(super) links: PeerLinks,
+    /// What the world has sent during a pause, oldest first.
+    pub(super) input: VecDeque<Event>,
     /// Whether each disk has a step in the queue.
     pub(super) is_disk_busy: [bool; 2],
     /// Number of disk completions not yet delivered to the node.
@@ -86,6 +90,7 @@ impl<N, P> Machine<N, P> {
             state,
             clock_offset,
             links: PeerLinks::default(),
+            input: VecDeque::new(),
             is_disk_busy: [false; 2],
             completions: 0,
             read_tasks: 0,

@@ -3,6 +3,8 @@
 //! The driver owns processes, event batches, timers, disks, tasks and peer links. A world implements [`Host`] to
 //! choose the delays and to check what its nodes do, and passes each [`DriverEvent`] from its queue to [`handle`].
 //!
+//! A paused process gets no step, or it would not notice its pause. What a world passes to [`deliver`] waits for it.
+//!
 //! - [`machine`] is the state of a node and its process.
 //! - [`actions`] is the only file that performs a node's actions.
 //! - [`peer_link`] runs the production link at each end of a connection.
@@ -41,6 +43,8 @@ pub(crate) enum ProcessEvent {
     Wake(u64),
     /// The event batch ends.
     Flush,
+    /// The process takes the oldest input that has waited for it.
+    Input,
     DiskStep(Volume),
     DiskDone(Volume, Completion),
     Compute(Task, Priority),
@@ -74,6 +78,10 @@ fn run_process<H: Host>(host: &mut H, id: NodeId, event: ProcessEvent) -> Result
         ProcessEvent::Wake(at) if process(host, id).wake_at == Some(at) => host.step_node(id, Event::Timer),
         ProcessEvent::Wake(_) => Ok(()),
         ProcessEvent::Flush => flush(host, id),
+        ProcessEvent::Input => {
+            let event = process(host, id).input.pop_front().expect("each input has one event");
+            host.step_node(id, event)
+        }
         ProcessEvent::DiskStep(volume) => {
             step_disk(host, id, volume);
             Ok(())
@@ -89,12 +97,31 @@ fn run_process<H: Host>(host: &mut H, id: NodeId, event: ProcessEvent) -> Result
     }
 }
 
+/// Gives a node an event from its world: at once, or after its pause and in the order of arrival.
+pub(crate) fn deliver<H: Host>(host: &mut H, id: NodeId, event: Event) -> Result<(), Violation> {
+    let is_paused = is_paused(host, id);
+    match host.machine(id).and_then(|machine| machine.process.as_mut()) {
+        Some(process) if is_paused || !process.input.is_empty() => {
+            process.input.push_back(event);
+            schedule_in(host, id, 0, ProcessEvent::Input);
+            Ok(())
+        }
+        _ => host.step_node(id, event),
+    }
+}
+
+fn is_paused<H: Host>(host: &mut H, id: NodeId) -> bool {
+    let now = host.event_queue().now;
+    host.machine(id).is_some_and(|machine| machine.process.is_some() && now < machine.paused_until)
+}
+
 /// Tells a node the time and calls `operation` on it. Returns its actions, or `None` if it is not running.
 pub(crate) fn feed<H: Host>(
     host: &mut H,
     id: NodeId,
     operation: impl FnOnce(&mut broker::Node, Instant, &mut Actions),
 ) -> Option<Actions> {
+    assert!(!is_paused(host, id), "the simulator steps node {id} during its pause");
     let now = host.event_queue().now;
     let own_wall = host.machine(id)?.wall(now);
     let (wall, clock_status) = host.read_wall_clock(id, own_wall);
@@ -119,6 +146,7 @@ pub(crate) fn step<H: Host>(host: &mut H, id: NodeId, event: Event) -> Result<()
 
 /// Ends the event batch of a running node.
 pub(crate) fn flush<H: Host>(host: &mut H, id: NodeId) -> Result<(), Violation> {
+    assert!(!is_paused(host, id), "the simulator flushes node {id} during its pause");
     let process = process(host, id);
     process.is_batching = false;
     let mut actions = Actions::new();
