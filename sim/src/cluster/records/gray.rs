@@ -1,12 +1,14 @@
 //! Scenarios with a lasting gray failure of one node, on three or five nodes.
 //!
 //! From 15 s after the fault, every write, read and commit must succeed promptly, and no primary or leader
-//! may change any more, except that a range may return to a primary that a relay has reconnected.
+//! may change any more, except that a range may return to a primary that a relay has reconnected. A range may
+//! also follow a new automatic assignment, but not to the failing node.
 //! Once the fault ends, the node must get its work back.
 
 use broker::Volume;
 use broker::test_hooks::TestHooks;
 use rand::Rng;
+use types::collections::SortedMap;
 use types::{NodeId, RangeId, SegmentId};
 
 use super::consume::Reader;
@@ -63,7 +65,8 @@ pub fn bad_path(seed: u64, options: Options) -> Outcome {
         world.finish_within(PROMPT, victim, "reply", |world| {
             Ok(world.records.pending.keys().all(|(id, _)| *id != victim))
         })?;
-        world.check_steady_service(&others, PROMPT, &may_return)
+        world.check_steady_service(&others, PROMPT, &may_return)?;
+        ensure(is_one_link || !world.leads_anything(victim), "GRAY", || format!("{victim} leads again"))
     })
 }
 
@@ -75,6 +78,7 @@ pub fn slow_node(seed: u64, options: Options) -> Outcome {
         world.load_until(world.clock.now + DEADLINE)?;
         ensure(!world.leads_anything(victim), "GRAY", || format!("{victim} still leads"))?;
         world.check_steady_service(&world.ids(), PROMPT, &[])?;
+        ensure(!world.leads_anything(victim), "GRAY", || format!("{victim} leads again"))?;
         let segments = world.open_segments();
         ensure(segments.iter().all(|(_, set)| set.len() == 3), "GRAY", || {
             format!("too few replicas: {segments:?}")
@@ -155,6 +159,12 @@ impl World {
         self.open_segments().into_iter().map(|(id, set)| (id.range, set[0])).collect()
     }
 
+    fn automatic_lists(&self) -> SortedMap<RangeId, Vec<NodeId>> {
+        let rows =
+            self.latest_state_of("r0").into_iter().flat_map(|state| state.auto_assignments_after(None));
+        rows.map(|(range, assignment)| (range, assignment.replicas.clone())).collect()
+    }
+
     fn leads_anything(&mut self, id: NodeId) -> bool {
         self.open_segments().iter().any(|(_, set)| set[0] == id)
             || self.process(id).node.led_raft_groups().next().is_some()
@@ -180,7 +190,14 @@ impl World {
     ) -> Result<(), Violation> {
         let roles = |world: &Self| (world.summary.elections, world.primaries());
         let end = self.clock.now + WATCH;
-        let before = roles(self);
+        let mut before = roles(self);
+        let lists_before = self.automatic_lists();
+        // A range that has just moved has no primary until its next write.
+        for (range, list) in &lists_before {
+            if !before.1.iter().any(|(open, _)| open == range) {
+                before.1.push((*range, list[0]));
+            }
+        }
         for &via in nodes.iter().cycle() {
             let record = (self.write_padded(via, 0, PACKET_BYTES)?.expect("the topic exists"), 0);
             self.finish_within(limit, via, "write", |world| {
@@ -203,7 +220,13 @@ impl World {
             }
             self.run_until(self.clock.now + SECOND)?;
         }
-        let after = roles(self);
+        let mut after = roles(self);
+        // The children of a split share their nodes, until the balancer spreads them.
+        let lists_after = self.automatic_lists();
+        let has_same_list =
+            |(range, _): &(RangeId, NodeId)| lists_before.get(range) == lists_after.get(range);
+        before.1.retain(has_same_list);
+        after.1.retain(has_same_list);
         // A range that is returning has no primary until its next write.
         let may_move = |it: &(RangeId, NodeId)| !may_return.is_empty() && !may_return.contains(it);
         let is_steady = before.1.iter().all(|it| after.1.contains(it) || may_move(it))
