@@ -105,7 +105,7 @@ fn main() -> ExitCode {
 fn share(world: World) -> u32 {
     match world.0 {
         "records" | "groups" | "pipelines" | "growth" | "reads" | "kafka" | "transactions" | "namesakes"
-        | "backups" | "operator" | "queues" | "tiering" => 25,
+        | "backups" | "operator" | "queues" | "balance" | "tiering" => 25,
         "cluster" | "loss" | "histories" | "broker" | "fault-sweep" | "compaction" => 12,
         _ if is_scenario(world) => 1,
         _ => 5,

@@ -32,6 +32,7 @@ pub const WORLDS: &[World] = &[
     World("namesakes", records::kafka::namesakes::run),
     World("operator", records::kafka::operator::run),
     World("queues", records::kafka::operator::queues::world::run),
+    World("balance", records::kafka::balance::run),
     World("tiering", records::tiering::run),
     World("backups", records::tiering::run_transactions),
     World("fault-sweep", records::fault_sweep::run),

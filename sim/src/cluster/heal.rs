@@ -131,6 +131,8 @@ impl World {
         let blocker = self.group_blocker(CLUSTER_GROUP, None, cluster_group_size(state, |_| true));
         let check_vnode = |(vnode, placed): (&VnodeId, &Vec<NodeId>)| {
             let target = self.setup.vnode_replicas.min(registered.len());
+            // The `balance` world checks an automatic size once the nodes have settled.
+            let target = if self.has_automatic_vnode_size() { placed.len().max(target) } else { target };
             self.group_blocker(*vnode, Some(placed.iter().copied().collect()), target)
         };
         blocker.or_else(|| topology.placements.iter().find_map(check_vnode)).or_else(|| self.ring_blocker())

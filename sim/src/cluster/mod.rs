@@ -195,6 +195,19 @@ summary! {
     stuck_partitions,
     /// Times the spread of voters was checked in a cluster that had a choice among its nodes.
     zone_checks,
+    /// Changes of an assignment, of a sealed segment's replicas and of a vnode's members in the `balance` world.
+    range_moves,
+    segment_moves,
+    vnode_moves,
+    /// Moves that met a burst of pipelined writes.
+    move_bursts,
+    /// ISRs that were compared with the disks, and those that were not full.
+    full_isrs,
+    shrunk_isrs,
+    flapping_nodes,
+    rolling_restarts,
+    /// Runs that settled with an obstacle.
+    limited_balances,
     /// Records delivered to share groups, those with a count above 1, and those whose lock cannot have ended yet.
     share_deliveries,
     share_redeliveries,

@@ -114,7 +114,9 @@ impl World {
         config.build = self.build_of(id);
         config.format = self.upgrade.format_of(id);
         config.bootstrap = formation;
-        config.set("vnode.replication.factor", setup.vnode_replicas);
+        if !self.has_automatic_vnode_size() {
+            config.set("vnode.replication.factor", setup.vnode_replicas);
+        }
         config.topic_idle = std::time::Duration::from_secs([1, 3, 60][(seed % 3) as usize]);
         config.replace_after = setup.replace_after;
         config.snapshot_entries = setup.snapshot_entries;

@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Whether the node holds no segment replicas and belongs to no Raft group.
-    fn is_drained(&self, node: NodeId) -> bool {
+    pub(super) fn is_drained(&self, node: NodeId) -> bool {
         let groups = self.groups();
         !groups.is_empty()
             && !self.has_segment_replicas(node)

@@ -56,6 +56,8 @@ pub(super) enum SimEvent {
     KafkaTick,
     /// Impatient producers write or time out.
     ImpatientTick,
+    /// A producer sends its next request to a range that is moving.
+    Burst,
     /// The node's end of a Kafka connection has input.
     KafkaServe(broker::ConnectionId),
     /// The operator of a tiered cluster, or its rival, acts.
@@ -293,6 +295,7 @@ impl World {
             SimEvent::Socket(event) => self.on_socket_event(event),
             SimEvent::KafkaTick => self.kafka_tick(),
             SimEvent::ImpatientTick => self.impatient_tick(),
+            SimEvent::Burst => self.continue_burst(),
             SimEvent::KafkaServe(id) => self.serve_kafka(id),
             SimEvent::ConsumerTick => self.consumer_tick(),
             SimEvent::TieringTick => self.tiering_tick(),

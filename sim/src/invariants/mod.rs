@@ -2,6 +2,7 @@
 //! something. Where a world's oracle already knows the answer, it calls [`ensure`] with the rule's id.
 
 pub(crate) mod abandoned;
+pub(crate) mod balance;
 pub(crate) mod compaction;
 pub(crate) mod control;
 pub(crate) mod deletion;

@@ -232,6 +232,9 @@ impl World {
         outcome: Outcome,
         reason: Option<Reason>,
     ) -> Result<(), Violation> {
+        if !matches!(outcome, Outcome::Acked) {
+            self.check_failed_write(request, reason)?;
+        }
         let records = self.records.model.count(request) as u64;
         match outcome {
             Outcome::Acked => {

@@ -167,6 +167,7 @@ impl World {
         }
         let tiered = self.options.is_tiered.then(|| state.clone());
         let for_operator = self.records.kafka.careless.is_some().then(|| state.clone());
+        let for_balance = self.records.kafka.balance.is_some().then(|| state.clone());
         let overtaken = self.records.loss.take_overtaken(state, &self.records.model);
         let expired = self.records.loss.take_expired(state);
         for (segment, record_ids) in overtaken.into_iter().filter(|(_, record_ids)| !record_ids.is_empty()) {
@@ -183,6 +184,9 @@ impl World {
         self.check_placements(&placed)?;
         if let Some(state) = for_operator {
             self.observe_careless(group, state)?;
+        }
+        if let Some(state) = for_balance {
+            self.watch_topics(&state)?;
         }
         for change in changes {
             match change {

@@ -13,6 +13,7 @@
 //! - In one seed in seven, records expire and ranges are removed. There are no Kafka producers then: retries
 //!   after an expiry are the subject of [`operator`].
 
+pub mod balance;
 pub mod compaction;
 mod consumer;
 mod fetch_session;
@@ -72,6 +73,7 @@ pub(in crate::cluster) struct Kafka {
     transactions: transactions::Transactions,
     namesakes: Option<namesakes::Namesakes>,
     pub(super) careless: Option<operator::Careless>,
+    pub(super) balance: Option<balance::Balance>,
     pub(super) offsets: Offsets,
     pub(in crate::cluster) compaction: Option<compaction::Compaction>,
     /// Whether topic 0 is meant to become fixed.
@@ -152,6 +154,7 @@ impl Kafka {
             || self.transactions.is_enabled()
             || self.namesakes.is_some()
             || self.careless.is_some()
+            || self.balance.is_some()
     }
 
     pub(super) fn has_transactions(&self) -> bool {
@@ -175,6 +178,9 @@ impl Kafka {
         self.transactions.configure(config);
         if let Some(careless) = &self.careless {
             careless.configure(config);
+        }
+        if let Some(balance) = &self.balance {
+            balance.configure(config);
         }
         if self.namesakes.is_some() {
             config.set_period("trash.retention.ms", Duration::from_secs(86_400));
@@ -215,7 +221,8 @@ impl World {
 
     /// Whether a client or its connection misbehaves now.
     fn is_unlucky(&mut self, chance: f64) -> bool {
-        !self.healing && self.records.rng.random_bool(chance)
+        let is_calm = self.records.kafka.balance.as_ref().is_some_and(balance::Balance::is_calm);
+        !self.healing && !is_calm && self.chance(chance)
     }
 
     fn run_brief_faults(&mut self) -> Checked {
@@ -244,6 +251,8 @@ impl World {
             return Ok(());
         } else if kafka.compaction.is_some() {
             return self.compaction_tick();
+        } else if kafka.balance.is_some() {
+            return self.balance_tick();
         }
         self.clock.schedule_in(rng.random_range(500..25_000), SimEvent::KafkaTick);
         if kafka.transactions.is_enabled() {

@@ -62,6 +62,8 @@ pub(super) enum Client {
     Monitor(usize),
     /// Ends other clients' fetch sessions.
     SessionCloser,
+    /// Watches the ISRs.
+    RestartScript,
 }
 
 pub(super) struct Socket {
@@ -234,7 +236,7 @@ impl World {
         self.clock.log(|| format!("Kafka {client:?} loses its connection"));
         match client {
             Client::Compaction(_) | Client::Namesake(_) | Client::Careless(_) | Client::SessionCloser => {}
-            Client::Worker(_) | Client::ShareMember(_) => {}
+            Client::Worker(_) | Client::ShareMember(_) | Client::RestartScript => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
             Client::Impatient(index) => self.on_impatient_disconnect(index),
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),

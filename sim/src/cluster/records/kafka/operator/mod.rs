@@ -193,12 +193,12 @@ impl World {
         self.kafka().careless.as_mut().expect("this is the operator world")
     }
 
-    fn chance(&mut self, probability: f64) -> bool {
+    pub(super) fn chance(&mut self, probability: f64) -> bool {
         self.records.rng.random_bool(probability)
     }
 
     /// The newest state of the cluster Raft group on any running node.
-    fn newest_cluster(&self) -> Option<&Cluster> {
+    pub(super) fn newest_cluster(&self) -> Option<&Cluster> {
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
         processes.map(|process| process.node.cluster_metadata()).max_by_key(|cluster| cluster.applied())
     }

@@ -182,7 +182,7 @@ impl World {
         self.run_until(self.clock.now + micros)
     }
 
-    pub(super) fn carry_out(&mut self, request: Request) -> Checked {
+    pub(in super::super) fn carry_out(&mut self, request: Request) -> Checked {
         let request = request.into();
         let reply = self.call_until_done(&request)?;
         ensure(!matches!(reply, Reply::Failed(_)), "SCENARIO", || format!("{request:?} gets {reply:?}"))

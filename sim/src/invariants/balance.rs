@@ -1,0 +1,100 @@
+//! What balancing promises.
+//!
+//! - `BALANCE-SAFE`: no move lowers the copies or zones of a segment or an assignment, or the failures that a vnode
+//!   tolerates. Every topic reaches its factor.
+//! - `BALANCE-SETTLES`: with a steady load and no faults, moves stop. Zones, leaders, load and vnodes are then even, or
+//!   `explain balance` names the obstacle.
+//! - `BALANCE-SEAMLESS`: a planned move fails no write. The record model checks order and duplicates.
+//! - `BALANCE-MANUAL`: the balancer changes no manual assignment.
+//! - `BALANCE-RESTART`: a node that flaps gets no work, and a rolling restart changes no replica list.
+//! - `BALANCE-ISR`: a full ISR means that every segment has its copies, and a healthy cluster's ISRs become full.
+//!
+//! The checks count for themselves, and use nothing of the planner.
+
+use std::fmt::Debug;
+
+use types::NodeId;
+use types::collections::{SortedMap, SortedSet};
+
+use super::control::rack;
+use super::zones::Zones;
+use super::{Violation, ensure};
+
+pub(crate) const SAFE: &str = "BALANCE-SAFE";
+pub(crate) const SETTLES: &str = "BALANCE-SETTLES";
+pub(crate) const SEAMLESS: &str = "BALANCE-SEAMLESS";
+pub(crate) const MANUAL: &str = "BALANCE-MANUAL";
+pub(crate) const RESTART: &str = "BALANCE-RESTART";
+pub(crate) const ISR: &str = "BALANCE-ISR";
+
+/// The factor of every topic.
+pub(crate) const FACTOR: usize = 3;
+/// The broker ignores a gap of 4 KiB per second. Its measurement of a short window may be off by as much again.
+const LOAD_SLACK: u64 = 8192;
+
+/// A change of a list of nodes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Change<'a> {
+    pub(crate) before: &'a [NodeId],
+    pub(crate) after: &'a [NodeId],
+}
+
+fn zone_count(nodes: &[NodeId]) -> usize {
+    SortedSet::from_iter(nodes.iter().copied().map(rack)).len()
+}
+
+impl Change<'_> {
+    pub(crate) fn changes_members(self) -> bool {
+        SortedSet::from_iter(self.before) != SortedSet::from_iter(self.after)
+    }
+
+    /// For a segment or an assignment. A move may add its new copy first, and remove the old one later.
+    pub(crate) fn keeps_copies(self, subject: impl Debug) -> Result<(), Violation> {
+        let keeps_number = self.after.len() >= self.before.len().min(FACTOR);
+        let keeps_zones = zone_count(self.after) >= zone_count(self.before);
+        ensure(keeps_number && keeps_zones, SAFE, || format!("{subject:?} loses a copy or a zone: {self:?}"))
+    }
+
+    /// For the members of a vnode.
+    pub(crate) fn keeps_tolerance(self, subject: impl Debug) -> Result<(), Violation> {
+        let survives_any_zone = |members| Zones::of(members).indispensable().is_none();
+        let keeps_zones = survives_any_zone(self.after) || !survives_any_zone(self.before);
+        ensure(self.after.len() >= self.before.len() && keeps_zones, SAFE, || {
+            format!("{subject:?} tolerates fewer failures: {self:?}")
+        })
+    }
+
+    pub(crate) fn spares(self, flapping: NodeId, subject: impl Debug) -> Result<(), Violation> {
+        ensure(self.before.contains(&flapping) || !self.after.contains(&flapping), RESTART, || {
+            format!("node {flapping} flaps, and gets {subject:?}: {self:?}")
+        })
+    }
+}
+
+/// Says why an assignment does not have as many zones as `eligible` offers.
+pub(crate) fn lacks_zones(replicas: &[NodeId], eligible: &[NodeId]) -> Option<String> {
+    let possible = zone_count(eligible).min(replicas.len());
+    (zone_count(replicas) < possible).then(|| format!("{replicas:?} could span {possible} zones"))
+}
+
+/// Says so if `holders`, which may repeat, name one of `peers` at least twice more than another.
+pub(crate) fn uneven(holders: &[NodeId], peers: &[NodeId]) -> Option<String> {
+    let count = |node: &NodeId| holders.iter().filter(|holder| *holder == node).count();
+    let counts = SortedMap::from_iter(peers.iter().map(|node| (*node, count(node))));
+    let gap = counts.values().max()? - counts.values().min()?;
+    (gap > 1).then(|| format!("{counts:?}"))
+}
+
+/// Takes the load of every eligible node. The promise is 1.25 times the mean, and the rest allows for measuring.
+pub(crate) fn overloaded(loads: &SortedMap<NodeId, u64>) -> Option<String> {
+    let mean = loads.values().sum::<u64>().checked_div(loads.len() as u64)?;
+    let (node, load) = loads.iter().find(|(_, load)| **load > mean * 3 / 2 + LOAD_SLACK)?;
+    Some(format!("node {node} carries {load} bytes per second, and the mean is {mean}"))
+}
+
+/// The members that a vnode should have among `nodes`, unless the operator has chosen their number.
+pub(crate) fn vnode_size(nodes: &[NodeId]) -> usize {
+    let zones = Zones::of(nodes);
+    let holds_five = nodes.len() >= 5 && (zones.can_spread(5) || !zones.can_spread(3));
+    if holds_five { 5 } else { nodes.len().min(3) }
+}
