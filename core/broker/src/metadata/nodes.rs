@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
+use placement::load::DiskUse;
 use placement::plan::{self, Standing};
 use types::collections::SortedSet;
 use types::{NodeId, VnodeId};
@@ -92,7 +93,10 @@ pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
         _ => Standing::Up,
     };
     plan::Cluster::new(meta.cluster().nodes().map(|(id, _)| {
-        (id, plan::Node { load: rt.loads.of(id), standing: standing(id), is_full: is_full(rt, id) })
+        let load = rt.loads.of(id);
+        // Only a successful write ends a node's own verdict, and a node without ranges would never get one.
+        let is_confirmed_full = is_full(rt, id) && load.disk.is_some_and(DiskUse::is_nearly_full);
+        (id, plan::Node { load, standing: standing(id), is_full: is_confirmed_full })
     }))
 }
 

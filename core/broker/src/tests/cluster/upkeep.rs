@@ -200,6 +200,17 @@ fn hard_rule_and_a_nearly_full_disk_move_ranges() {
 }
 
 #[test]
+fn node_whose_last_write_failed_keeps_its_ranges_and_so_can_recover() {
+    let mut cluster = with_topic(4, 8);
+    let before = lists(&cluster);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    cluster.with_context(leader, |ctx| ctx.rt.set_log_volume_full(true));
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert!(cluster.nodes[leader].node.ctx.rt.space.is_log_volume_full);
+    assert_eq!(lists(&cluster), before);
+}
+
+#[test]
 fn drain_waits_for_the_assignments_of_ranges_without_segments() {
     let mut cluster = with_topic(4, 8);
     let leaving = (0..4).find(|node| !cluster.nodes[*node].node.ctx.raft.hosts_group(FIRST_VNODE)).unwrap();
