@@ -16,7 +16,7 @@ use super::upgrade::{FINALIZE, install};
 use super::*;
 use crate::api::maintenance_config::LogEvent as MaintenanceEvent;
 use crate::runtime::tags::Proposal;
-use crate::tests::policies::{alter, bind, changes, define};
+use crate::tests::policies::{alter, bind, changes, create_with, define};
 use crate::tests::settings::set;
 use crate::tests::topic_kinds::create_fixed;
 
@@ -208,6 +208,21 @@ fn node_whose_last_write_failed_keeps_its_ranges_and_so_can_recover() {
     cluster.advance(TWO_REPAIR_PASSES);
     assert!(cluster.nodes[leader].node.ctx.rt.space.is_log_volume_full);
     assert_eq!(lists(&cluster), before);
+}
+
+#[test]
+fn topic_with_one_replica_spreads_as_it_splits() {
+    let mut cluster = cluster_of(3);
+    cluster.use_topics(&["t"]);
+    assert_eq!(cluster.call(0, create_with("t", 1, REPLICAS, "1")), Reply::DONE);
+    let first = leaders(&cluster)[0];
+    for (range, nodes) in [(0, 2), (1, 3)] {
+        let split = wire::Request::SplitRange { topic: name("t"), range };
+        assert!(matches!(cluster.call(0, split), Reply::Ok(Payload::Split { .. })));
+        cluster.wait_until("each range has its own node", |it| leader_counts(it) == vec![1; nodes]);
+    }
+    assert_eq!(leaders(&cluster)[1], first, "the lowest range stays");
+    assert_eq!(moves(&cluster), [Why::Leaders; 2]);
 }
 
 #[test]

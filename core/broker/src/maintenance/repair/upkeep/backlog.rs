@@ -13,6 +13,8 @@ const ENTRIES_MAX: usize = 65_536;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     Changed,
+    /// It is the upper half of a range that has just split.
+    Split,
     /// It had an open segment when its primary was lost, or became slow.
     Failover,
 }

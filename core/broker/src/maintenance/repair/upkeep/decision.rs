@@ -133,6 +133,9 @@ impl<'a> Batch<'a> {
         self.cost = 1;
         let planned = match state.auto_assignment(range) {
             None => self.first_assignment(vnode, range),
+            Some(row) if cause == Cause::Split && row.replicas.len() == 1 => {
+                self.own_node(state, range, row).or_else(|| self.other_nodes(vnode, range, row))
+            }
             Some(row) => {
                 self.other_nodes(vnode, range, row).or_else(|| self.other_leader(state, range, row, cause))
             }
@@ -165,6 +168,30 @@ impl<'a> Batch<'a> {
         let is_urgent = replicas.len() > present.len() && state.active_segment(range).is_some();
         let change = AutoChange { expected: None, replicas, leader, is_urgent };
         Some(Planned { change, reason: None, cause: Cause::Changed })
+    }
+
+    /// Places half of a split range like a new one if its factor is one. The balancer never moves such a range, so the
+    /// topic would stay on one node however often it split.
+    fn own_node(&mut self, state: &Vnode, range: RangeId, row: &AutoAssignment) -> Option<Planned> {
+        let goal = self.goal_of(range.topic);
+        if goal.config.replicas.value != 1 {
+            return None;
+        }
+        let topic = assignments::plan_topic(&self.ctx.meta, range.topic, &goal.rules, 1);
+        let (cluster, counts) = self.prepare_to_plan(state, range.topic);
+        counts.remove(&row.replicas);
+        let replicas = plan::extend(cluster, topic, counts, &[]);
+        let Some(&leader) = replicas.first() else {
+            counts.add(&row.replicas);
+            return None;
+        };
+        // Only now, so that the parent's node loses a tie.
+        cluster.shift(&row.replicas, &[], plan::RangeLoad::default());
+        if replicas == row.replicas {
+            return None;
+        }
+        let change = AutoChange { expected: Some(row.clone()), replicas, leader, is_urgent: true };
+        Some(Planned { change, reason: Some(Reason::Leaders), cause: Cause::Split })
     }
 
     fn other_nodes(&mut self, vnode: VnodeId, range: RangeId, row: &AutoAssignment) -> Option<Planned> {

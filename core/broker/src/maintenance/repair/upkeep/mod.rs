@@ -87,8 +87,10 @@ impl Upkeep {
             }
             InternalEvent::RangesReplaced(parents) => {
                 for parent in parents {
-                    for seq in ctx.meta.state_for(parent.topic).children_of(*parent).to_vec() {
-                        self.add_range(ctx, RangeId { seq, ..*parent }, Cause::Changed);
+                    let children = ctx.meta.state_for(parent.topic).children_of(*parent).to_vec();
+                    for (position, seq) in children.into_iter().enumerate() {
+                        let cause = if position == 0 { Cause::Changed } else { Cause::Split };
+                        self.add_range(ctx, RangeId { seq, ..*parent }, cause);
                     }
                 }
             }
