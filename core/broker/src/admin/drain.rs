@@ -109,15 +109,23 @@ impl Demands {
     /// remaining node may have the range, as its segments then decide.
     pub(super) fn add_assignment(
         &mut self,
-        meta: &Catalog,
+        ctx: &Context,
         node: NodeId,
         range: RangeId,
         replicas: &[NodeId],
     ) -> bool {
+        let meta = &ctx.meta;
         let rules = placement_rules::segment_rules(meta, range.topic);
         let hosts = remaining_nodes(meta, node).filter(|other| rules.allows(*other)).count();
         // The obstacle then names a successor that is down.
         self.replicas.raise(replicas.len().min(hosts), &meta.topic_display_name(range.topic));
+        if (1..replicas.len()).contains(&hosts) {
+            // The list does not narrow while a joining node may become the successor.
+            let joining = meta.cluster().nodes().filter(|(_, row)| row.state == NodeState::Joining);
+            let successors =
+                joining.map(|(id, _)| id).filter(|id| rules.allows(*id) && !replicas.contains(id));
+            self.absent.extend(successors.filter(|id| !ctx.rt.liveness.is_up(*id)));
+        }
         hosts > 0
     }
 

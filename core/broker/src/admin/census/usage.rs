@@ -10,7 +10,6 @@ use super::topics::{Summarize, topics_after};
 use super::{Answers, Merge, Question};
 use crate::admin::drain;
 use crate::context::Context;
-use crate::metadata::Catalog;
 use crate::metadata::summaries::Summary;
 use crate::runtime::scan::{Scan, Visit};
 use crate::write::placement::placement_needs;
@@ -86,7 +85,7 @@ impl Question for HostedBy {
         }
         if !progress.has_scanned_assignments {
             progress.has_scanned_assignments =
-                count_assignments(&ctx.meta, state, node, &mut progress.assignments, budget, found);
+                count_assignments(ctx, state, node, &mut progress.assignments, budget, found);
         }
         let segments = |last| state.segments_after(last);
         progress.has_scanned_topics
@@ -107,14 +106,14 @@ impl Question for HostedBy {
 
 /// Counts the automatic assignments that have yet to leave a draining `node`. Returns whether it has seen all.
 fn count_assignments(
-    meta: &Catalog,
+    ctx: &Context,
     state: &Vnode,
     node: NodeId,
     scan: &mut Scan<RangeId>,
     budget: &mut usize,
     found: &mut Hosted,
 ) -> bool {
-    let is_draining = meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Draining);
+    let is_draining = ctx.meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Draining);
     if !is_draining || !state.assigned_counts().any(|(assigned, _)| assigned == node) {
         return true;
     }
@@ -125,7 +124,7 @@ fn count_assignments(
             if !row.replicas.contains(&node) {
                 return Visit::Cost(1);
             }
-            if found.demands.add_assignment(meta, node, range, &row.replicas) {
+            if found.demands.add_assignment(ctx, node, range, &row.replicas) {
                 found.usage.prepared += 1;
             }
             Visit::Cost(ASSIGNMENT_COST)
