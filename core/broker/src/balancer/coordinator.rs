@@ -19,6 +19,9 @@ use super::{Env, Job, coordinates, interval, is_supported, round_period};
 use crate::context::Context;
 use crate::metadata::{Catalog, nodes};
 
+/// How many rounds the other vnodes wait for one whose load is unknown. A new leader needs three.
+const INCOMPLETE_ROUNDS_MAX: usize = 8;
+
 /// What the latest round has found, for `explain balance`.
 #[derive(Debug)]
 pub(crate) struct LastRound {
@@ -35,7 +38,7 @@ pub(crate) struct LastRound {
 pub(crate) enum Progress {
     /// No leader has answered.
     Silent,
-    /// Its leader waits for the nodes' reports.
+    /// Its leader, or that of a vnode whose load is unknown, waits for the nodes' reports.
     Measuring,
     Planned(Outcome),
 }
@@ -49,6 +52,8 @@ struct Coordinator {
     interval_ended_at: Option<Instant>,
     /// The vnodes take turns to be first, because the first one takes the moves that any of them could make.
     rounds: usize,
+    /// For how many rounds in a row some vnode's load has been unknown.
+    incomplete_rounds: usize,
 }
 
 /// What a node says about itself.
@@ -168,6 +173,13 @@ impl Coordinator {
             }
         }
         self.forget_removed(&ctx.meta, &vnodes);
+        self.count_incomplete_round(&vnodes);
+        // The nodes that carry the unknown load would look like the best targets.
+        if (1..=INCOMPLETE_ROUNDS_MAX).contains(&self.incomplete_rounds) {
+            for vnode in std::mem::take(&mut planners).into_keys() {
+                vnodes.insert(vnode, Progress::Measuring);
+            }
+        }
         balancer.publish_held_nodes(ctx);
 
         let lasting = self.lasting_loads();
@@ -192,6 +204,12 @@ impl Coordinator {
         if tally.has_reports || !known.has_reports {
             *known = tally;
         }
+    }
+
+    fn count_incomplete_round(&mut self, vnodes: &SortedMap<VnodeId, Progress>) {
+        let is_known = |vnode: &VnodeId| self.tallies.get(vnode).is_some_and(|tally| tally.has_reports);
+        let is_complete = vnodes.keys().all(is_known);
+        self.incomplete_rounds = if is_complete { 0 } else { self.incomplete_rounds + 1 };
     }
 
     fn forget_removed(&mut self, meta: &Catalog, vnodes: &SortedMap<VnodeId, Progress>) {
