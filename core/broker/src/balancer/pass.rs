@@ -34,7 +34,7 @@ pub(super) struct Pass {
     /// The ranges whose open segment has yet to follow an earlier move.
     pub(super) still_moving: u64,
     /// A topic is planned once in a pass, because its moves are not in the metadata yet.
-    planned_as_busy: SortedSet<TopicId>,
+    planned: SortedSet<TopicId>,
     /// What the remaining moves may cost.
     room: usize,
     /// From then on a sweep has priority, so that many busy topics cannot starve it.
@@ -64,7 +64,7 @@ impl Pass {
             sweeps,
             moves: Vec::new(),
             still_moving: 0,
-            planned_as_busy: SortedSet::new(),
+            planned: SortedSet::new(),
             room: MOVES_COST_MAX,
             halfway_at: ctx.rt.now.plus(time / 2),
             ends_at: ctx.rt.now.plus(time),
@@ -90,8 +90,9 @@ impl Pass {
         let sweep_goes_first = ctx.rt.now > self.halfway_at && self.sweeps.is_sweeping();
         while !sweep_goes_first && budget > 0 && !self.is_full() {
             let Some(topic) = self.sweeps.next_busy_topic() else { break };
-            self.planned_as_busy.insert(topic);
-            budget = budget.saturating_sub(self.plan(&inputs, topic));
+            if self.planned.insert(topic) {
+                budget = budget.saturating_sub(self.plan(&inputs, topic));
+            }
         }
         self.sweep(&inputs, &mut budget);
         // A sweep always gets one step after the halfway point, however short the time is.
@@ -106,7 +107,7 @@ impl Pass {
         let is_finished = scan.step(budget, topics, |topic, ()| {
             if self.is_full() {
                 Visit::Again
-            } else if self.planned_as_busy.contains(&topic) {
+            } else if self.planned.contains(&topic) {
                 Visit::Cost(1)
             } else {
                 Visit::Cost(self.plan(inputs, topic))
@@ -124,6 +125,7 @@ impl Pass {
         self.still_moving += plan.still_moving;
         self.room = self.room.saturating_sub(plan.moves.changes.len() * move_cost);
         if !plan.moves.changes.is_empty() {
+            self.planned.insert(topic);
             self.moves.push(plan.moves);
         }
         TOPIC_COST + plan.range_count
