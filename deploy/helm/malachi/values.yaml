@@ -1,7 +1,7 @@
 # See docs/operators/kubernetes.md.
 
-# Drain and remove the last nodes before you lower this. A new cluster gets as many vnodes, unless you set
-# `settings.initial_vnodes`.
+# Drain and remove the last nodes before you lower this. New pods get their share of the records and the metadata
+# by themselves.
 replicas: 3
 
 image:
