@@ -187,7 +187,11 @@ impl World {
         reason: Option<Reason>,
     ) -> Checked {
         let calm_from = self.records.kafka.balance.as_ref().and_then(|balance| balance.calm_from);
-        ensure(calm_from.is_none_or(|first| request < first), SEAMLESS, || {
+        if calm_from.is_none_or(|first| request < first) {
+            return Ok(());
+        }
+        // A split of a vnode is no move of a range. A node that cannot confirm a name meanwhile asks for a retry.
+        ensure(reason == Some(Reason::Unavailable) && self.may_migrate_topics(), SEAMLESS, || {
             format!("produce {request} fails with {reason:?}, although there is no fault")
         })
     }
