@@ -255,12 +255,12 @@ impl Vnode {
         self.tables.automatic.by_range.range((from, Bound::Unbounded)).map(|(range, row)| (*range, row))
     }
 
-    /// Like [`export`](Self::export), without the automatic assignments. They mean nothing in another cluster, and
-    /// would change a quiet topic's backup with every move.
+    /// Like [`export`](Self::export), without the automatic assignments and the lags. They mean nothing in another
+    /// cluster, and would change a quiet topic's backup with every move or restart.
     #[must_use]
     pub fn portable_export(&self, topic: TopicId) -> Option<Export> {
         let mut export = self.export(topic)?;
-        export.tables.automatic = AutoAssignments::default();
+        export.tables.make_portable();
         Some(export)
     }
 

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use types::collections::SortedMap;
 use types::{NodeId, Offset, RaftIndex, SegmentId, TopicId, WallTime};
 
-use super::table::Table;
 use super::tables::Tables;
 use super::{SealSegment, Segment, SegmentState, Vnode};
 use crate::machine::Version;
@@ -58,8 +57,8 @@ impl Vnode {
         survivor: Survivor,
     ) -> bool {
         let mut tables = source.tables.copy_topic(topic);
-        // They name the nodes of the old cluster. The vnode's leader assigns the ranges again.
-        tables.automatic.remove_topic(topic);
+        // The nodes of the old cluster are gone. The vnode's leader assigns the ranges again.
+        tables.make_portable();
         for (id, replica) in replicas {
             tables.recover_kind(id.range, replica, survivor.now);
         }

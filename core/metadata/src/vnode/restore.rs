@@ -259,7 +259,7 @@ impl Vnode {
             return Err(Refusal::TooManyTopics);
         }
         // A client has supplied the export, and its rows could name any node. The entry's layout assigns the ranges.
-        export.tables.automatic.remove_topic(id);
+        export.tables.make_portable();
         self.add_tables(export.tables);
         Ok(Reply::TopicCreated { root: RangeId { topic: id, seq: RangeSeq(0) } })
     }

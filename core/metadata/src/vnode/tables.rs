@@ -111,6 +111,12 @@ impl Tables {
         copy
     }
 
+    /// Empties the tables that describe this cluster's nodes, and so mean nothing in another cluster.
+    pub(super) fn make_portable(&mut self) {
+        self.automatic = AutoAssignments::default();
+        self.lags = Lags::default();
+    }
+
     /// Adds the rows of `other`. Its topic ids and names must not be in use.
     pub(super) fn extend(&mut self, other: Self) {
         for (id, _) in other.topics.iter() {

@@ -59,6 +59,27 @@ fn clearing_is_refused_after_a_further_report() {
 }
 
 #[test]
+fn lags_move_with_their_topic_but_never_to_another_cluster() {
+    let mut source = with_open_segment();
+    apply(&mut source, seal(0, 5));
+    let healthy = source.portable_export(TOPIC);
+    apply(&mut source, change(2, LagStep::Report(Offset(0))));
+    assert_eq!(source.portable_export(TOPIC), healthy);
+
+    let export = Export::decode(source.export(TOPIC).unwrap().encode()).unwrap();
+    assert_eq!(export.clone().into_vnode().lags_after(None).count(), 1);
+    let mut restored = Vnode::new(Version::RELEASE_0_6);
+    apply(&mut restored, Command::RestoreTopic(Box::new(export)));
+    assert!(restored.stored(TOPIC).is_some());
+    assert_eq!(restored.lags_after(None).count(), 0);
+
+    let survivor = Survivor { node: NodeId(1), former_peers: [None; 2], now: WallTime(1) };
+    let mut alone = Vnode::default();
+    assert!(alone.recover_topic(&source, TOPIC, &SortedMap::new(), survivor));
+    assert_eq!(alone.lags_after(None).count(), 0);
+}
+
+#[test]
 fn holders_follow_the_segments_that_have_records() {
     let mut vnode = with_open_segment();
     let before = vnode.replicas_digest();
