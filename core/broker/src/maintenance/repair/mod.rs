@@ -168,6 +168,7 @@ impl Repair {
             }
             InternalEvent::PeerConnection { node, is_up: false } => {
                 self.disconnected.entry(node).or_insert(now);
+                self.pulls.on_disconnected(node);
                 ctx.rt.timers.set_earliest(RepairTimer::LostPrimaries, now.plus(FAILOVER_DELAY));
             }
             InternalEvent::NodeBecameSlow => {

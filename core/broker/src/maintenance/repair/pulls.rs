@@ -114,6 +114,11 @@ impl Pulls {
         self.source_ready_at.insert(source, now.plus(wait));
     }
 
+    /// Lets the next read fail at once, so that the leader picks another source. This one may return with a new limit.
+    pub(super) fn on_disconnected(&mut self, source: NodeId) {
+        self.source_ready_at.remove(&source);
+    }
+
     /// Answers the orders that have ended, and starts the reads that may start, the most urgent first.
     pub(super) fn resume(&mut self, ctx: &mut Context, limit: &RateLimit) {
         let now = ctx.rt.now;

@@ -196,6 +196,20 @@ fn copy_survives_the_death_of_its_source() {
 }
 
 #[test]
+fn copy_does_not_wait_for_the_limit_of_a_dead_source() {
+    let mut copy = SlowCopy::begin();
+    let source = copy.source();
+    copy.cluster.nodes[source].node.ctx.rt.config.repair_bytes_per_second = 1;
+    if source == copy.leader {
+        make_leader(&mut copy.cluster, FIRST_VNODE, copy.third);
+    }
+    copy.cluster.advance(Duration::from_secs(3));
+    assert!(copy.copied() < BATCHES);
+    copy.cluster.declare_dead(source);
+    copy.finish();
+}
+
+#[test]
 fn copy_survives_a_restart_of_its_target() {
     let mut copy = SlowCopy::begin();
     copy.cluster.restart(copy.target);
