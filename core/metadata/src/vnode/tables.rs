@@ -39,10 +39,16 @@ macro_rules! tables {
             }
 
             pub(super) fn encode(&self, out: &mut BytesMut) {
-                $(put_table(out, &self.$name);)*
+                // Sections must ascend, and the groups' own lie between those of the tables.
+                $(if <$table>::SECTION < Positions::FLOOR_SECTION {
+                    put_table(out, &self.$name);
+                })*
                 self.positions.put_floor_section(out);
                 self.positions.put_share_section(out);
                 self.positions.put_mark_section(out);
+                $(if <$table>::SECTION > Positions::MARK_SECTION {
+                    put_table(out, &self.$name);
+                })*
             }
 
             pub(super) fn decode(sections: &Sections) -> Result<Self, Error> {

@@ -104,6 +104,17 @@ fn start_passes_finished_runs_and_is_the_ordinary_position() {
 }
 
 #[test]
+fn runs_are_stored_beside_the_tables_with_later_sections() {
+    let mut vnode = queue();
+    vnode.version = Version::RELEASE_0_6;
+    store(&mut vnode, 0, &[finished(3, 5)]);
+    let assignment = crate::vnode::AutoAssignment::new(vec![NodeId(1)]).unwrap();
+    vnode.tables.automatic.insert(ROOT, assignment);
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).as_ref(), Ok(&vnode));
+    assert!(Export::decode(vnode.export(TOPIC).unwrap().encode()).is_ok());
+}
+
+#[test]
 fn bad_outcomes_for_one_partition_change_none() {
     let mut vnode = queue();
     let span = KeySpan::new(0, 16).unwrap();
