@@ -47,7 +47,7 @@ pub(crate) struct OtherWork {
     pub(crate) waiting_vnodes: u64,
     /// The sealed segments that need a copy for another reason than balance.
     pub(crate) sealed_repairs: u64,
-    /// Those that are on their way to emptier disks.
+    /// Those that are being copied to emptier disks.
     pub(crate) sealed_moves: u64,
 }
 

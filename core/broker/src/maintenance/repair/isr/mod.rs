@@ -108,7 +108,7 @@ impl Isr {
     ) {
         let ReplicaResponse::Store(reply) = reply else { return };
         let Some(row) = ctx.meta.segment(segment) else { return };
-        // After an ordinary roll, the last appends may still be on their way to a follower.
+        // After an ordinary roll, the last appends may still be in flight to a follower.
         let is_overdue = row.sealed_at().is_some_and(|at| {
             Duration::from_millis(ctx.rt.wall.0.saturating_sub(at.0)) >= ctx.rt.config.follower_lag_max
         });
