@@ -320,7 +320,9 @@ impl Ranges {
             // The writer that proposed it was closed, and the topic has reappeared since.
             (WriteProposal::Register { .. }, _) if !matches!(range.state, WriterState::Registering) => {}
             (WriteProposal::Register { base, .. }, None) => range.create_segment(env, segment, base),
-            (WriteProposal::Register { .. }, Some(error)) => range.on_registration_failed(env, error.into()),
+            (WriteProposal::Register { base, .. }, Some(error)) => {
+                range.on_registration_rejected(env, segment, base, error.into())
+            }
             // `SegmentSealed` has finished the seal.
             (WriteProposal::Seal(_), None) => {}
             (WriteProposal::Seal(_), Some(error)) => range.on_seal_rejected(env, segment, error),

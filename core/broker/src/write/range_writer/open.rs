@@ -65,7 +65,28 @@ impl RangeWriter {
         }
     }
 
-    pub(super) fn on_registration_failed(&mut self, env: &mut Env<'_>, error: Error) {
+    /// Routes the queued requests again if another node has had a segment since this one was proposed. After a
+    /// move, that segment can be sealed before this node has seen it open.
+    pub(super) fn on_registration_rejected(
+        &mut self,
+        env: &mut Env<'_>,
+        segment: SegmentId,
+        base: Offset,
+        error: Error,
+    ) {
+        let vnode = env.ctx.meta.state_for(self.id.topic);
+        let has_advanced = vnode
+            .range(self.id)
+            .is_some_and(|range| range.next_segment_seq > segment.seq || range.sealed_end > base);
+        if has_advanced && vnode.active_segment(self.id).is_none() {
+            self.state = WriterState::Idle;
+            self.hand_back(env);
+        } else {
+            self.on_registration_failed(env, error);
+        }
+    }
+
+    fn on_registration_failed(&mut self, env: &mut Env<'_>, error: Error) {
         self.state = WriterState::Idle;
         if env.ctx.meta.has_remote_primary(self.id) {
             probe!("write: another node registers the segment first", !self.waiting.is_empty());
