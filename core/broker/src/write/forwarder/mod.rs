@@ -712,14 +712,20 @@ impl Forwarders {
                 if placement::should_hand_over(ctx, id.topic, target) {
                     return;
                 }
+                let is_automatic = assignments::automatic(&ctx.meta, id).is_some();
+                // A refusal for a vnode without a quorum says nothing about the target's other topics.
+                let is_in_doubt = ctx.raft.is_topic_in_doubt(&ctx.meta, id.topic);
+                if is_automatic && is_in_doubt {
+                    return;
+                }
                 if hint.is_none() {
                     placement::avoid_not_serving(ctx, target);
-                } else if assignments::automatic(&ctx.meta, id).is_some() {
+                } else if is_automatic {
                     // The target is healthy, and one of the two nodes is about to learn more.
                     if self.range_mut(id).note_handover(ctx.rt.now, target) >= HANDOVER_WAIT_MAX {
                         placement::avoid_not_serving(ctx, target);
                     }
-                } else if !ctx.raft.is_topic_in_doubt(&ctx.meta, id.topic) {
+                } else if !is_in_doubt {
                     placement::avoid(ctx, target);
                 }
             }
