@@ -3,8 +3,9 @@
 //! Entries above the stored commit index are applied too, because that index lags after a crash. This hides
 //! no acknowledged record: any proposed seal covers all of them.
 
-use metadata::cluster::Cluster;
-use metadata::machine::Version;
+use bytes::Bytes;
+use metadata::cluster::{self, Cluster};
+use metadata::machine::{Envelope, Version};
 pub use metadata::vnode::Segment;
 use metadata::vnode::{Command, Vnode};
 use raft::Image;
@@ -81,7 +82,13 @@ impl SalvagedCatalog {
         }
         let covered = reached;
         for (index, (term, data)) in &group.entries {
-            self.report_lost_entries(id, reached, index.saturating_sub(1));
+            let previous = index.saturating_sub(1);
+            self.report_lost_entries(id, reached, previous);
+            if reached < previous
+                && let Some(upgrade) = lost_upgrade(id, group, *index)
+            {
+                state.apply(Version::BUILD, RaftIndex(previous), Some(&upgrade));
+            }
             reached = reached.max(*index);
             let entry = raft::command_of(data).and_then(|entry| Origin::decode_entry(&entry).ok());
             let Some((origin, command)) = entry else { continue };
@@ -153,4 +160,27 @@ impl SalvagedCatalog {
                 .values()
                 .any(|vnode| vnode.references_segment(segment) || vnode.is_staged(segment))
     }
+}
+
+/// The upgrade that must have come before the entries from `first` on. Without it, the loss of that one entry would
+/// lose every later command of the newer version.
+fn lost_upgrade(id: VnodeId, group: &SalvagedGroup, first: u64) -> Option<Bytes> {
+    let upgrade = |to: Version| match id {
+        CLUSTER => cluster::Command::Upgrade { to }.encode(),
+        _ => Command::Upgrade { to }.encode(),
+    };
+    let upgrade_kind = Envelope::decode(&upgrade(Version::FIRST)).ok()?.kind;
+    let mut needed = Version::FIRST;
+    // What follows the next hole or upgrade says nothing about this hole.
+    for (_, data) in (first..=u64::MAX).map_while(|index| group.entries.get(&index)) {
+        let entry = raft::command_of(data).and_then(|entry| Origin::decode_entry(&entry).ok());
+        let Some(envelope) = entry.and_then(|(_, command)| Envelope::decode(&command).ok()) else { continue };
+        if envelope.kind == upgrade_kind {
+            break;
+        }
+        if envelope.version <= Version::BUILD {
+            needed = needed.max(envelope.version);
+        }
+    }
+    (needed > Version::FIRST).then(|| upgrade(needed))
 }
