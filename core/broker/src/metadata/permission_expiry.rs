@@ -65,7 +65,9 @@ impl PermissionExpiry {
             // No renewal of the lease arrives while its holder is replaced, or the observed member is cut off.
             barriers.request_confirmation(env);
         }
-        let applied = env.raft.applied_index(env.meta, CLUSTER);
+        // A member without a leader turns to observing, which may not have seen the last change of the members.
+        let applied_as_member = env.raft.group(CLUSTER).map_or(RaftIndex::ZERO, Group::applied);
+        let applied = env.raft.applied_index(env.meta, CLUSTER).max(applied_as_member);
         let mut announced =
             reports.iter().filter_map(|(_, it)| it.last_acknowledged).chain(own.last_acknowledged);
         // Only a barrier resumes sessions that have stopped, so that they do not flap with the heartbeats.
