@@ -120,6 +120,10 @@ fn vnode_that_does_not_answer_is_reported() {
     assert!(matches!(cluster.call(outsider, change_node(outsider, NodeChange::Drain, false)), Reply::Ok(_)));
     cluster
         .wait_until("it has left", |cluster| cluster.nodes[outsider].node.ctx.raft.group(CLUSTER).is_none());
+    cluster.wait_until("no assignment names it", |cluster| {
+        let mut states = cluster.nodes.iter().map(|node| node.node.ctx.meta.vnode_state(FIRST_VNODE));
+        states.all(|state| state.assigned_counts().all(|(node, _)| node != id(outsider)))
+    });
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     cluster.disconnect(outsider, leader);
     assert_eq!(names(cluster.call(outsider, list(None, 0))).0, TOPICS, "a follower answers");

@@ -177,6 +177,10 @@ fn deletion_takes_no_replica_request_however_many_ranges_there_are() {
     (0..31).for_each(|range| drop(cluster.call(leader, split(range))));
     (0..32).for_each(|_| assert_eq!(cluster.call(leader, produce("t", &["a"])), produced(1)));
     cluster.advance(SECOND);
+    let open = cluster.segments(leader, "t").into_iter().filter(|(_, row)| row.is_active());
+    let mut others: SortedSet<_> = open.map(|(_, row)| row.replicas[0]).collect();
+    others.remove(&id(leader));
+    assert!(!others.is_empty());
     cluster.rpc_log.clear();
     let started = cluster.nodes[leader].now;
     cluster.disable_trash();
@@ -184,7 +188,9 @@ fn deletion_takes_no_replica_request_however_many_ranges_there_are() {
     assert!(cluster.nodes[leader].now.since(started) < SECOND / 5);
     let sent =
         cluster.rpc_log.iter().filter(|it| matches!(it, Message::ConfirmClosed { .. } | Message::Replica(_)));
-    assert!((2..=4).contains(&sent.count()));
+    // A primary is asked again if it has not applied the deletion yet.
+    let sent = sent.count();
+    assert!((others.len()..=2 * others.len()).contains(&sent), "{sent} requests to {others:?}");
 }
 
 #[test]

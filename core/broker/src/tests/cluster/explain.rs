@@ -101,7 +101,11 @@ fn any_node_explains_a_writable_range() {
 #[test]
 fn unreachable_follower_is_named() {
     let (mut cluster, replica_nodes) = with_record(InMemory, 3);
-    cluster.disconnect(replica_nodes[0], replica_nodes[2]);
+    // The vnode's leader would start a failover if it lost the primary.
+    let preferred = node_index(cluster.nodes[0].node.ctx.meta.placement(FIRST_VNODE)[0]);
+    cluster.wait_until("the vnode has its lasting leader", |it| it.leader(FIRST_VNODE) == Some(preferred));
+    let cut_off = if preferred == replica_nodes[2] { 1 } else { 2 };
+    cluster.disconnect(replica_nodes[0], replica_nodes[cut_off]);
     cluster.advance(Duration::from_millis(300));
     assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), produced(1));
     let explanation = cluster.explain(replica_nodes[0], explain_range(0));
@@ -110,10 +114,12 @@ fn unreachable_follower_is_named() {
         (Verdict::Progressing, "degraded"),
         "{explanation:?}"
     );
-    assert!(text(&explanation.text).contains(&format!("n{}", replica_nodes[2])), "{explanation:?}");
+    assert!(text(&explanation.text).contains(&format!("n{}", replica_nodes[cut_off])), "{explanation:?}");
     let healths: Vec<ReplicaHealth> =
         explanation.segment.unwrap().replicas.iter().map(|replica| replica.health).collect();
-    assert_eq!(healths, [ReplicaHealth::InSync, ReplicaHealth::InSync, ReplicaHealth::Unreachable]);
+    let mut expected = [ReplicaHealth::InSync; 3];
+    expected[cut_off] = ReplicaHealth::Unreachable;
+    assert_eq!(healths, expected);
 }
 
 #[test]

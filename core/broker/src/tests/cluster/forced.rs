@@ -312,21 +312,37 @@ fn entry_that_the_survivor_stored_but_did_not_apply_is_kept() {
 #[test]
 fn one_run_on_any_node_forces_the_cluster_raft_group_and_vnodes_with_different_survivors() {
     for restarts in [false, true] {
-        let mut disaster = Disaster::new(6, 6);
+        // On six nodes, two vnodes have the same members or none in common.
+        let mut disaster = Disaster::new(7, 6);
         let meta = disaster.meta(0);
-        let mut sets: Vec<_> = meta.all_vnodes().into_iter().map(|vnode| meta.placement(vnode)).collect();
-        let segments = (0..6).flat_map(|node| TOPICS.map(|topic| disaster.cluster.segments(node, topic)));
+        let placements: Vec<_> = meta.all_vnodes().into_iter().map(|vnode| meta.placement(vnode)).collect();
+        let mut sets = placements.clone();
+        let segments = (0..7).flat_map(|node| TOPICS.map(|topic| disaster.cluster.segments(node, topic)));
         sets.extend(segments.flatten().map(|(_, segment)| segment.replicas));
-        let observer =
-            (0..6).find(|node| !disaster.cluster.nodes[*node].node.ctx.raft.hosts_group(CLUSTER)).unwrap();
-        let mut triples = (0..6).flat_map(|a| (0..a).flat_map(move |b| (0..b).map(move |c| [a, b, c])));
+        let observers: Vec<_> =
+            (0..7).filter(|node| !disaster.cluster.nodes[*node].node.ctx.raft.hosts_group(CLUSTER)).collect();
+        let mut triples = (0..7).flat_map(|a| (0..a).flat_map(move |b| (0..b).map(move |c| [a, b, c])));
+        let spares_observers = |lost: &[usize; 3]| lost.iter().all(|node| !observers.contains(node));
         let spares_one =
             |lost: &[usize; 3]| sets.iter().all(|set| lost.iter().any(|it| !set.contains(&id(*it))));
-        disaster.lose(&triples.find(|lost| !lost.contains(&observer) && spares_one(lost)).unwrap());
+        let leaves_different_survivors = |lost: &[usize; 3]| {
+            let mut survivors = SortedSet::new();
+            for members in &placements {
+                let left: Vec<_> =
+                    members.iter().filter(|node| !lost.contains(&node_index(**node))).collect();
+                if let [survivor] = left[..] {
+                    survivors.insert(*survivor);
+                }
+            }
+            survivors.len() > 1
+        };
+        let lost = triples
+            .find(|lost| spares_observers(lost) && spares_one(lost) && leaves_different_survivors(lost));
+        disaster.lose(&lost.unwrap());
         if restarts {
             disaster.restart(&disaster.running());
         }
-        let mut groups = disaster.recover(observer).groups;
+        let mut groups = disaster.recover(observers[0]).groups;
         assert!(groups.pop().unwrap().starts_with("the cluster Raft group"));
         let survivors: SortedSet<_> = groups.iter().map(|line| line.split(',').nth(1)).collect();
         assert!(survivors.len() > 1, "{groups:?}");
@@ -439,6 +455,12 @@ fn misuse_changes_nothing() {
 fn lost_majority_that_returns_is_stopped() {
     for nodes in [3, 5] {
         let mut disaster = Disaster::new(nodes, 1);
+        // The old Raft group can delete a topic only if it can fence the primary.
+        let is_led_by_lost_node = |topic: &&'static str| {
+            let segments = disaster.cluster.segments(disaster.members[0], topic);
+            segments.iter().all(|(_, row)| disaster.members[..2].contains(&node_index(row.replicas[0])))
+        };
+        let topic = TOPICS.into_iter().find(is_led_by_lost_node).unwrap();
         let survivor = disaster.lose_majority();
         disaster.recover(survivor);
         disaster.restart(&disaster.running());
@@ -449,7 +471,7 @@ fn lost_majority_that_returns_is_stopped() {
             lost.iter().any(|node| cluster.nodes[*node].node.ctx.raft.is_ready_leader(FIRST_VNODE))
         });
         cluster.wait_for_permissions(lost[0]);
-        assert_eq!(cluster.call(lost[0], wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
+        assert_eq!(cluster.call(lost[0], wire::Request::DeleteTopic { topic: name(topic) }), Reply::DONE);
         // First they do not obey, like an older release.
         cluster.hold(|_, _, message| *message == peer::Message::Expelled);
         lost.iter().for_each(|node| cluster.reconnect(*node));

@@ -335,10 +335,14 @@ fn isolated_incomplete_replica_is_not_reported_as_damaged() {
         node.writer.roll_active_segment(&mut node.ctx, segment.range, crate::SealCause::Age);
     });
     // The follower learns of the seal, but is disconnected again before it can be backfilled.
+    cluster.hold(move |from, to, message| {
+        [from, to].contains(&lagging) && matches!(message, peer::Message::Replica(_))
+    });
     cluster.connect(lagging, other);
     cluster
         .wait_until("the follower applies the seal", |cluster| primaries(cluster, lagging, "t").is_empty());
     cluster.disconnect(lagging, other);
+    cluster.hold = None;
     assert_eq!(fetch_values(&mut cluster, lagging, "t"), ["first"]);
     let Reply::Fetched(fetched) = cluster.call(lagging, Request::Fetch(fetch("t"))) else { panic!() };
     let rest = Fetch { cursor: Some(fetched.cursor), ..fetch("t") };
