@@ -2,12 +2,13 @@
 
 use std::mem::discriminant;
 
+use types::collections::SortedSet;
 use types::{Codec, NodeId, RangeSeq};
 
 use super::board::Board;
 use super::cluster::{Cluster, Standing};
 use super::effect::{exceeds, matters};
-use super::{Range, Topic};
+use super::{Range, Topic, balance};
 
 /// Something that the balancer cannot improve, or waits for. A range or node is an example: there may be more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
@@ -85,7 +86,23 @@ pub fn obstacles(cluster: &Cluster, topic: Topic<'_>, ranges: &[Range<'_>]) -> V
             }
         }
     }
+    if !found.iter().any(|known| matches!(known, Obstacle::Resting { .. })) {
+        found.extend(due_after_rest(cluster, topic, ranges));
+    }
     found
+}
+
+/// A range that will move when its rest ends. The planner evens out smaller gaps than make a node overloaded.
+fn due_after_rest(mut cluster: Cluster, topic: Topic<'_>, ranges: &[Range<'_>]) -> Option<Obstacle> {
+    let resting = SortedSet::from_iter(ranges.iter().filter(|range| range.is_resting).map(|range| range.seq));
+    if resting.is_empty() {
+        return None;
+    }
+    let awake = Vec::from_iter(ranges.iter().map(|range| Range { is_resting: false, ..*range }));
+    // An exchange takes two moves.
+    let moves = balance(&mut cluster, topic, &awake, 2);
+    let due = moves.iter().find(|planned| resting.contains(&planned.range))?;
+    Some(Obstacle::Resting { range: due.range })
 }
 
 struct Survey<'a> {

@@ -221,6 +221,24 @@ fn obstacles_are_named() {
 }
 
 #[test]
+fn resting_range_with_a_move_due_is_named_although_no_node_is_overloaded() {
+    let mut world = World::new(4);
+    world.factor = 2;
+    let resting = |nodes: &[u128], appended: u64| Row { is_resting: true, ..row(nodes, appended * KB, 0) };
+    world.topics.push(vec![
+        resting(&[0, 1], 500),
+        resting(&[1, 0], 500),
+        resting(&[2, 3], 425),
+        resting(&[3, 2], 425),
+        resting(&[2, 0], 150),
+    ]);
+    assert_eq!(world.round(), []);
+    assert_eq!(world.obstacles(), ["resting_range"]);
+    assert_ne!(world.settle(), []);
+    assert_eq!(world.obstacles(), [""; 0]);
+}
+
+#[test]
 fn largest_topic_is_balanced_in_batches_with_the_busiest_first() {
     let mut world = World::new(8);
     world.create(1, 65_536);
