@@ -44,7 +44,7 @@ mod tests {
     use placement::plan::{Node, Obstacle, Reason, Standing};
     use types::{Codec, RangeId, RangeSeq, TopicId, VnodeId, WallTime};
 
-    use super::super::meter::Rate;
+    use super::super::meter::{MeterId, Rate};
     use super::super::plan::{Finding, Outcome, Planned};
     use super::super::survey::{Answer, OtherWork};
     use super::super::tally::Tally;
@@ -73,14 +73,17 @@ mod tests {
         assert_eq!([Survey::KIND, Report::KIND, Plan::KIND], [210, 211, 212]);
         let loads = format!("{ONE_NODE} {ONE_TO_FOUR} 00");
         let recent = format!("{ONE_NODE} {NINE} {ONE_RANGE} {NINE}");
+        let meter = MeterId { node: NODE, first_surveyed_at: WallTime(9) };
+        let meters = format!("{ONE_NODE} {NINE} {NINE}");
         let survey = Survey {
             loads: [(NODE, LOAD)].into(),
             removed: [(NODE, WallTime(9))].into(),
             moved: [(RANGE, WallTime(9))].into(),
             leaders: [(VnodeId(9), NODE)].into(),
             ends_interval: true,
+            busy_meters: [(meter, WallTime(9))].into(),
         };
-        assert_golden(&survey, &format!("{loads} {recent} 00000001 {NINE} {:032x} 01", 5));
+        assert_golden(&survey, &format!("{loads} {recent} 00000001 {NINE} {:032x} 01 {meters}", 5));
         let tally =
             Tally { measured: [(NODE, LOAD)].into(), lasting: [(NODE, LOAD)].into(), has_reports: true };
         let answer = Answer {
@@ -89,13 +92,14 @@ mod tests {
             removed: survey.removed,
             other_work: OtherWork { upkeep_ranges: 9, waiting_vnodes: 9, sealed_repairs: 9, sealed_moves: 9 },
             tallies: [(VnodeId(9), tally)].into(),
+            meter,
+            busy_meters: survey.busy_meters,
         };
         let tallies = format!("00000001 {NINE} {loads} {loads} 01");
+        let rest = format!("{tallies} {:032x} {NINE} {meters}", 5);
         assert_golden(
             &answer,
-            &format!(
-                "01 {NINE} {NINE} {ONE_TO_FOUR} {ONE_NODE} {NINE} {NINE} {NINE} {NINE} {NINE} {tallies}"
-            ),
+            &format!("01 {NINE} {NINE} {ONE_TO_FOUR} {ONE_NODE} {NINE} {NINE} {NINE} {NINE} {NINE} {rest}"),
         );
         let report = Report { node: NODE, ranges: vec![(RANGE, RATE)] };
         assert_golden(&report, &format!("{:032x} {ONE_RANGE} {ONE_TO_FOUR}", 5));

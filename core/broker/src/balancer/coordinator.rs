@@ -31,6 +31,8 @@ pub(crate) struct LastRound {
     pub(crate) vnodes: SortedMap<VnodeId, Progress>,
     /// The nodes on which much of the load has not lasted a delay yet.
     pub(crate) newly_loaded: Vec<NodeId>,
+    /// The nodes that have lately stopped or restarted, and taken their measurements with them.
+    pub(crate) unmeasured: SortedSet<NodeId>,
     pub(crate) other_work: OtherWork,
 }
 
@@ -147,12 +149,14 @@ impl Coordinator {
             moved: balancer.moved.times().clone(),
             leaders: self.leaders.clone(),
             ends_interval,
+            busy_meters: balancer.busy_meters.times().clone(),
         }
     }
 
     fn begin_round(&mut self, env: &mut Env<'_>, answers: Vec<(NodeId, Answer)>) -> Round {
         let Env { balancer, ctx, .. } = env;
         let answered: SortedSet<NodeId> = answers.iter().map(|(node, _)| *node).collect();
+        let meters = SortedSet::from_iter(answers.iter().map(|(_, answer)| answer.meter));
         let mut vnodes: SortedMap<VnodeId, Progress> =
             ctx.meta.all_vnodes().into_iter().map(|vnode| (vnode, Progress::Silent)).collect();
         let mut planners = SortedMap::new();
@@ -161,6 +165,7 @@ impl Coordinator {
             self.nodes.insert(node, OwnFigures { disk: answer.disk, immovable: answer.immovable });
             let members = answer.removed.into_iter().filter(|(id, _)| ctx.meta.cluster().node(*id).is_some());
             balancer.removed.merge(members.collect(), ctx.rt.wall);
+            balancer.merge_busy_meters(ctx, answer.busy_meters);
             other_work.add(answer.other_work);
             for (vnode, tally) in answer.tallies {
                 let Some(progress) = vnodes.get_mut(&vnode) else { continue };
@@ -174,8 +179,10 @@ impl Coordinator {
         }
         self.forget_removed(&ctx.meta, &vnodes);
         self.count_incomplete_round(&vnodes);
+        let lost_meters = balancer.busy_meters.keys().filter(|meter| !meters.contains(meter));
+        let unmeasured = SortedSet::from_iter(lost_meters.map(|meter| meter.node));
         // The nodes that carry the unknown load would look like the best targets.
-        if (1..=INCOMPLETE_ROUNDS_MAX).contains(&self.incomplete_rounds) {
+        if !unmeasured.is_empty() || (1..=INCOMPLETE_ROUNDS_MAX).contains(&self.incomplete_rounds) {
             for vnode in std::mem::take(&mut planners).into_keys() {
                 vnodes.insert(vnode, Progress::Measuring);
             }
@@ -194,7 +201,11 @@ impl Coordinator {
         self.rounds += 1;
         planners.rotate_left(self.rounds % count);
         let time_ms = (round_period(ctx).as_millis() as usize / 2 / count) as u32;
-        Round { found: LastRound { cluster, vnodes, newly_loaded, other_work }, planners, time_ms }
+        Round {
+            found: LastRound { cluster, vnodes, newly_loaded, unmeasured, other_work },
+            planners,
+            time_ms,
+        }
     }
 
     /// A new leader knows no loads yet, so its predecessor's tally stays.

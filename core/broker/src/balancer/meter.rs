@@ -8,8 +8,9 @@
 
 use std::cmp::Reverse;
 
+use placement::plan::RangeLoad;
 use types::collections::{SharedSort, SortedMap};
-use types::{Codec, Instant, RangeId};
+use types::{Codec, Instant, NodeId, RangeId, WallTime};
 
 use crate::runtime::traffic::{Flow, Traffic};
 
@@ -25,6 +26,14 @@ pub(super) struct Meter {
     ranges: SortedMap<RangeId, History>,
     immovable: History,
     interval_began_at: Option<Instant>,
+    first_surveyed_at: Option<WallTime>,
+}
+
+/// Tells a node's meter from those that it had before it restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
+pub(super) struct MeterId {
+    pub(super) node: NodeId,
+    pub(super) first_surveyed_at: WallTime,
 }
 
 /// Bytes per second. The rates that several nodes have measured for one range add up.
@@ -41,6 +50,16 @@ pub(super) struct Rate {
 struct History([Flow; INTERVALS_KEPT]);
 
 impl Meter {
+    pub(super) fn id(&mut self, node: NodeId, now: WallTime) -> MeterId {
+        MeterId { node, first_surveyed_at: *self.first_surveyed_at.get_or_insert(now) }
+    }
+
+    /// Whether the nodes' loads would be wrong without this meter.
+    pub(super) fn is_busy(&self) -> bool {
+        let sum = self.ranges().map(|(_, rate)| rate).fold(self.immovable(), Rate::plus);
+        sum.average.total().max(sum.earlier_peak.total()) >= RangeLoad::BUSY_MIN
+    }
+
     /// `traffic` is all since the previous call, or else since `serving_since`.
     pub(super) fn end_interval(&mut self, now: Instant, serving_since: Instant, mut traffic: Traffic) {
         let began_at = self.interval_began_at.replace(now).unwrap_or(serving_since);

@@ -31,14 +31,14 @@ use std::time::Duration;
 use metadata::cluster::{Policy, PolicyName};
 use metadata::machine::Version;
 use types::collections::SortedMap;
-use types::{NodeId, RangeId, Term, TopicId, VnodeId};
+use types::{NodeId, RangeId, Term, TopicId, VnodeId, WallTime};
 
 use crate::context::Context;
 use crate::jobs::{self, Host, Jobs};
 use crate::metadata::{CLUSTER, Catalog};
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::JobTag;
-use meter::Meter;
+use meter::{Meter, MeterId};
 use recent::Recent;
 
 pub(crate) use coordinator::{LastRound, Progress};
@@ -52,6 +52,9 @@ const WINDOW_WHEN_OFF: Duration = Duration::from_secs(60);
 const HOLD: Duration = Duration::from_secs(3600);
 /// The balance delays for which a range stays after it was moved for its load.
 const REST_DELAYS: u32 = 10;
+/// The balance delays for which nothing is planned after a busy meter was lost. The stand-ins need a little over two
+/// to measure its load again, and the rest is for the failover.
+const REMEASURE_DELAYS: u32 = 3;
 
 type Job = jobs::Job<Balancer>;
 
@@ -64,6 +67,8 @@ pub(crate) struct Balancer {
     removed: Recent<NodeId>,
     /// When each range was last moved for its load.
     moved: Recent<RangeId>,
+    /// When each meter was last seen busy.
+    busy_meters: Recent<MeterId>,
     led: SortedMap<VnodeId, Led>,
     /// Counts the changes that may alter a topic's rules, or whether it may move.
     generation: u64,
@@ -150,6 +155,11 @@ impl Balancer {
         // The last sighting of a reassignment is up to a round before its end.
         self.removed.expire(ctx.rt.wall, HOLD + ROUND_MAX);
         ctx.rt.loads.held = self.removed.keys().collect();
+    }
+
+    fn merge_busy_meters(&mut self, ctx: &Context, times: SortedMap<MeterId, WallTime>) {
+        self.busy_meters.merge(times, ctx.rt.wall);
+        self.busy_meters.expire(ctx.rt.wall, window(ctx).saturating_mul(REMEASURE_DELAYS));
     }
 
     /// `None` if the term in which this node last tallied the vnode has ended.

@@ -4,7 +4,7 @@ use placement::load::{DiskUse, NodeLoad};
 use types::collections::SortedMap;
 use types::{Codec, NodeId, RangeId, VnodeId, WallTime, limits};
 
-use super::meter::Rate;
+use super::meter::{MeterId, Rate};
 use super::tally::{self, Tally};
 use super::{Balancer, Env, Job, Led, REST_DELAYS, leader_term, window};
 use crate::api::event::VolumeSpace;
@@ -24,6 +24,7 @@ pub(super) struct Survey {
     #[codec(len = ..=limits::VNODES_MAX)]
     pub(super) leaders: SortedMap<VnodeId, NodeId>,
     pub(super) ends_interval: bool,
+    pub(super) busy_meters: SortedMap<MeterId, WallTime>,
 }
 
 #[derive(Debug, Codec)]
@@ -36,6 +37,9 @@ pub(super) struct Answer {
     /// Of the vnodes that the node leads.
     #[codec(len = ..=limits::VNODES_MAX)]
     pub(super) tallies: SortedMap<VnodeId, Tally>,
+    pub(super) meter: MeterId,
+    /// A coordinator that has just restarted has no table of its own.
+    pub(super) busy_meters: SortedMap<MeterId, WallTime>,
 }
 
 /// What `maintenance` has yet to do in some vnodes. `explain balance` reports it.
@@ -83,12 +87,15 @@ impl Call for Survey {
         let tallies = tally::tally(job).await;
         job.with_env(move |env| {
             self.take_in(env);
+            let meter = env.balancer.note_own_meter(env.ctx);
             Answer {
                 disk: env.ctx.rt.space.log_volume.and_then(disk_use),
                 immovable: env.balancer.meter.immovable(),
                 removed: env.balancer.removed.times().clone(),
                 other_work: OtherWork::of(env),
                 tallies,
+                meter,
+                busy_meters: env.balancer.busy_meters.times().clone(),
             }
         })
         .await
@@ -105,6 +112,7 @@ impl Survey {
         balancer.publish_held_nodes(ctx);
         balancer.moved.merge(self.moved, ctx.rt.wall);
         balancer.moved.expire(ctx.rt.wall, window(ctx).saturating_mul(REST_DELAYS));
+        balancer.merge_busy_meters(ctx, self.busy_meters);
         if self.ends_interval {
             let traffic = std::mem::take(&mut ctx.rt.traffic);
             balancer.meter.end_interval(ctx.rt.now, ctx.rt.serving_since.unwrap_or_default(), traffic);
@@ -119,6 +127,16 @@ impl Survey {
 }
 
 impl Balancer {
+    /// A meter counts only after a delay, or a node that flaps would stop all moves.
+    fn note_own_meter(&mut self, ctx: &Context) -> MeterId {
+        let id = self.meter.id(ctx.rt.config.node, ctx.rt.wall);
+        let has_lasted = ctx.rt.serving_since.is_some_and(|since| ctx.rt.now.since(since) >= window(ctx));
+        if has_lasted && self.meter.is_busy() {
+            self.busy_meters.note(id, ctx.rt.wall);
+        }
+        id
+    }
+
     /// No event announces a changed policy.
     fn follow_policies(&mut self, meta: &Catalog) {
         let policies = || meta.cluster().policies();

@@ -232,7 +232,12 @@ impl Report<'_> {
             waits.push(Cause::waiting("stand_ins", text, NO_ACTION));
         }
         if let Some(vnodes) = self.vnodes_that(|progress| matches!(progress, Progress::Measuring)) {
-            let text = format!("the leaders of {vnodes} wait for the nodes' reports of their load");
+            let text = if self.round.unmeasured.is_empty() {
+                format!("the leaders of {vnodes} wait for the nodes' reports of their load")
+            } else {
+                let nodes = self.names(self.round.unmeasured.iter().copied());
+                format!("the load that {nodes} had before stopping is measured again, for three delays")
+            };
             waits.push(Cause::waiting("measuring", text, NO_ACTION));
         }
         if !self.round.newly_loaded.is_empty() && !self.round.vnodes.is_empty() {

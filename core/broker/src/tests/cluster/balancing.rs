@@ -238,7 +238,10 @@ fn node_that_is_down_keeps_its_assignments() {
     let before = lists(&cluster);
     cluster.isolate(3);
     cluster.advance(DELAY / 2);
-    write(&mut cluster, &[2000; 8], 3 * DELAY);
+    write(&mut cluster, &[2000; 8], DELAY);
+    assert!(format!("{:?}", verdict(&cluster)).contains("is measured again"), "{:?}", verdict(&cluster));
+    write(&mut cluster, &[2000; 8], 4 * DELAY);
+    assert!(!format!("{:?}", verdict(&cluster)).contains("is measured again"), "{:?}", verdict(&cluster));
     assert_eq!(lists(&cluster), before);
     assert!(format!("{:?}", verdict(&cluster)).contains("down, and left out"), "{:?}", verdict(&cluster));
 }

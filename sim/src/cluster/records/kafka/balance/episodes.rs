@@ -170,7 +170,8 @@ impl World {
             })?;
             self.recover()?;
         }
-        self.pass(2 * state(self).delay)?;
+        // Nothing is planned for three delays after a restart, so the check must outlast those.
+        self.pass(5 * state(self).delay)?;
         self.balance().watch.is_restarting = false;
         self.summary.rolling_restarts += 1;
         Ok(())

@@ -44,7 +44,7 @@ impl World {
         self.end_calm()
     }
 
-    /// The planner evens out smaller gaps than `explain balance` reports, so a range may still move when its rest ends.
+    /// A move whose gain is within the noise of the measurements may become due only when the range's rest ends.
     pub(super) fn await_end_of_rests(&mut self) -> Checked {
         let delay = state(self).delay;
         self.expect_within(DELAYS_MAX * delay + SETTLE_TIMEOUT, SETTLES, |world| {
