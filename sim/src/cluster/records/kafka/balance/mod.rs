@@ -5,7 +5,7 @@
 //!
 //! 1. One node starts and gets a topic. The others join, and get a second topic and one with manual assignments.
 //! 2. A few [`episodes`] follow. In a calm one only planned moves happen, so no write may fail.
-//! 3. The load becomes [`steady`], and the moves must stop. Some seeds then restart every node.
+//! 3. The load becomes [`steady`], and the moves must stop. Odd seeds then restart every node.
 //!
 //! All the while, [`watch`] sees each change of the metadata, [`isr`] compares Kafka's Metadata with the disks, and the
 //! clients of [`load`] write and read.
@@ -105,7 +105,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         world.grow_from_one_node()?;
         world.run_episodes()?;
         world.settle_balance()?;
-        if world.chance(0.4) {
+        if !seed.is_multiple_of(2) {
             world.restart_every_node()?;
         }
         world.finish_balance()
