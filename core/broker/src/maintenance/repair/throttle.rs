@@ -55,7 +55,7 @@ impl Throttle {
 /// Whether any throttle can apply to the topic.
 pub(super) fn has_throttled_replicas(meta: &Catalog, topic: TopicId) -> bool {
     let lists = [FOLLOWER_THROTTLED_REPLICAS, LEADER_THROTTLED_REPLICAS];
-    meta.stored(topic).is_some_and(|topic| lists.iter().any(|list| topic.settings.get(*list).is_some()))
+    meta.stored(topic).is_some_and(|topic| lists.iter().any(|list| topic.settings.get(list).is_some()))
 }
 
 impl Transfer {

@@ -28,11 +28,13 @@ pub(super) struct Inputs {
     rules: RuleSources,
 }
 
+type Attributes = SortedMap<Arc<str>, Arc<str>>;
+
 /// What the topics' factors and placement rules are computed from.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct RuleSources {
     /// The active nodes, with their attributes.
-    active: Vec<(NodeId, SortedMap<Arc<str>, Arc<str>>)>,
+    active: Vec<(NodeId, Attributes)>,
     defaults: Defaults,
     policies: Vec<(PolicyName, Policy)>,
     are_returns_on: bool,
