@@ -38,20 +38,31 @@ impl Topic {
 }
 
 impl Cluster {
-    /// Reports the assignment in its order. A stand-in outside it is added at the end while it leads, because clients
+    /// Reports the assignment in its order. A stand-in outside it is listed too while it leads, because clients
     /// expect the leader among the replicas, and an election must see that it is not the preferred one.
     pub(super) fn automatic_replicas(&self, topic: &Topic, partition: &Partition) -> Option<Replicas> {
         let automatic = partition.automatic.as_deref()?;
         let mut all = self.broker_ids(&automatic.replicas);
         let leader = self.automatic_leader(topic, partition, automatic);
         if let Some(leader) = leader.filter(|leader| !all.contains(leader)) {
-            all.push(leader);
+            self.add_stand_in(partition, &mut all, leader);
         }
         let (up, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(|id| self.is_up(*id));
         let in_sync = if leader.is_some() { up } else { Vec::new() };
         let mut replicas = Replicas { leader, all, in_sync, offline };
         self.shrink_isr(partition, &mut replicas);
         Some(replicas)
+    }
+
+    /// Tools read the factor from the list's length, so the stand-in takes a node's place if that hides nothing: the
+    /// node is up but has no Kafka address, or the partition has no records. Otherwise it is added at the end.
+    fn add_stand_in(&self, partition: &Partition, all: &mut Vec<i32>, stand_in: i32) {
+        let is_empty = !partition.is_active && partition.copies.holders.is_empty();
+        let gives_place = |id: &i32| is_empty || self.is_up(*id) && !self.brokers.contains_key(id);
+        match all.iter().position(gives_place) {
+            Some(place) => all[place] = stand_in,
+            None => all.push(stand_in),
+        }
     }
 
     fn is_up(&self, broker: i32) -> bool {
