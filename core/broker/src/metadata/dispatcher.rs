@@ -316,7 +316,8 @@ impl Dispatcher<'_> {
             }
             HostAction::Left { group } => self.applier().on_group_left(group),
             HostAction::RoleChanged { group, .. } => self.raft.on_role_changed(group),
-            HostAction::MembersChanged { .. } => {}
+            // An observer that lacks this entry could not keep its sessions during a halt.
+            HostAction::MembersChanged { group, .. } => self.service.on_advanced(group),
         }
     }
 
