@@ -301,7 +301,11 @@ fn record_on_one_of_two_replicas_is_not_acked_by_a_seal() {
     let (mut cluster, primary) = with_primary(OnDisk, 2);
     let other = 1 - primary;
     // The third node has no replica of this segment. It only keeps the metadata quorum available.
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.set("replication.factor", 2);
+    }
     let third = cluster.join();
+    cluster.nodes[third].node.ctx.rt.config.set("replication.factor", 2);
     cluster.wait_until("the new node is ready", |cluster| cluster.nodes[third].ready);
     cluster.wait_until("the vnode has three voters", |cluster| cluster.voters(FIRST_VNODE) == 3);
     let old = cluster.active(primary, "t").unwrap();

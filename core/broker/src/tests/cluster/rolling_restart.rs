@@ -97,6 +97,10 @@ fn returning_leader_coordinates_while_it_recovers_its_replicas() {
     cluster.restart_without_recovery(node);
     // The store's recovery never finishes.
     cluster.nodes[node].log.jobs.clear();
+    // With a balance delay, the leadership would wait until the node has settled.
+    for broker in &mut cluster.nodes {
+        broker.node.ctx.rt.config.set_balance_delay(Duration::ZERO);
+    }
     cluster.wait_until("the leadership returns", |cluster| cluster.leader(FIRST_VNODE) == Some(node));
     let since = cluster.nodes[node].now;
     join(&mut cluster, &members);
