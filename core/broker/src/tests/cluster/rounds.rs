@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ::metadata::cluster::{Command, Tier, TierChange, TierState};
+use ::metadata::cluster::{ChangeRing, Command, RingAction, Tier, TierChange, TierState};
 use archive::exports::Topic;
 use archive::manifest::{self, Manifest, Origin};
 use archive::{Memory, upload};
@@ -509,11 +509,27 @@ fn time_out_round(cluster: &mut Cluster) {
     assert!(!state(cluster).is_round_wanted());
 }
 
+/// Makes `node` the vnode's preferred leader. After a mere transfer, the leadership could return during the round.
+fn keep_vnode_leader(cluster: &mut Cluster, node: usize) {
+    let coordinator = cluster.leader(CLUSTER).unwrap();
+    let ctx = &mut cluster.nodes[coordinator].node.ctx;
+    let nodes = (0..3).map(|step| id((node + step) % 3)).collect();
+    let change = ChangeRing {
+        expected: ctx.meta.cluster().topology().unwrap().version,
+        fence: ctx.meta.cluster().lease().fence,
+        action: RingAction::SetPlacement { vnode: FIRST_VNODE, nodes },
+    };
+    ctx.propose_bytes(CLUSTER, None, &Command::ChangeRing(change).encode());
+    cluster.advance(A_WHILE);
+    assert_eq!(cluster.nodes[coordinator].node.ctx.meta.placement(FIRST_VNODE)[0], id(node));
+    cluster.wait_until("the preferred node leads", |cluster| cluster.leader(FIRST_VNODE) == Some(node));
+}
+
 fn with_remote_primary() -> Cluster {
     let mut cluster = tiered(3, |_| {});
     write(&mut cluster, "t", 1);
     let primary = repair::node_index(cluster.segments(0, "t")[0].1.replicas[0]);
-    make_leader(&mut cluster, FIRST_VNODE, (primary + 1) % 3);
+    keep_vnode_leader(&mut cluster, (primary + 1) % 3);
     cluster
 }
 
@@ -546,7 +562,7 @@ fn with_open_transaction() -> (Cluster, transactions::Client) {
     let primary = |topic: &'static str| repair::node_index(cluster.segments(0, topic)[0].1.replicas[0]);
     let leader = primary("a");
     let remote = ["b", "c", "d", "e", "f", "g", "h"].into_iter().find(|topic| primary(topic) != leader);
-    make_leader(&mut cluster, FIRST_VNODE, leader);
+    keep_vnode_leader(&mut cluster, leader);
     let client = transactions::Client::new(&mut cluster, "x");
     for topic in ["a", remote.expect("the primaries are spread")] {
         client.write(&mut cluster, topic, 0, "v");
