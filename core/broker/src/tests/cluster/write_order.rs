@@ -277,9 +277,15 @@ fn duplicate_is_not_acknowledged_while_the_second_of_two_replicas_lacks_its_orig
     let primary = forwarding::primary(&mut cluster, "t");
     let follower = repair::node_index(cluster.segments(primary, "t")[0].1.replicas[1]);
     let producer = crate::tests::idempotence::Producer::new(&mut cluster.nodes[primary]);
-    cluster.hold(move |_, to, message| {
-        use peer::message::replica::Request::Append;
-        to == follower && matches!(message, Message::Replica(it) if matches!(it.request, Append { .. }))
+    // The follower neither gets the record, nor can it fetch the record for a repair.
+    cluster.hold(move |from, to, message| {
+        use peer::message::replica::Request::{Append, Read};
+        let Message::Replica(message) = message else { return false };
+        match message.request {
+            Append { .. } => to == follower,
+            Read { .. } => from == follower,
+            _ => false,
+        }
     });
     let original = cluster.nodes[primary].send(producer.send(0, &["a"]));
     cluster
