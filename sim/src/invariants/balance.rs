@@ -6,7 +6,8 @@
 //!   `explain balance` names the obstacle.
 //! - `BALANCE-SEAMLESS`: a planned move fails no write. The record model checks order and duplicates.
 //! - `BALANCE-MANUAL`: the balancer changes no manual assignment.
-//! - `BALANCE-RESTART`: a node that flaps gets no work, and a rolling restart changes no replica list.
+//! - `BALANCE-RESTART`: a node that flaps gets no work, and a rolling restart changes no replica list, except by
+//!   a move that evens out the true loads.
 //! - `BALANCE-ISR`: a full ISR means that every segment has its copies, and a healthy cluster's ISRs become full.
 //!
 //! The checks count for themselves, and use nothing of the planner.
@@ -90,6 +91,11 @@ pub(crate) fn overloaded(loads: &SortedMap<NodeId, u64>) -> Option<String> {
     let mean = loads.values().sum::<u64>().checked_div(loads.len() as u64)?;
     let (node, load) = loads.iter().find(|(_, load)| **load > mean * 3 / 2 + LOAD_SLACK)?;
     Some(format!("node {node} carries {load} bytes per second, and the mean is {mean}"))
+}
+
+/// Falls when load passes from a busier node to a less busy one.
+pub(crate) fn unevenness(loads: &SortedMap<NodeId, u64>) -> u64 {
+    loads.values().map(|load| load * load).sum()
 }
 
 /// The members that a vnode should have among `nodes`, unless the operator has chosen their number.

@@ -10,7 +10,7 @@ use types::{NodeId, RangeId, SegmentId, TopicName, VnodeId};
 use super::{Checked, MANUAL_TOPIC, PARTITIONS, SECOND, state};
 use crate::cluster::records::topic_name;
 use crate::cluster::world::World;
-use crate::invariants::balance::{Change, FACTOR, MANUAL, RESTART, SAFE};
+use crate::invariants::balance::{Change, FACTOR, MANUAL, RESTART, SAFE, unevenness};
 use crate::invariants::{Violation, ensure};
 
 /// A repair that began during a node's absence may end this long after it.
@@ -77,7 +77,7 @@ impl Watch {
             let first = Change { before: &change.before[..1], after: &change.after[..1] };
             first.spares(flapping, ("the lead of", partition))?;
         }
-        ensure(!self.is_restarting, RESTART, || format!("a rolling restart moves {partition:?}: {change:?}"))
+        Ok(())
     }
 
     /// Only a drain changes it, because this world has no hard rules.
@@ -169,12 +169,15 @@ impl World {
     /// Takes the newest state of a vnode.
     pub(in crate::cluster) fn watch_topics(&mut self, vnode: &Vnode) -> Checked {
         let now = self.clock.now;
+        let loads_before = state(self).watch.is_restarting.then(|| self.loads_of(&self.ids()));
+        let mut has_moved = false;
         for topic in 0..PARTITIONS.len() {
             let name = TopicName::new(topic_name(topic).as_bytes()).expect("the name is valid");
             let Some((id, _)) = vnode.topic_by_name(&name).filter(|_| vnode.owns(&name)) else { continue };
             for (range, _) in vnode.ranges_of(id) {
                 let partition = Partition { topic, number: range.seq.0 as u32 };
                 if self.balance().watch.on_range(vnode, partition, range, now)? {
+                    has_moved = true;
                     self.clock.log(|| format!("balance: moved {}", state(self).watch.last_move));
                     self.summary.range_moves += 1;
                     self.start_burst(partition);
@@ -182,6 +185,12 @@ impl World {
                 let moved = self.balance().watch.on_segments(vnode, range, topic == MANUAL_TOPIC, now)?;
                 self.summary.segment_moves += moved;
             }
+        }
+        // A move whose gain lies at the planner's threshold becomes due whenever a measurement is a request off. A move
+        // that the restart has caused rests on wrong loads, and does not even out the true ones.
+        if let Some(before) = loads_before.filter(|_| has_moved) {
+            let is_gain = unevenness(&self.loads_of(&self.ids())) < unevenness(&before);
+            ensure(is_gain, RESTART, || format!("a rolling restart moves {}", state(self).watch.last_move))?;
         }
         Ok(())
     }
