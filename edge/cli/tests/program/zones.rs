@@ -40,7 +40,23 @@ impl Cluster {
         }
         wait_converged(&cluster.members.iter().map(|member| &member.node).collect::<Vec<_>>());
         cluster.members[0].node.fixture.run("topic create t --partitions 1").unwrap();
+        cluster.wait_for_full_isrs();
         cluster
+    }
+
+    /// For a moment after a node has connected, a partition with records on it has a short ISR. A consumer in the zone
+    /// of the follower that is left out reads from the leader.
+    fn wait_for_full_isrs(&self) {
+        self.members[0].node.fixture.run("topic create probe --partitions 1").unwrap();
+        self.produce_to("probe");
+        for member in &self.members {
+            wait_for("a full ISR", || {
+                let topic = MetadataRequestTopic::default().with_name(Some(TopicName("probe".into())));
+                let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+                let response = connect(member.kafka_port).call(request).unwrap();
+                response.topics[0].partitions.iter().any(|partition| partition.isr_nodes.len() == ZONES.len())
+            });
+        }
     }
 
     fn add(&mut self, name: &'static str, zone: &'static str) {
@@ -71,9 +87,13 @@ impl Cluster {
 
     /// Stores a record, and returns the offset after it.
     fn produce(&self) -> i64 {
+        self.produce_to("t")
+    }
+
+    fn produce_to(&self, name: &'static str) -> i64 {
         let value = vec![7; VALUE_BYTES];
         let batch = kafka::client::batch(&[Record::new(1, None, Some(&value[..]))], Codec::None, None);
-        let mut topic = TopicProduceData::default().with_name(TopicName("t".into()));
+        let mut topic = TopicProduceData::default().with_name(TopicName(name.into()));
         topic.partition_data.push(PartitionProduceData::default().with_records(Some(batch)));
         let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
         let response = connect(self.members[self.leader()].kafka_port).call(request).unwrap();
