@@ -225,7 +225,10 @@ pub(super) fn choose_vnode_members(
         |node: &NodeId| current.contains(node) || loads.get(node).is_none_or(|load| *load < cap);
     let eligible = view.eligible.iter().copied().filter(has_capacity).collect();
     let within_cap = repair(&NodeView { eligible, ..view.clone() });
+    // A member that must leave stays while it has no successor, so the cap must not withhold the only one.
+    let staying = |members: &[NodeId]| members.iter().filter(|node| view.keeps(**node)).count();
     let is_worse = within_cap.len() < unconstrained.len()
+        || staying(&within_cap) < staying(&unconstrained)
         || zone_excess(&rules, &within_cap) > zone_excess(&rules, &unconstrained);
     if is_worse { unconstrained } else { within_cap }
 }
