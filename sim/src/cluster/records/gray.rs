@@ -88,13 +88,11 @@ pub fn slow_node(seed: u64, options: Options) -> Outcome {
 
 /// All nodes have slow fsyncs, so nothing may move. They must still be able to replace a leader.
 pub fn equally_slow_nodes(seed: u64, options: Options) -> Outcome {
-    run(seed, options, |world, _| {
-        // The balancer spreads the children of the splits once the nodes are settled. That is no effect of the
-        // fault, and the limit below is for a write to open segments.
-        let settings = world.records.settings.as_ref().expect("the world has records");
-        let delay = settings.primary_balance_delay.as_secs() * SECOND;
-        world.run_until(world.clock.now + delay + DEADLINE)?;
-        world.load_until(world.clock.now + 3 * SECOND)?;
+    let mut world = three_node_world(seed, options);
+    // A planned move is no effect of the fault, and the limit below is for a write to open segments.
+    let settings = world.records.settings.as_mut().expect("the world has records");
+    settings.primary_balance_delay = std::time::Duration::ZERO;
+    run_in(world, seed, |world, _| {
         let millis = [300, 1000, 3000][(seed % 3) as usize];
         for id in world.ids() {
             // A simulated disk runs one fsync at a time, so slower ones would add up to a request timeout.
@@ -114,7 +112,14 @@ fn run(
     options: Options,
     script: impl FnOnce(&mut World, NodeId) -> Result<(), Violation>,
 ) -> Outcome {
-    let mut world = three_node_world(seed, options);
+    run_in(three_node_world(seed, options), seed, script)
+}
+
+fn run_in(
+    mut world: World,
+    seed: u64,
+    script: impl FnOnce(&mut World, NodeId) -> Result<(), Violation>,
+) -> Outcome {
     let settings = world.records.settings.as_mut().expect("the world has records");
     (settings.split_rate, settings.audit_one_in, settings.segment_bytes) = (None, 200, 1 << 30);
     (settings.follower_lag_max, settings.group_commit) = (std::time::Duration::from_secs(10), (None, None));
