@@ -591,7 +591,7 @@ mod tests {
                 .chain(180..=185)
                 .chain(192..=196)
                 .chain(200..=202)
-                .chain(210..=213)
+                .chain(210..=214)
                 .chain([219])
                 .collect::<Vec<_>>()
         );
