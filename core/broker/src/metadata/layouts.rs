@@ -1,6 +1,6 @@
 //! Chooses the nodes of the ranges that a command is about to add, so that their first write goes where Metadata said.
 //!
-//! A layout is only the first choice. The vnode's leader assigns a range that comes without one, and mends one whose
+//! A layout is only the first choice. The vnode's leader assigns a range that comes without one, and repairs one whose
 //! proposer had a stale view of the nodes.
 
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`layout`] | A topic is created or grows | All, for the new ranges |
 //! | [`extend`] | A range from release 0.5 gets its assignment | 1, without moving it |
-//! | [`mend`] | A node, a rule or a factor has changed | 1: hard rules, free space, zones, soft rules |
+//! | [`repair`] | A node, a rule or a factor has changed | 1: hard rules, free space, zones, soft rules |
 //! | [`balance`] | Once in each balance delay | 2: a topic's leaders. 3: load and numbers. 4: disks |
 //! | [`obstacles`] | `balance` has no move left | |
 //!
@@ -25,10 +25,10 @@ mod disks;
 mod effect;
 mod layout;
 mod leaders;
-mod mend;
 mod numbers;
 mod obstacles;
 mod reason;
+mod repair;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -38,9 +38,9 @@ use types::{NodeId, RangeSeq};
 pub use self::balance::balance;
 pub use self::cluster::{Cluster, Counts, Node, Standing};
 pub use self::layout::layout;
-pub use self::mend::{Mended, extend, mend};
 pub use self::obstacles::{Obstacle, obstacles};
 pub use self::reason::Reason;
+pub use self::repair::{Repaired, extend, repair};
 use crate::rules::Rules;
 
 /// What is the same for all ranges of a topic.

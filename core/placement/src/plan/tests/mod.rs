@@ -177,17 +177,17 @@ impl World {
     }
 
     /// Applies rule 1 to every range, and returns the reasons.
-    fn mend(&mut self) -> Vec<Reason> {
+    fn repair(&mut self) -> Vec<Reason> {
         let mut cluster = self.cluster();
         let mut reasons = Vec::new();
         for topic in 0..self.topics.len() {
             let mut counts = self.counts(topic);
             for index in 0..self.topics[topic].len() {
                 let old = &self.topics[topic][index].replicas;
-                if let Some(mended) = mend(&mut cluster, self.topic(topic), &mut counts, old) {
-                    assert_ne!(mended.replicas, *old);
-                    self.topics[topic][index].replicas = mended.replicas;
-                    reasons.push(mended.reason);
+                if let Some(repaired) = repair(&mut cluster, self.topic(topic), &mut counts, old) {
+                    assert_ne!(repaired.replicas, *old);
+                    self.topics[topic][index].replicas = repaired.replicas;
+                    reasons.push(repaired.reason);
                 }
             }
         }

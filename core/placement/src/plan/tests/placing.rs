@@ -3,9 +3,9 @@
 use super::*;
 
 /// What rule 1 makes of one range.
-fn mended(world: &World, nodes: &[u128]) -> Option<(Vec<NodeId>, Reason)> {
-    let mended = mend(&mut world.cluster(), world.topic(0), &mut Counts::default(), &ids(nodes))?;
-    Some((mended.replicas, mended.reason))
+fn repaired(world: &World, nodes: &[u128]) -> Option<(Vec<NodeId>, Reason)> {
+    let repaired = repair(&mut world.cluster(), world.topic(0), &mut Counts::default(), &ids(nodes))?;
+    Some((repaired.replicas, repaired.reason))
 }
 
 #[test]
@@ -18,7 +18,7 @@ fn new_topic_is_even_and_needs_no_move() {
             assert!(spread(&world.figures(|node| node.leaders)) <= 1, "{letters} {ranges}");
             assert!(spread(&world.figures(|node| node.replicas)) <= 1, "{letters} {ranges}");
             assert!(world.topics[0].iter().all(|row| row.replicas.len() == letters.len().min(3)));
-            assert!(world.mend().is_empty() && world.round().is_empty(), "{letters} {ranges}");
+            assert!(world.repair().is_empty() && world.round().is_empty(), "{letters} {ranges}");
         }
     }
 }
@@ -72,7 +72,7 @@ fn drain_spreads_evenly() {
     let mut world = World::new(6);
     world.create(1, 60);
     world.standings[0] = Standing::Leaving;
-    assert_eq!(world.mend(), [Reason::Drain; 30]);
+    assert_eq!(world.repair(), [Reason::Drain; 30]);
     assert!(spread(&world.figures(|node| node.leaders)[1..]) <= 1);
     assert!(spread(&world.figures(|node| node.replicas)[1..]) <= 2);
     assert_eq!(world.figures(|node| node.replicas)[0], 0);
@@ -83,31 +83,31 @@ fn drain_waits_for_a_successor_that_is_down_and_narrows_without_one() {
     let mut world = World::new(4);
     world.standings[0] = Standing::Leaving;
     world.standings[3] = Standing::Down;
-    assert_eq!(mended(&world, &[1, 0, 2]), None);
-    assert_ne!(mended(&world, &[0, 1, 2]).unwrap().0[0], NodeId(0));
+    assert_eq!(repaired(&world, &[1, 0, 2]), None);
+    assert_ne!(repaired(&world, &[0, 1, 2]).unwrap().0[0], NodeId(0));
     world.standings.pop();
-    assert_eq!(mended(&world, &[1, 0, 2]), Some((ids(&[1, 2]), Reason::Drain)));
+    assert_eq!(repaired(&world, &[1, 0, 2]), Some((ids(&[1, 2]), Reason::Drain)));
 }
 
 #[test]
 fn lost_node_needs_a_successor_and_another_copy() {
     let mut world = World::new(4);
     world.standings[1] = Standing::Down;
-    assert_eq!(mended(&world, &[0, 1, 2]), None);
+    assert_eq!(repaired(&world, &[0, 1, 2]), None);
     world.standings[1] = Standing::Lost;
-    assert_eq!(mended(&world, &[0, 1, 2]), Some((ids(&[0, 3, 2]), Reason::LostNode)));
-    assert_eq!(mended(&world, &[1]), None);
+    assert_eq!(repaired(&world, &[0, 1, 2]), Some((ids(&[0, 3, 2]), Reason::LostNode)));
+    assert_eq!(repaired(&world, &[1]), None);
     world.standings[3] = Standing::Down;
-    assert_eq!(mended(&world, &[0, 1, 2]), None);
+    assert_eq!(repaired(&world, &[0, 1, 2]), None);
 }
 
 #[test]
 fn list_follows_the_factor_and_keeps_its_leader() {
     let mut world = World::new(4);
     world.rules.domains = zones("aabc");
-    let (grown, reason) = mended(&world, &[1]).unwrap();
+    let (grown, reason) = repaired(&world, &[1]).unwrap();
     assert_eq!((grown[0], world.rules.cost(&grown), reason), (NodeId(1), Default::default(), Reason::Factor));
-    assert_eq!(mended(&world, &[1, 0, 2, 3]), Some((ids(&[1, 2, 3]), Reason::Factor)));
+    assert_eq!(repaired(&world, &[1, 0, 2, 3]), Some((ids(&[1, 2, 3]), Reason::Factor)));
     let extended = extend(&mut world.cluster(), world.topic(0), &mut Counts::default(), &ids(&[1, 0]));
     assert_eq!((&extended[..2], extended.len()), (&ids(&[1, 0])[..], 3));
 }
@@ -118,10 +118,10 @@ fn zones_improve_only_towards_a_steady_node() {
     world.rules.domains = zones("aabc");
     for standing in [Standing::Up, Standing::Slow, Standing::Held, Standing::Down] {
         world.standings[3] = standing;
-        assert_eq!(mended(&world, &[0, 1, 2]), None);
+        assert_eq!(repaired(&world, &[0, 1, 2]), None);
     }
     world.standings[3] = Standing::Steady;
-    assert_eq!(mended(&world, &[0, 1, 2]), Some((ids(&[0, 3, 2]), Reason::Spread)));
+    assert_eq!(repaired(&world, &[0, 1, 2]), Some((ids(&[0, 3, 2]), Reason::Spread)));
 }
 
 #[test]
@@ -129,11 +129,11 @@ fn nearly_full_node_gives_ranges_up_and_does_not_get_them_back_at_once() {
     let mut world = World::new(4);
     world.rules.domains = zones("aabc");
     world.disks = (0..).map(NodeId).zip([40, 40, 40, 91].map(percent_used)).collect();
-    assert_eq!(mended(&world, &[0, 2, 3]), Some((ids(&[0, 2, 1]), Reason::FreeSpace)));
+    assert_eq!(repaired(&world, &[0, 2, 3]), Some((ids(&[0, 2, 1]), Reason::FreeSpace)));
     world.disks.insert(NodeId(3), percent_used(88));
-    assert_eq!((mended(&world, &[0, 2, 1]), mended(&world, &[0, 2, 3])), (None, None));
+    assert_eq!((repaired(&world, &[0, 2, 1]), repaired(&world, &[0, 2, 3])), (None, None));
     world.disks = (0..).map(NodeId).zip([95; 4].map(percent_used)).collect();
-    assert_eq!(mended(&world, &[0, 2, 3]), None);
+    assert_eq!(repaired(&world, &[0, 2, 3]), None);
 }
 
 #[test]
@@ -142,8 +142,8 @@ fn one_replica_moves_only_for_a_drain_or_a_hard_rule() {
     world.factor = 1;
     world.disks.insert(NodeId(0), percent_used(95));
     world.rules.penalties.insert(NodeId(0), 1);
-    assert_eq!(mended(&world, &[0]), None);
+    assert_eq!(repaired(&world, &[0]), None);
     world.rules.excluded.insert(NodeId(0));
-    assert_eq!(mended(&world, &[0]), Some((ids(&[1]), Reason::HardRule)));
-    assert_eq!(mended(&world, &[7]), Some((ids(&[1]), Reason::Drain)));
+    assert_eq!(repaired(&world, &[0]), Some((ids(&[1]), Reason::HardRule)));
+    assert_eq!(repaired(&world, &[7]), Some((ids(&[1]), Reason::Drain)));
 }

@@ -80,9 +80,9 @@ proptest! {
     /// `World::round` checks each move.
     #[test]
     fn moves_end_with_even_leaders_or_an_obstacle(mut world in world()) {
-        world.mend();
-        world.mend();
-        prop_assert_eq!(world.mend(), []);
+        world.repair();
+        world.repair();
+        prop_assert_eq!(world.repair(), []);
         world.settle();
         for topic in 0..world.topics.len() {
             prop_assert!(leader_spread(&world, topic) <= 1 || !world.obstacles().is_empty());
@@ -95,20 +95,20 @@ proptest! {
             *standing = Standing::Settled;
         }
         world.disks.retain(|_, disk| disk.thousandths() < 850);
-        world.mend();
+        world.repair();
         world.round();
         for _ in 0..5 {
             let even: Vec<usize> = (0..world.topics.len()).filter(|topic| leader_spread(&world, *topic) <= 1).collect();
             world.round();
             prop_assert!(even.iter().all(|topic| leader_spread(&world, *topic) <= 1));
-            prop_assert_eq!(world.mend(), []);
+            prop_assert_eq!(world.repair(), []);
         }
     }
 
     #[test]
     fn disks_and_loads_do_not_fight(mut world in world()) {
         world.disks.clear();
-        world.mend();
+        world.repair();
         world.settle();
         world.disks = (0..).map(NodeId).zip([10, 70, 30, 50, 20, 60, 40, 80].map(percent_used)).collect();
         world.settle();
@@ -118,10 +118,10 @@ proptest! {
     fn flapping_node_causes_no_move(mut world in world(), flapping in any::<prop::sample::Index>()) {
         let flapping = flapping.index(world.standings.len());
         world.standings[flapping] = Standing::Settled;
-        while !world.mend().is_empty() || !world.settle().is_empty() {}
+        while !world.repair().is_empty() || !world.settle().is_empty() {}
         for standing in [Standing::Down, Standing::Up, Standing::Steady, Standing::Settled] {
             world.standings[flapping] = standing;
-            prop_assert_eq!(world.mend(), []);
+            prop_assert_eq!(world.repair(), []);
             prop_assert_eq!(world.round(), []);
         }
     }

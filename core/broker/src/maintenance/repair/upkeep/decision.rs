@@ -202,7 +202,7 @@ impl<'a> Batch<'a> {
         }
         let topic = assignments::plan_topic(&ctx.meta, range.topic, &goal.rules, goal.config.replicas.value);
         let (cluster, counts) = self.prepare_to_plan(ctx.meta.vnode_state(vnode), range.topic);
-        let Some(plan::Mended { replicas, reason }) = plan::mend(cluster, topic, counts, &row.replicas)
+        let Some(plan::Repaired { replicas, reason }) = plan::repair(cluster, topic, counts, &row.replicas)
         else {
             self.found.waiting.insert(vnode);
             return None;

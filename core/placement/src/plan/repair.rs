@@ -14,7 +14,7 @@ use crate::rules::Cost;
 
 /// A range's replicas under rule 1. The change is urgent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mended {
+pub struct Repaired {
     /// The preferred leader is first.
     pub replicas: Vec<NodeId>,
     /// The first of the reasons, if there are several.
@@ -25,12 +25,12 @@ pub struct Mended {
 ///
 /// `counts` includes the range, and follows the change. For a range that breaks no rule, the cost does not grow with
 /// the number of nodes.
-pub fn mend(
+pub fn repair(
     cluster: &mut Cluster,
     topic: Topic<'_>,
     counts: &mut Counts,
     replicas: &[NodeId],
-) -> Option<Mended> {
+) -> Option<Repaired> {
     let leader = *replicas.first()?;
     let mut draft = Draft { cluster, topic, counts, leader, set: replicas.to_vec(), reason: None };
     draft.shrink();
@@ -43,11 +43,11 @@ pub fn mend(
     }
     while draft.spread() {}
     draft.elect();
-    let mended = Mended { reason: draft.reason?, replicas: draft.set };
+    let repaired = Repaired { reason: draft.reason?, replicas: draft.set };
     counts.remove(replicas);
-    counts.add(&mended.replicas);
-    cluster.shift(replicas, &mended.replicas, RangeLoad::default());
-    Some(mended)
+    counts.add(&repaired.replicas);
+    cluster.shift(replicas, &repaired.replicas, RangeLoad::default());
+    Some(repaired)
 }
 
 /// The first assignment of a range that is on the nodes `present`, leader first: those, and more up to the factor.
