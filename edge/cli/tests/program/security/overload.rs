@@ -15,13 +15,15 @@ use crate::process::{Fixture, wait_for};
 #[test]
 fn a_busy_node_commits_with_its_peer_while_pipelined_produces_still_wait() {
     const REQUESTS: usize = 1000;
+    // Each range adds to the core's work for a request. With 16, the core was as fast as the connection.
+    const RANGES: u64 = 128;
     let a = Node::new("a");
     let b = Node::new("b").with_seeds(&a.seed_entry());
     let _brokers = [a.start(), b.start()];
     wait_converged(&[&a, &b]);
     let [mut busy, mut other] = [(); 2].map(|()| RawClient::logged_in(&a.fixture, "admin"));
     other.must(&create("t"));
-    for range in 0..15 {
+    for range in 0..RANGES - 1 {
         other.must(&Request::SplitRange { topic: text("t"), range });
     }
     let record =
