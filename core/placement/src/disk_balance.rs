@@ -1,7 +1,6 @@
 //! Chooses sealed replicas to move, so that the nodes fill equal fractions of their disks.
 //!
-//! A node's *level* is the fraction of its disk that our own sealed segments take. What else is on the disk counts
-//! only when that is nearly full. Nodes that share a file system therefore still get equal shares.
+//! A node's *level* is the fraction of its [usable space](DiskUse::usable_bytes) that its sealed replicas take.
 //!
 //! - A node is compared only with those that could take the replica, so unequal zones are balanced as they are.
 //! - After a move, the source's level is still at least the target's. Nothing moves back, and balancing converges.
@@ -11,10 +10,8 @@ use types::NodeId;
 use types::collections::{SortedMap, SortedSet};
 
 use crate::balance::Move;
-use crate::load::DiskUse;
+use crate::load::{DiskUse, FULL_LEVEL, level};
 
-/// The level of a disk that our segments fill.
-const FULL_LEVEL: u128 = 1 << 56;
 /// Two levels may differ by this fraction of the higher one.
 const TOLERANCE_DIVISOR: u128 = 10;
 /// The slack is at most this fraction of a disk.
@@ -22,7 +19,7 @@ const SLACK_DIVISOR: u128 = 20;
 /// No move fills a disk to this many thousandths.
 const TAKES_BELOW: u64 = DiskUse::NEARLY_FULL - 50;
 /// If no disk has a known size, all have this one, and so bytes are compared.
-const ASSUMED_CAPACITY_BYTES: u64 = 1 << 40;
+const ASSUMED_USABLE_BYTES: u64 = 1 << 40;
 
 /// What is known of a node that takes part in balancing.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,7 +43,7 @@ pub struct DiskBalance {
 #[derive(Clone, Copy, Debug)]
 struct Volume {
     space: NodeSpace,
-    capacity_bytes: u64,
+    usable_bytes: u64,
 }
 
 impl DiskBalance {
@@ -55,13 +52,13 @@ impl DiskBalance {
     #[must_use]
     pub fn new(nodes: &SortedMap<NodeId, NodeSpace>, slack_bytes: u64) -> Self {
         let known: Vec<u128> =
-            nodes.values().filter_map(|space| Some(space.disk?.capacity_bytes.into())).collect();
+            nodes.values().filter_map(|space| Some(space.disk?.usable_bytes().into())).collect();
         let average = known.iter().sum::<u128>().checked_div(known.len() as u128);
-        let assumed = average.map_or(ASSUMED_CAPACITY_BYTES, |average| average as u64);
+        let assumed = average.map_or(ASSUMED_USABLE_BYTES, |average| average as u64);
         let mut volumes = SortedMap::new();
         for (node, space) in nodes {
-            let capacity_bytes = space.disk.map_or(assumed, |disk| disk.capacity_bytes);
-            volumes.insert(*node, Volume { space: *space, capacity_bytes });
+            let usable_bytes = space.disk.map_or(assumed, DiskUse::usable_bytes);
+            volumes.insert(*node, Volume { space: *space, usable_bytes });
         }
         let mut balance = Self { volumes, slack_bytes, givers: SortedSet::new() };
         balance.find_givers();
@@ -113,16 +110,16 @@ impl DiskBalance {
         let giver = self.volumes[&from];
         let mut takers = Vec::new();
         let mut stored_bytes = giver.space.stored_bytes;
-        let mut capacity_bytes = giver.capacity_bytes;
+        let mut usable_bytes = giver.usable_bytes;
         for (to, volume) in &self.volumes {
             if !set.contains(to) && volume.with(bytes).has_room() && allowed(Move { from, to: *to }) {
                 takers.push(*to);
                 stored_bytes = stored_bytes.saturating_add(volume.space.stored_bytes);
-                capacity_bytes = capacity_bytes.saturating_add(volume.capacity_bytes);
+                usable_bytes = usable_bytes.saturating_add(volume.usable_bytes);
             }
         }
         // A node below the mean would only have to be filled again.
-        let is_above_mean = giver.level() > level(stored_bytes, capacity_bytes);
+        let is_above_mean = giver.level() > level(stored_bytes, usable_bytes);
         let narrows_gap = |taker: Volume| {
             self.is_far_above(giver, taker) && giver.without(bytes).level() >= taker.with(bytes).level()
         };
@@ -132,8 +129,8 @@ impl DiskBalance {
     }
 
     fn is_far_above(&self, giver: Volume, taker: Volume) -> bool {
-        let smaller_capacity = giver.capacity_bytes.min(taker.capacity_bytes);
-        let slack = level(self.slack_bytes, smaller_capacity).min(FULL_LEVEL / SLACK_DIVISOR);
+        let smaller_bytes = giver.usable_bytes.min(taker.usable_bytes);
+        let slack = level(self.slack_bytes, smaller_bytes).min(FULL_LEVEL / SLACK_DIVISOR);
         giver.level() > taker.level() + slack.max(giver.level() / TOLERANCE_DIVISOR)
     }
 
@@ -149,7 +146,7 @@ impl DiskBalance {
 
 impl Volume {
     fn level(self) -> u128 {
-        level(self.space.stored_bytes, self.capacity_bytes)
+        level(self.space.stored_bytes, self.usable_bytes)
     }
 
     fn is_nearly_full(self) -> bool {
@@ -175,10 +172,6 @@ impl Volume {
         }
         self
     }
-}
-
-fn level(stored_bytes: u64, capacity_bytes: u64) -> u128 {
-    u128::from(stored_bytes) * FULL_LEVEL / u128::from(capacity_bytes.max(1))
 }
 
 #[cfg(test)]

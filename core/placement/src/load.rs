@@ -22,6 +22,16 @@ pub struct NodeLoad {
 pub struct DiskUse {
     pub used_bytes: u64,
     pub capacity_bytes: u64,
+    /// What the node's own replicas take. Other nodes or programs may use the volume too.
+    pub stored_bytes: u64,
+}
+
+/// The [`level`] of a node that can store nothing more.
+pub(crate) const FULL_LEVEL: u128 = 1 << 56;
+
+/// The fraction of `usable_bytes` that is stored. Thousandths are too coarse for large disks that are nearly empty.
+pub(crate) fn level(stored_bytes: u64, usable_bytes: u64) -> u128 {
+    u128::from(stored_bytes) * FULL_LEVEL / u128::from(usable_bytes.max(1))
 }
 
 impl DiskUse {
@@ -38,5 +48,15 @@ impl DiskUse {
     #[must_use]
     pub fn is_nearly_full(self) -> bool {
         self.thousandths() >= Self::NEARLY_FULL
+    }
+
+    /// What the node stores, and what is free. Nodes that fill equal fractions of this run out of space together, and
+    /// those that share a file system store the same.
+    pub(crate) fn usable_bytes(self) -> u64 {
+        self.stored_bytes.saturating_add(self.capacity_bytes.saturating_sub(self.used_bytes))
+    }
+
+    pub(crate) fn level(self) -> u128 {
+        level(self.stored_bytes, self.usable_bytes())
     }
 }

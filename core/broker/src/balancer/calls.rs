@@ -87,7 +87,7 @@ mod tests {
         let tally =
             Tally { measured: [(NODE, LOAD)].into(), lasting: [(NODE, LOAD)].into(), has_reports: true };
         let answer = Answer {
-            disk: Some(DiskUse { used_bytes: 9, capacity_bytes: 9 }),
+            disk: Some(DiskUse { used_bytes: 9, capacity_bytes: 9, stored_bytes: 9 }),
             immovable: RATE,
             removed: survey.removed,
             other_work: OtherWork { upkeep_ranges: 9, waiting_vnodes: 9, sealed_repairs: 9, sealed_moves: 9 },
@@ -99,7 +99,9 @@ mod tests {
         let rest = format!("{tallies} {:032x} {NINE} {meters}", 5);
         assert_golden(
             &answer,
-            &format!("01 {NINE} {NINE} {ONE_TO_FOUR} {ONE_NODE} {NINE} {NINE} {NINE} {NINE} {NINE} {rest}"),
+            &format!(
+                "01 {NINE} {NINE} {NINE} {ONE_TO_FOUR} {ONE_NODE} {NINE} {NINE} {NINE} {NINE} {NINE} {rest}"
+            ),
         );
         let report = Report { node: NODE, ranges: vec![(RANGE, RATE)] };
         assert_golden(&report, &format!("{:032x} {ONE_RANGE} {ONE_TO_FOUR}", 5));

@@ -16,6 +16,7 @@
 
 pub(crate) mod calls;
 mod coordinator;
+mod disk;
 mod meter;
 mod pass;
 mod plan;
@@ -62,6 +63,7 @@ type Job = jobs::Job<Balancer>;
 pub(crate) struct Balancer {
     pub(crate) jobs: Jobs<Balancer>,
     meter: Meter,
+    stored: disk::Stored,
     reports: reports::Reports,
     /// When a reassignment last removed each node.
     removed: Recent<NodeId>,

@@ -7,7 +7,6 @@ use types::{Codec, NodeId, RangeId, VnodeId, WallTime, limits};
 use super::meter::{MeterId, Rate};
 use super::tally::{self, Tally};
 use super::{Balancer, Env, Job, Led, REST_DELAYS, leader_term, window};
-use crate::api::event::VolumeSpace;
 use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::metadata::{CLUSTER, Catalog};
@@ -89,7 +88,7 @@ impl Call for Survey {
             self.take_in(env);
             let meter = env.balancer.note_own_meter(env.ctx);
             Answer {
-                disk: env.ctx.rt.space.log_volume.and_then(disk_use),
+                disk: env.balancer.measure_disk(env.ctx),
                 immovable: env.balancer.meter.immovable(),
                 removed: env.balancer.removed.times().clone(),
                 other_work: OtherWork::of(env),
@@ -159,11 +158,4 @@ impl Balancer {
             });
         }
     }
-}
-
-fn disk_use(space: VolumeSpace) -> Option<DiskUse> {
-    (space.total_bytes > 0).then(|| DiskUse {
-        used_bytes: space.total_bytes.saturating_sub(space.free_bytes),
-        capacity_bytes: space.total_bytes.saturating_sub(space.headroom_bytes),
-    })
 }

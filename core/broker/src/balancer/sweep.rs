@@ -25,6 +25,8 @@ const FINDINGS_OF_KIND_MAX: usize = 4;
 const LOAD_PARTS: u64 = 20;
 /// The same for a node's number of ranges, which a topic in any other vnode changes.
 const COUNT_PARTS: u64 = 100;
+/// And for the bytes that a node stores, of which the planner heeds a sixteenth.
+const STORED_PARTS: u64 = 64;
 const SAME_DISK_THOUSANDTHS: u64 = 10;
 
 #[derive(Debug, Default)]
@@ -200,11 +202,13 @@ impl Basis {
     fn has_same_loads(&self, other: &Self) -> bool {
         let is_same_load = |one: u64, other: u64| is_near(one, other, LOAD_PARTS, RangeLoad::BUSY_MIN / 2);
         let fraction = |load: NodeLoad| load.disk.map_or(0, DiskUse::thousandths);
+        let stored = |load: NodeLoad| load.disk.map_or(0, |disk| disk.stored_bytes);
         let has_same_nodes = other.cluster.nodes().all(|(id, node)| {
             let earlier = self.cluster.node(id).load;
             is_same_load(earlier.load, node.load.load)
                 && is_same_load(earlier.leader_load, node.load.leader_load)
                 && fraction(earlier).abs_diff(fraction(node.load)) < SAME_DISK_THOUSANDTHS
+                && is_near(stored(earlier), stored(node.load), STORED_PARTS, 0)
         });
         let has_same_ranges = self.busy.keys().chain(other.busy.keys()).all(|range| {
             let load_in = |basis: &Self| basis.busy.get(range).map_or(0, |load| load.of_leader());

@@ -87,7 +87,7 @@ pub(super) fn plan_topic(
     }));
     let rules = placement_rules::segment_rules(&ctx.meta, topic);
     let factor = ctx.meta.config(topic).replicas.value;
-    let described = assignments::plan_topic(&ctx.meta, topic, &rules, factor);
+    let described = assignments::plan_topic(&ctx.rt, &ctx.meta, topic, &rules, factor);
     for planned in plan::balance(cluster, described, &ranges, moves_max) {
         let seq = planned.range;
         if let Some(old) = state.auto_assignment(RangeId { topic, seq }) {

@@ -82,13 +82,15 @@ pub(crate) fn rebalance_delay(rt: &Runtime, meta: &Catalog) -> Option<Duration> 
 
 /// Describes a topic to the planner.
 pub(crate) fn plan_topic<'a>(
+    rt: &Runtime,
     meta: &Catalog,
     topic: TopicId,
     rules: &'a Rules,
     factor: usize,
 ) -> plan::Topic<'a> {
     let may_move_leaders = meta.defaults().is_on(AUTO_LEADER_REBALANCE);
-    plan::Topic { rules, factor, seed: topic.0 as u64, may_move_leaders }
+    let segment_bytes = meta.config(topic).segment_bytes.unwrap_or(u64::MAX).min(rt.config.segment_bytes);
+    plan::Topic { rules, factor, segment_bytes, seed: topic.0 as u64, may_move_leaders }
 }
 
 /// How many of the topic's ranges each node has, by assignments of both kinds.

@@ -89,7 +89,7 @@ impl RecentPlans {
             return entry;
         }
         let rules = placement_rules::rules_of(env.meta, &config);
-        let topic = assignments::plan_topic(env.meta, id, &rules, config.replicas.value);
+        let topic = assignments::plan_topic(env.rt, env.meta, id, &rules, config.replicas.value);
         let existing = assignments::counts_of(target, id);
         let before = self.cluster(env.rt, env.meta);
         let mut after = before.clone();

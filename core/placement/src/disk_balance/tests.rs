@@ -13,7 +13,7 @@ struct Layout {
 }
 
 fn disk(used_bytes: u64, capacity_bytes: u64) -> Option<DiskUse> {
-    Some(DiskUse { used_bytes, capacity_bytes })
+    Some(DiskUse { used_bytes, capacity_bytes, stored_bytes: 0 })
 }
 
 impl Layout {
@@ -34,7 +34,11 @@ impl Layout {
         let mut nodes = SortedMap::new();
         for (node, count) in self.counts().into_iter().enumerate() {
             let stored_bytes = count * SEGMENT_BYTES;
-            let disk = self.disks[node].map(|it| DiskUse { used_bytes: it.used_bytes + stored_bytes, ..it });
+            let disk = self.disks[node].map(|it| DiskUse {
+                used_bytes: it.used_bytes + stored_bytes,
+                stored_bytes,
+                ..it
+            });
             nodes.insert(NodeId(node as u128), NodeSpace { stored_bytes, disk, is_held: false });
         }
         let mut balance = DiskBalance::new(&nodes, self.slack_bytes);
@@ -78,7 +82,13 @@ fn new_node_gets_its_share_whatever_is_known_of_the_disks() {
 fn disk_that_other_data_fills_gives_and_does_not_take() {
     let disks = [disk(85_000, 100_000), disk(0, 100_000), disk(0, 100_000), disk(86_000, 100_000)];
     let counts = Layout::new(&disks, &[&[0], &[1], &[2]], 100).settle(|_| true);
-    assert_eq!((counts[0], counts[3]), (49, 0));
+    assert!((20..=24).contains(&counts[0]) && counts[3] == 0, "{counts:?}");
+}
+
+#[test]
+fn share_follows_the_space_that_other_data_leaves() {
+    let counts = Layout::new(&[disk(50_000, 100_000), disk(0, 100_000)], &[&[0], &[1]], 150).settle(|_| true);
+    assert!((100..=108).contains(&counts[0]), "{counts:?}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Rule 4: a busy range's next segment goes to an emptier follower.
 //!
-//! A follower only ever moves to an emptier disk. So moves end while the fractions stand still, whatever fills the
-//! disks.
+//! A node's *level* is the fraction of its [usable space](DiskUse::usable_bytes) that its replicas take. A follower
+//! only ever moves to a lower level, so moves end while the levels stand still.
 
 use std::slice;
 
@@ -11,12 +11,10 @@ use super::board::{Board, Handover, Sweep, ranked};
 use super::choice::Role;
 use super::effect::{Effect, Measure};
 use super::{RangeLoad, Reason};
-use crate::load::{DiskUse, NodeLoad};
+use crate::load::{DiskUse, FULL_LEVEL, level};
 
-const MILLION: u64 = 1_000_000;
-
-/// A difference of this many millionths always counts. On emptier disks, a smaller one does.
-const MARGIN_MAX: u64 = 30_000;
+/// Levels that differ by this much always count as unequal. On emptier disks, closer ones do.
+const MARGIN_MAX: u128 = FULL_LEVEL * 3 / 100;
 
 /// A difference of fewer bytes never counts.
 const DIFFERENCE_BYTES_MIN: u64 = 64 << 10;
@@ -30,8 +28,9 @@ pub(super) fn even_out(board: &mut Board<'_>) {
 
 fn emptier(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
     let Some(disk) = board.load(giver).disk else { return Vec::new() };
-    let is_emptier = |node: NodeId| board.load(node).disk.is_some_and(|other| is_fuller(disk, other, 1));
-    ranked(&board.takers, is_emptier, |node| board.load(node).disk.map(millionths))
+    let is_emptier =
+        |node: NodeId| board.load(node).disk.is_some_and(|other| is_fuller(board, disk, other, 1));
+    ranked(&board.takers, is_emptier, |node| board.load(node).disk.map(DiskUse::level))
 }
 
 fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
@@ -41,20 +40,16 @@ fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
 
 /// Whether a busy replica can go from `giver` to `taker` without working against this rule. The margin is a small part
 /// of the rule's own, so that a few such moves do not add up to one that it would undo.
-pub(super) fn is_no_fuller(taker: NodeLoad, giver: NodeLoad) -> bool {
-    taker.disk.zip(giver.disk).is_none_or(|(taker, giver)| !is_fuller(taker, giver, 16))
+pub(super) fn is_no_fuller(board: &Board<'_>, taker: NodeId, giver: NodeId) -> bool {
+    let disks = board.load(taker).disk.zip(board.load(giver).disk);
+    disks.is_none_or(|(taker, giver)| !is_fuller(board, taker, giver, 16))
 }
 
 /// The margin is below that at which sealed segments are copied, so that new segments even the disks out first.
-fn is_fuller(disk: DiskUse, other: DiskUse, margin_divisor: u64) -> bool {
-    let difference = millionths(disk).saturating_sub(millionths(other));
-    let difference_bytes = u128::from(difference) * u128::from(disk.capacity_bytes) / u128::from(MILLION);
-    let margin = (millionths(other) / 16).min(MARGIN_MAX);
-    difference > margin / margin_divisor && difference_bytes >= (DIFFERENCE_BYTES_MIN / margin_divisor).into()
-}
-
-/// Thousandths are too coarse for large disks that are nearly empty.
-fn millionths(disk: DiskUse) -> u64 {
-    let used = u128::from(disk.used_bytes.min(disk.capacity_bytes));
-    (used * u128::from(MILLION)).checked_div(disk.capacity_bytes.into()).map_or(MILLION, |part| part as u64)
+fn is_fuller(board: &Board<'_>, disk: DiskUse, other: DiskUse, margin_divisor: u64) -> bool {
+    // A follower takes whole segments, so it cannot close a smaller gap.
+    let half_segment = level(board.topic.segment_bytes / 2, disk.usable_bytes());
+    let margin = (other.level() / 16).max(half_segment).min(MARGIN_MAX);
+    let margin = margin.max(level(DIFFERENCE_BYTES_MIN, disk.usable_bytes()));
+    disk.level().saturating_sub(other.level()) > margin / u128::from(margin_divisor)
 }

@@ -48,6 +48,8 @@ use crate::rules::Rules;
 pub struct Topic<'a> {
     pub rules: &'a Rules,
     pub factor: usize,
+    /// The size at which its segments are sealed.
+    pub segment_bytes: u64,
     /// Breaks ties. It should differ between topics, and stay the same for each.
     pub seed: u64,
     /// False with `auto.leader.rebalance.enable=false`. A leader then changes only if its node must give the range up.

@@ -73,5 +73,5 @@ fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
     load.unevenness() <= 0
         && load.is_harmless(board)
         && effect(Measure::LeaderLoad).unevenness() <= 0
-        && leaver.is_none_or(|leaver| disks::is_no_fuller(board.load(handover.taker), board.load(*leaver)))
+        && leaver.is_none_or(|leaver| disks::is_no_fuller(board, handover.taker, *leaver))
 }

@@ -7,6 +7,7 @@ use wire::response::Explanation;
 
 use super::explain::{as_explanation, text};
 use super::*;
+use crate::api::event::VolumeSpace;
 
 const DELAY: Duration = Duration::from_secs(4);
 /// Producers send once in this time.
@@ -171,6 +172,24 @@ fn hot_partitions_spread_within_three_delays_and_then_stay() {
         assert!(now.abs_diff(total) < total / 10, "{now} after {total}");
     }
     assert_eq!(lists(&cluster), after);
+}
+
+#[test]
+fn followers_of_a_hot_partition_visit_all_nodes_of_a_shared_file_system() {
+    let mut cluster = settled(6, 1);
+    for node in &mut cluster.nodes {
+        let rt = &mut node.node.ctx.rt;
+        rt.space.log_volume =
+            Some(VolumeSpace { total_bytes: 1 << 40, free_bytes: 1 << 39, headroom_bytes: 0 });
+        rt.config.segment_bytes = 200_000;
+    }
+    assert_eq!(cluster.call(0, create_fixed("t", 1, Vec::new())), Reply::DONE);
+    write(&mut cluster, &[16_000], 7 * DELAY);
+    let segments = cluster.segments(cluster.leader(FIRST_VNODE).unwrap(), "t");
+    let holders = SortedSet::from_iter(segments.iter().flat_map(|(_, row)| row.replicas.clone()));
+    assert_eq!(holders.len(), 6, "{segments:?}");
+    let is_copy = |event: &LogEvent| matches!(event, LogEvent::Repair(_));
+    assert!(!cluster.nodes.iter().flat_map(|node| &node.log_events).any(is_copy));
 }
 
 #[test]

@@ -44,14 +44,15 @@ fn run_with_disks(cluster: &mut Cluster, seconds: usize, disk: impl Fn(usize) ->
     let segment_bytes = cluster.segments(leader, "t")[0].1.sealed_bytes();
     for _ in 0..seconds * 10 {
         for node in 0..cluster.nodes.len() {
-            let used_bytes = (disk(node).used_bytes + stored(cluster, node) as u64) * segment_bytes;
+            let stored_bytes = stored(cluster, node) as u64 * segment_bytes;
+            let used_bytes = disk(node).used_bytes * segment_bytes + stored_bytes;
             let capacity_bytes = disk(node).capacity_bytes * segment_bytes;
             let free_bytes = capacity_bytes - used_bytes;
             let volume = VolumeSpace { total_bytes: capacity_bytes, free_bytes, headroom_bytes: 0 };
             cluster.nodes[node].node.ctx.rt.space.log_volume = Some(volume);
             for peer in &mut cluster.nodes {
                 let load = peer.node.ctx.rt.loads.nodes.entry(id(node)).or_default();
-                load.disk = Some(DiskUse { used_bytes, capacity_bytes });
+                load.disk = Some(DiskUse { used_bytes, capacity_bytes, stored_bytes });
             }
         }
         cluster.advance(Duration::from_millis(100));
@@ -89,7 +90,11 @@ fn flapping_node_gets_nothing_and_stops_nothing() {
 fn smaller_disk_gets_an_equal_fraction() {
     let mut cluster = balanced();
     let small = bystander(&cluster);
-    let disk = |node| DiskUse { used_bytes: 0, capacity_bytes: if node == small { 100 } else { 300 } };
+    let disk = |node| DiskUse {
+        used_bytes: 0,
+        capacity_bytes: if node == small { 100 } else { 300 },
+        stored_bytes: 0,
+    };
     run_with_disks(&mut cluster, 30, disk);
     assert!((18..=20).contains(&stored(&cluster, small)), "{}", stored(&cluster, small));
     let placed = cluster.segments(0, "t");
@@ -104,7 +109,11 @@ fn nearly_full_node_is_the_last_resort_of_a_repair() {
     let dead = bystander(&cluster);
     let full = cluster.join_with(balance_soon);
     configure(&mut cluster, |config| config.set_balance_delay(Duration::ZERO));
-    let disk = |node| DiskUse { used_bytes: if node == full { 950 } else { 0 }, capacity_bytes: 1000 };
+    let disk = |node| DiskUse {
+        used_bytes: if node == full { 950 } else { 0 },
+        capacity_bytes: 1000,
+        stored_bytes: 0,
+    };
     run_with_disks(&mut cluster, 15, disk);
     cluster.declare_dead(dead);
     run_with_disks(&mut cluster, 20, disk);

@@ -330,7 +330,8 @@ fn stand_ins_are_spread_over_the_nodes_that_have_room_and_are_not_held() {
     let ctx = &mut cluster.nodes[0].node.ctx;
     avoid(ctx, id(2));
     ctx.rt.loads.held.insert(id(6));
-    ctx.rt.loads.nodes.entry(id(5)).or_default().disk = Some(DiskUse { used_bytes: 95, capacity_bytes: 100 });
+    ctx.rt.loads.nodes.entry(id(5)).or_default().disk =
+        Some(DiskUse { used_bytes: 95, capacity_bytes: 100, stored_bytes: 0 });
     let assignment = AutoAssignment::new([0, 1, 2].map(id).to_vec()).unwrap();
     let mut stand_ins = SortedSet::new();
     for seq in 0..30 {

@@ -182,7 +182,7 @@ fn hard_rule_and_a_nearly_full_disk_move_ranges() {
         config.set_balance_delay(Duration::ZERO);
         config.identity.attributes = [("disk".into(), "ssd".into())].into();
     });
-    let disk = Some(DiskUse { used_bytes: 95, capacity_bytes: 100 });
+    let disk = Some(DiskUse { used_bytes: 95, capacity_bytes: 100, stored_bytes: 0 });
     for _ in 0..300 {
         // A report of the real loads may replace it.
         for node in &mut cluster.nodes {

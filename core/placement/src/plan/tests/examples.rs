@@ -116,7 +116,9 @@ fn fill_disks(world: &mut World, rolls: usize, kept: usize) -> Vec<Vec<Move>> {
         history.push(world.topics.concat());
         for (node, disk) in &mut world.disks {
             let held = history.iter().rev().take(kept).flatten().filter(|row| row.replicas.contains(node));
-            disk.used_bytes = held.map(|row| row.load.appended * 60).sum();
+            let stored_bytes = held.map(|row| row.load.appended * 60).sum();
+            disk.used_bytes = disk.used_bytes - disk.stored_bytes + stored_bytes;
+            disk.stored_bytes = stored_bytes;
         }
         rounds.push(world.round());
     }
@@ -124,7 +126,11 @@ fn fill_disks(world: &mut World, rolls: usize, kept: usize) -> Vec<Vec<Move>> {
 }
 
 fn empty_disks(capacities: &[u64]) -> SortedMap<NodeId, DiskUse> {
-    let disks = capacities.iter().map(|capacity| DiskUse { used_bytes: 0, capacity_bytes: capacity << 20 });
+    let disks = capacities.iter().map(|capacity| DiskUse {
+        used_bytes: 0,
+        capacity_bytes: capacity << 20,
+        stored_bytes: 0,
+    });
     (0..).map(NodeId).zip(disks).collect()
 }
 
@@ -160,16 +166,34 @@ fn smaller_disk_gets_fewer_followers_as_far_as_the_load_allows() {
 
 #[test]
 fn followers_of_one_hot_range_visit_all_nodes() {
-    let mut world = busy_topic(9, 1);
-    world.topics[0][0].load.served = 100 * KB;
-    world.create(3, 9);
-    world.disks = empty_disks(&[10_000; 9]);
-    fill_disks(&mut world, 90, usize::MAX);
-    let used = world.figures(|node| node.disk.unwrap().used_bytes);
-    let stored: u64 = used.iter().sum();
-    let to_copy: u64 = used.iter().map(|bytes| bytes.saturating_sub(stored / 9)).sum();
-    assert!(to_copy * 4 < stored, "{used:?}");
-    assert_eq!(world.obstacles(), ["hot_range"]);
+    // In the second case, an operating system takes far more of each disk than the range ever will.
+    for (capacity_mib, other_bytes) in [(10_000, 0), (10_000_000, 100 << 30)] {
+        let mut world = busy_topic(9, 1);
+        world.topics[0][0].load.served = 100 * KB;
+        world.create(3, 9);
+        world.disks = empty_disks(&[capacity_mib; 9]);
+        for disk in world.disks.values_mut() {
+            disk.used_bytes = other_bytes;
+        }
+        fill_disks(&mut world, 90, usize::MAX);
+        let shares = world.figures(|node| node.disk.unwrap().stored_bytes);
+        let stored: u64 = shares.iter().sum();
+        let to_copy: u64 = shares.iter().map(|bytes| bytes.saturating_sub(stored / 9)).sum();
+        assert!(to_copy * 4 < stored, "{shares:?}");
+        assert_eq!(world.obstacles(), ["hot_range"]);
+    }
+}
+
+#[test]
+fn follower_on_a_shared_file_system_moves_once_it_is_half_a_segment_ahead() {
+    for (ahead_bytes, move_count) in [(SEGMENT_BYTES / 3, 0), (SEGMENT_BYTES * 2 / 3, 1)] {
+        let mut world = World::new(4);
+        world.topics.push(vec![row(&[0, 1, 2], 100 * KB, 0)]);
+        let disks = [ahead_bytes, ahead_bytes, ahead_bytes, 0];
+        let disks = disks.map(|stored_bytes| DiskUse { stored_bytes, ..percent_used(40) });
+        world.disks = (0..).map(NodeId).zip(disks).collect();
+        assert_eq!(world.round().len(), move_count);
+    }
 }
 
 #[test]
@@ -261,7 +285,7 @@ fn absurd_figures_do_not_overflow() {
     let mut world = World::new(4);
     world.topics.push(vec![row(&[0, 1, 2], u64::MAX, u64::MAX); 5]);
     world.topics[0].push(row(&[], u64::MAX, 0));
-    let disk = Some(DiskUse { used_bytes: u64::MAX / 2, capacity_bytes: u64::MAX });
+    let disk = Some(DiskUse { used_bytes: u64::MAX / 2, capacity_bytes: u64::MAX, stored_bytes: u64::MAX });
     let load =
         NodeLoad { leaders: u64::MAX, replicas: u64::MAX, load: u64::MAX, leader_load: u64::MAX, disk };
     let loads = [load, load, NodeLoad::default(), NodeLoad::default()];

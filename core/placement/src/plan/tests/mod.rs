@@ -12,6 +12,7 @@ use crate::domains::Domains;
 use crate::load::{DiskUse, NodeLoad};
 
 const KB: u64 = 1000;
+const SEGMENT_BYTES: u64 = 6000 * KB;
 
 #[derive(Clone, Debug, PartialEq)]
 struct Row {
@@ -46,7 +47,7 @@ fn zones(letters: &str) -> Option<Domains> {
 }
 
 fn percent_used(percent: u64) -> DiskUse {
-    DiskUse { used_bytes: percent << 30, capacity_bytes: 100 << 30 }
+    DiskUse { used_bytes: percent << 30, capacity_bytes: 100 << 30, stored_bytes: percent << 30 }
 }
 
 fn spread(figures: &[u64]) -> u64 {
@@ -77,7 +78,13 @@ impl World {
 
     fn topic(&self, topic: usize) -> Topic<'_> {
         let seed = (topic as u64) << 32;
-        Topic { rules: &self.rules, factor: self.factor, seed, may_move_leaders: self.may_move_leaders }
+        Topic {
+            rules: &self.rules,
+            factor: self.factor,
+            segment_bytes: SEGMENT_BYTES,
+            seed,
+            may_move_leaders: self.may_move_leaders,
+        }
     }
 
     fn ranges(&self, topic: usize) -> Vec<Range<'_>> {

@@ -157,7 +157,8 @@ impl<'a> Batch<'a> {
         let goal = self.goal_of(range.topic);
         let state = ctx.meta.vnode_state(vnode);
         let present = present_nodes(ctx, state, range, &goal.rules);
-        let topic = assignments::plan_topic(&ctx.meta, range.topic, &goal.rules, goal.config.replicas.value);
+        let topic =
+            assignments::plan_topic(&ctx.rt, &ctx.meta, range.topic, &goal.rules, goal.config.replicas.value);
         let (cluster, counts) = self.prepare_to_plan(state, range.topic);
         let replicas = plan::extend(cluster, topic, counts, &present);
         let Some(&leader) = replicas.first() else {
@@ -177,7 +178,7 @@ impl<'a> Batch<'a> {
         if goal.config.replicas.value != 1 {
             return None;
         }
-        let topic = assignments::plan_topic(&self.ctx.meta, range.topic, &goal.rules, 1);
+        let topic = assignments::plan_topic(&self.ctx.rt, &self.ctx.meta, range.topic, &goal.rules, 1);
         let (cluster, counts) = self.prepare_to_plan(state, range.topic);
         counts.remove(&row.replicas);
         let replicas = plan::extend(cluster, topic, counts, &[]);
@@ -200,7 +201,8 @@ impl<'a> Batch<'a> {
         if goal.is_met_by(&self.found.cluster, &row.replicas) {
             return None;
         }
-        let topic = assignments::plan_topic(&ctx.meta, range.topic, &goal.rules, goal.config.replicas.value);
+        let topic =
+            assignments::plan_topic(&ctx.rt, &ctx.meta, range.topic, &goal.rules, goal.config.replicas.value);
         let (cluster, counts) = self.prepare_to_plan(ctx.meta.vnode_state(vnode), range.topic);
         let Some(plan::Repaired { replicas, reason }) = plan::repair(cluster, topic, counts, &row.replicas)
         else {

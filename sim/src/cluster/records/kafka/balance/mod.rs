@@ -73,6 +73,8 @@ pub(in crate::cluster) struct Balance {
     volumes: SortedMap<NodeId, VolumeSpace>,
     /// Other files have taken most of this node's volume.
     nearly_full: Option<NodeId>,
+    /// The other volumes report no size any more.
+    hides_volumes: bool,
     load: load::Load,
     watch: watch::Watch,
     isr: isr::Observations,
@@ -104,8 +106,11 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     world.run_script(|world| {
         world.grow_from_one_node()?;
         world.run_episodes()?;
+        let restarts = !seed.is_multiple_of(2);
+        // A disk that fills up would be another reason for a move than the restart.
+        world.balance().hides_volumes = restarts;
         world.settle_balance()?;
-        if !seed.is_multiple_of(2) {
+        if restarts {
             world.restart_every_node()?;
         }
         world.finish_balance()
@@ -241,14 +246,14 @@ impl World {
             let listed_bytes = self.nodes[&id].disks[Volume::Log as usize].listed_bytes();
             let balance = self.balance();
             let empty = VolumeSpace { total_bytes, free_bytes: total_bytes, headroom_bytes: 0 };
-            let space = balance.volumes.entry(id).or_insert(empty);
+            let mut space = *balance.volumes.entry(id).or_insert(empty);
             if balance.nearly_full == Some(id) {
                 space.free_bytes = space.total_bytes * 8 / 100;
-            } else if !balance.watch.is_restarting {
-                // A disk that fills up would be another reason for a move than the restart.
+            } else if balance.hides_volumes {
+                space = VolumeSpace { total_bytes: 0, free_bytes: 0, headroom_bytes: 0 };
+            } else {
                 space.free_bytes = space.total_bytes.saturating_sub(listed_bytes);
             }
-            let space = *space;
             self.step(id, Event::VolumeMeasured(Volume::Log, space))?;
         }
         Ok(())
