@@ -17,6 +17,7 @@ mod tier;
 
 use std::time::{Duration, Instant};
 
+use broker::api::repair_log::RepairLogEvent;
 use broker::{HealthLogEvent, LogEvent, RegistrationConflict, Volume};
 use storage::segment::layout;
 use storage::{raft_log, store};
@@ -473,6 +474,9 @@ pub(crate) fn count(event: &LogEvent, metrics: &Metrics) {
         }
         LogEvent::OffsetsExpired { lag: 1.., .. } => metrics.maintenance.expiries_with_lag.inc(),
         LogEvent::Maintenance(event) => metrics.record_maintenance(event),
+        LogEvent::Repair(RepairLogEvent::Moved { reason, .. }) => {
+            metrics.maintenance.record_segment_move(*reason)
+        }
         _ => {}
     }
 }

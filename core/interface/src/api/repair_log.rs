@@ -50,7 +50,7 @@ pub enum RepairLogEvent {
         suppressed: u64,
     },
     /// A segment's replica set changed.
-    Moved { segment: SegmentId, replicas: Vec<NodeId> },
+    Moved { segment: SegmentId, replicas: Vec<NodeId>, reason: SegmentMoveReason },
     /// A replica must be replaced, but no node can take it.
     NoReplacement {
         segment: SegmentId,
@@ -58,4 +58,50 @@ pub enum RepairLogEvent {
         /// Events for the same node suppressed since the last one logged.
         suppressed: u64,
     },
+}
+
+/// Why a sealed segment has other replicas. The names appear in logs and as labels of a counter, so they never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SegmentMoveReason {
+    /// A node has been dead for too long, or was removed.
+    LostNode,
+    /// A replica is corrupt, or its node keeps failing.
+    Damage,
+    Drain,
+    /// It returns from the bucket.
+    Recall,
+    /// It follows a manual assignment.
+    Assignment,
+    /// It had more or fewer replicas than the topic's factor.
+    Factor,
+    Disk,
+    /// It gets more zones, or meets a placement rule better.
+    Rule,
+}
+
+impl SegmentMoveReason {
+    pub const ALL: [Self; 8] = [
+        Self::LostNode,
+        Self::Damage,
+        Self::Drain,
+        Self::Recall,
+        Self::Assignment,
+        Self::Factor,
+        Self::Disk,
+        Self::Rule,
+    ];
+
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::LostNode => "lost_node",
+            Self::Damage => "damage",
+            Self::Drain => "drain",
+            Self::Recall => "recall",
+            Self::Assignment => "assignment",
+            Self::Factor => "factor",
+            Self::Disk => "disk",
+            Self::Rule => "rule",
+        }
+    }
 }

@@ -59,11 +59,11 @@ pub(super) fn log(event: &RepairLogEvent, names: &mut Names<'_>) {
                 "repair interrupted: the node did not answer; will retry"
             );
         }
-        RepairLogEvent::Moved { segment, replicas } => {
+        RepairLogEvent::Moved { segment, replicas, reason } => {
             let nodes = join(replicas.iter().map(|node| Some(node.to_string())));
             let node_names = join(replicas.iter().map(|node| names.node(*node)));
             tracing::info!(
-                topic = names.topic(segment.range), %segment, nodes, node_names,
+                topic = names.topic(segment.range), %segment, nodes, node_names, reason = reason.name(),
                 "segment replica set changed"
             );
         }

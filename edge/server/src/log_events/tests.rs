@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use broker::SealCause;
 use broker::api::maintenance_config::LogEvent as Maintenance;
-use broker::api::repair_log::{Failure, RepairLogEvent};
+use broker::api::repair_log::{Failure, RepairLogEvent, SegmentMoveReason};
 use types::{Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use super::names::{GENERATION_MAX, Id};
@@ -44,14 +44,15 @@ fn ids_are_logged_with_names() {
         error: None,
         suppressed: 0,
     };
-    let moved = RepairLogEvent::Moved { segment, replicas: vec![NodeId(1), node] };
+    let moved =
+        RepairLogEvent::Moved { segment, replicas: vec![NodeId(1), node], reason: SegmentMoveReason::Drain };
     for (event, expected) in [
         (STORE_EVENT, " segment="),
         (LogEvent::RangeReplaced { range: RANGE }, " range="),
         (LogEvent::SegmentSealed { segment, end: Offset(3), cause: SealCause::Size }, r#"cause="size""#),
         (LogEvent::Maintenance(Maintenance::OrphanRemoved { segment }), " segment="),
         (LogEvent::Repair(failed), r#"node_name="n1" reason="no_source""#),
-        (LogEvent::Repair(moved), r#"node_names="?,n1""#),
+        (LogEvent::Repair(moved), r#"node_names="?,n1" reason="drain""#),
         (
             LogEvent::ReplicaDeleteFailed { segment, detail: format!("on {node}: busy") },
             r#"node_name="n1" reason="busy""#,

@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use broker::api::maintenance_config::{
     ExpiryRefusal, LogEvent, MoveReason, ScrubResult, SkipOrigin, SplitLimit,
 };
+use broker::api::repair_log::SegmentMoveReason;
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge};
 
 use super::topics::{Count, OTHER, TopicSeries};
@@ -34,6 +35,7 @@ pub(crate) struct MaintenanceSeries {
     splits_and_merges: IntCounterVec,
     splits_refused: IntCounterVec,
     moves: IntCounterVec,
+    segment_moves: IntCounterVec,
 }
 
 /// The first `max` label values that were seen.
@@ -133,6 +135,12 @@ impl MaintenanceSeries {
                 "reason",
                 &MoveReason::ALL.map(MoveReason::name),
             ),
+            segment_moves: registrar.fixed_counters(
+                "malachi_segment_moves_total",
+                "Changes of a sealed segment's replicas, counted by the vnode leader",
+                "reason",
+                &SegmentMoveReason::ALL.map(SegmentMoveReason::name),
+            ),
         };
         // Export zeros from the start: an alert cannot detect the first increment of an absent series.
         for result in
@@ -182,6 +190,10 @@ impl MaintenanceSeries {
             Some(_) => [topic, "other", ""],
             None => [topic, "none", ""],
         }
+    }
+
+    pub(crate) fn record_segment_move(&self, reason: SegmentMoveReason) {
+        self.segment_moves.with_label_values(&[reason.name()]).inc();
     }
 
     /// Updates the metrics for a maintenance event.

@@ -17,6 +17,7 @@ mod assigned;
 mod awaited;
 mod claims;
 mod ordered;
+mod reason;
 mod sources;
 mod throttled;
 mod with_gaps;
@@ -790,7 +791,8 @@ impl RepairJob {
         }
         let is_reorder = before.len() == set.len() && before.iter().all(|node| set.contains(node));
         if !is_reorder {
-            ctx.log(LogEvent::Repair(RepairLogEvent::Moved { segment, replicas: set }));
+            let reason = self.reason_for(ctx, &set);
+            ctx.log(LogEvent::Repair(RepairLogEvent::Moved { segment, replicas: set, reason }));
         }
         Progress::Changed
     }

@@ -6,6 +6,7 @@ use super::compaction::configure;
 use super::repair::gossip_status;
 use super::*;
 use crate::api::event::VolumeSpace;
+use crate::api::repair_log::{RepairLogEvent, SegmentMoveReason};
 
 const SEGMENTS: usize = 60;
 
@@ -31,6 +32,19 @@ fn balanced() -> Cluster {
 fn stored(cluster: &Cluster, node: usize) -> usize {
     let Some(leader) = cluster.leader(FIRST_VNODE) else { return 0 };
     cluster.segments(leader, "t").iter().filter(|(_, row)| row.replicas.contains(&id(node))).count()
+}
+
+/// The reasons for which sealed segments have moved since the last call.
+fn take_reasons(cluster: &mut Cluster) -> Vec<SegmentMoveReason> {
+    let mut reasons = Vec::new();
+    for event in cluster.nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.log_events)) {
+        if let LogEvent::Repair(RepairLogEvent::Moved { reason, .. }) = event
+            && !reasons.contains(&reason)
+        {
+            reasons.push(reason);
+        }
+    }
+    reasons
 }
 
 /// A follower of the vnode's leader.
@@ -63,11 +77,14 @@ fn run_with_disks(cluster: &mut Cluster, seconds: usize, disk: impl Fn(usize) ->
 fn new_node_gets_its_share_although_a_dead_one_is_listed() {
     let mut cluster = balanced();
     let dead = bystander(&cluster);
+    take_reasons(&mut cluster);
     cluster.declare_dead(dead);
     cluster.wait_until("the dead node is rebuilt", |cluster| stored(cluster, dead) == 0);
+    assert_eq!(take_reasons(&mut cluster), [SegmentMoveReason::LostNode]);
     let new = cluster.join_with(balance_soon);
     cluster.isolate(dead);
     cluster.wait_until("the new node has its share", |cluster| stored(cluster, new) >= 41);
+    assert_eq!(take_reasons(&mut cluster), [SegmentMoveReason::Disk]);
 }
 
 #[test]
