@@ -10,7 +10,7 @@ use types::{Instant, RangeId, RangeSeq, TopicId, VnodeId};
 use super::Env;
 use super::sweep::{Basis, Sweeps};
 use super::tally::BusyRanges;
-use super::topic::{Inputs, TopicMoves, plan_topic};
+use super::topic::{Inputs, Planning, TopicMoves};
 use crate::context::Context;
 use crate::runtime::scan::Visit;
 
@@ -35,6 +35,8 @@ pub(super) struct Pass {
     pub(super) still_moving: u64,
     /// A topic is planned once in a pass, because its moves are not in the metadata yet.
     planned: SortedSet<TopicId>,
+    /// A large topic that the previous step has begun. The pass does not end before it.
+    unfinished: Option<Planning>,
     /// What the remaining moves may cost.
     room: usize,
     /// From then on a sweep has priority, so that many busy topics cannot starve it.
@@ -65,6 +67,7 @@ impl Pass {
             moves: Vec::new(),
             still_moving: 0,
             planned: SortedSet::new(),
+            unfinished: None,
             room: MOVES_COST_MAX,
             halfway_at: ctx.rt.now.plus(time / 2),
             ends_at: ctx.rt.now.plus(time),
@@ -87,6 +90,9 @@ impl Pass {
         let busy: &BusyRanges = &led.busy;
         let inputs = Inputs { ctx, vnode: self.vnode, busy, resting: &env.balancer.moved };
         let mut budget = ctx.rt.config.scan_batch_max;
+        if let Some(planning) = self.unfinished.take() {
+            budget = budget.saturating_sub(self.advance(&inputs, planning));
+        }
         let sweep_goes_first = ctx.rt.now > self.halfway_at && self.sweeps.is_sweeping();
         while !sweep_goes_first && budget > 0 && !self.is_full() {
             let Some(topic) = self.sweeps.next_busy_topic() else { break };
@@ -97,7 +103,7 @@ impl Pass {
         self.sweep(&inputs, &mut budget);
         // A sweep always gets one step after the halfway point, however short the time is.
         let is_out_of_time = ctx.rt.now >= self.ends_at && (sweep_goes_first || !self.sweeps.is_sweeping());
-        self.is_full() || self.sweeps.is_idle() || is_out_of_time
+        self.unfinished.is_none() && (self.is_full() || self.sweeps.is_idle() || is_out_of_time)
     }
 
     fn sweep(&mut self, inputs: &Inputs<'_>, budget: &mut usize) {
@@ -118,18 +124,33 @@ impl Pass {
 
     /// Returns the cost for the step's budget.
     fn plan(&mut self, inputs: &Inputs<'_>, topic: TopicId) -> usize {
-        let state = inputs.ctx.meta.vnode_state(self.vnode);
-        let move_cost = if state.active_segments_of(topic).next().is_some() { OPEN_MOVE_COST } else { 1 };
-        let plan = plan_topic(inputs, &mut self.cluster, topic, self.room / move_cost);
+        let moves_max = self.room / move_cost(inputs, topic);
+        self.advance(inputs, Planning::new(topic, moves_max)).saturating_add(TOPIC_COST)
+    }
+
+    /// Returns the cost for the step's budget, which is all of that if the topic needs a further step.
+    fn advance(&mut self, inputs: &Inputs<'_>, mut planning: Planning) -> usize {
+        let cost = planning.step(inputs, &mut self.cluster);
+        if !planning.is_finished() {
+            self.unfinished = Some(planning);
+            return usize::MAX;
+        }
+        let plan = planning.plan;
+        let topic = plan.moves.topic;
         self.sweeps.note(topic, &plan);
         self.still_moving += plan.still_moving;
-        self.room = self.room.saturating_sub(plan.moves.changes.len() * move_cost);
+        self.room = self.room.saturating_sub(plan.moves.changes.len() * move_cost(inputs, topic));
         if !plan.moves.changes.is_empty() {
             self.planned.insert(topic);
             self.moves.push(plan.moves);
         }
-        TOPIC_COST + plan.range_count
+        cost
     }
+}
+
+fn move_cost(inputs: &Inputs<'_>, topic: TopicId) -> usize {
+    let state = inputs.ctx.meta.vnode_state(inputs.vnode);
+    if state.active_segments_of(topic).next().is_some() { OPEN_MOVE_COST } else { 1 }
 }
 
 /// In the order of their ids, including the internal topics and the trash.

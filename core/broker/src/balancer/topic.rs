@@ -1,14 +1,20 @@
 //! Shows one topic to the planner, and turns its moves into changes of assignments.
 
-use metadata::vnode::{AutoAssignment, AutoChange, Vnode};
-use placement::plan::{self, Cluster, Move, Obstacle, Reason};
+use std::collections::VecDeque;
+
+use metadata::vnode::{AutoAssignment, AutoChange, Range, Vnode};
+use placement::plan::{self, Cluster, Counts, Move, Obstacle, Reason};
 use types::collections::SortedMap;
-use types::{NodeId, RangeId, RangeSeq, TopicId, VnodeId};
+use types::{NodeId, RangeId, RangeSeq, TopicId, VnodeId, limits};
 
 use super::recent::Recent;
 use super::tally::BusyRanges;
 use crate::context::Context;
 use crate::metadata::{Catalog, assignments, placement_rules};
+use crate::runtime::scan::{Scan, Visit};
+
+/// The ranges that one step reads or plans. The planner chooses better among many, so this is no setting.
+const PART_RANGES_MAX: usize = 2 * limits::SCAN_STEP_ITEMS_MAX;
 
 /// What is the same for all topics of a step.
 pub(super) struct Inputs<'a> {
@@ -22,7 +28,6 @@ pub(super) struct TopicPlan {
     pub(super) moves: TopicMoves,
     /// Empty while there are moves.
     pub(super) obstacles: Vec<Obstacle>,
-    pub(super) range_count: usize,
     /// The ranges that stay because a stand-in leads them.
     pub(super) displaced: u64,
     /// The ranges whose primary has yet to give way for an earlier move.
@@ -45,6 +50,8 @@ struct Shown {
     /// The node that leads it, or should, is first.
     replicas: Vec<NodeId>,
     freedom: Freedom,
+    /// As it was read. `None` for a manual assignment.
+    row: Option<AutoAssignment>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,53 +62,130 @@ enum Freedom {
     StillMoving,
 }
 
-/// Plans up to `moves_max` moves, and books them in `cluster`.
-pub(super) fn plan_topic(
-    inputs: &Inputs<'_>,
-    cluster: &mut Cluster,
-    topic: TopicId,
+/// The planning of one topic. A large one takes several steps: its ranges are read, and then planned part by part.
+pub(super) struct Planning {
+    pub(super) plan: TopicPlan,
     moves_max: usize,
-) -> TopicPlan {
-    let Inputs { ctx, vnode, busy, resting } = *inputs;
-    let state = ctx.meta.vnode_state(vnode);
-    let may_move_leaders = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some();
-    let shown =
-        if may_change(&ctx.meta, vnode, topic) { show(state, topic, may_move_leaders) } else { Vec::new() };
-    let count = |freedom: Freedom| shown.iter().filter(|range| range.freedom == freedom).count() as u64;
-    let mut result = TopicPlan {
-        moves: TopicMoves { topic, changes: SortedMap::new() },
-        obstacles: Vec::new(),
-        range_count: shown.len(),
-        displaced: count(Freedom::Displaced),
-        still_moving: count(Freedom::StillMoving),
-    };
-    if shown.is_empty() {
-        return result;
-    }
-    let ranges = Vec::from_iter(shown.iter().map(|range| plan::Range {
-        seq: range.id.seq,
-        replicas: &range.replicas,
-        load: busy.get(&range.id).copied().unwrap_or_default(),
-        is_resting: resting.contains(range.id),
-        is_manual: range.freedom != Freedom::Movable,
-    }));
-    let rules = placement_rules::segment_rules(&ctx.meta, topic);
-    let factor = ctx.meta.config(topic).replicas.value;
-    let described = assignments::plan_topic(&ctx.rt, &ctx.meta, topic, &rules, factor);
-    for planned in plan::balance(cluster, described, &ranges, moves_max) {
-        let seq = planned.range;
-        if let Some(old) = state.auto_assignment(RangeId { topic, seq }) {
-            result.moves.changes.insert(seq, to_change(old, planned, may_move_leaders));
+    /// `None` once all ranges have been read.
+    scan: Option<Scan<RangeId>>,
+    /// The ranges that are yet to be planned, sorted.
+    shown: VecDeque<Shown>,
+    counts: Counts,
+}
+
+impl Planning {
+    pub(super) fn new(topic: TopicId, moves_max: usize) -> Self {
+        let moves = TopicMoves { topic, changes: SortedMap::new() };
+        Self {
+            plan: TopicPlan { moves, obstacles: Vec::new(), displaced: 0, still_moving: 0 },
+            moves_max,
+            scan: Some(Scan::default()),
+            shown: VecDeque::new(),
+            counts: Counts::default(),
         }
     }
-    if result.moves.changes.is_empty() {
-        let is_manual = |seq: RangeSeq| state.assignment(RangeId { topic, seq }).is_some();
-        result.obstacles = plan::obstacles(cluster, described, &ranges);
-        result
-            .obstacles
-            .retain(|obstacle| !matches!(obstacle, Obstacle::Manual { range } if !is_manual(*range)));
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.scan.is_none() && self.shown.is_empty()
     }
-    result
+
+    /// Books the moves that it finds in `cluster`. Returns the number of ranges that it has dealt with.
+    pub(super) fn step(&mut self, inputs: &Inputs<'_>, cluster: &mut Cluster) -> usize {
+        if !may_change(&inputs.ctx.meta, inputs.vnode, self.plan.moves.topic) {
+            self.give_up();
+        }
+        self.read(inputs);
+        if self.scan.is_some() {
+            return PART_RANGES_MAX;
+        }
+        // A small last part would offer few ranges for an exchange.
+        let parts = self.shown.len().div_ceil(PART_RANGES_MAX);
+        let size = self.shown.len().div_ceil(parts.max(1));
+        let part = Vec::from_iter(self.shown.drain(..size));
+        if !part.is_empty() {
+            self.plan_part(inputs, cluster, &part);
+        }
+        size
+    }
+
+    fn give_up(&mut self) {
+        self.scan = None;
+        self.shown.clear();
+    }
+
+    fn read(&mut self, inputs: &Inputs<'_>) {
+        let Some(scan) = &mut self.scan else { return };
+        let Inputs { ctx, vnode, .. } = *inputs;
+        let state = ctx.meta.vnode_state(vnode);
+        let may_move_leaders = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some();
+        let topic = self.plan.moves.topic;
+        let end_of_earlier_topics =
+            topic.0.checked_sub(1).map(|id| RangeId { topic: TopicId(id), seq: RangeSeq(u64::MAX) });
+        let ranges = |after: Option<RangeId>| {
+            state.ranges_after(after.or(end_of_earlier_topics)).take_while(move |(id, _)| id.topic == topic)
+        };
+        let mut budget = PART_RANGES_MAX;
+        let mut lacks_assignment = false;
+        let is_finished = scan.step(&mut budget, ranges, |id, range| {
+            if !range.is_leaf() {
+                return Visit::Cost(1);
+            }
+            let Some(shown) = show(state, id, range, may_move_leaders) else {
+                lacks_assignment = true;
+                return Visit::Finish;
+            };
+            self.counts.add(&shown.replicas);
+            self.shown.push_back(shown);
+            Visit::Cost(1)
+        });
+        if lacks_assignment {
+            // The topic's counts would be wrong.
+            self.give_up();
+        } else if is_finished {
+            self.scan = None;
+        }
+    }
+
+    fn plan_part(&mut self, inputs: &Inputs<'_>, cluster: &mut Cluster, part: &[Shown]) {
+        let Inputs { ctx, busy, resting, .. } = *inputs;
+        let count = |freedom: Freedom| part.iter().filter(|range| range.freedom == freedom).count() as u64;
+        self.plan.displaced += count(Freedom::Displaced);
+        self.plan.still_moving += count(Freedom::StillMoving);
+
+        let ranges = Vec::from_iter(part.iter().map(|range| plan::Range {
+            seq: range.id.seq,
+            replicas: &range.replicas,
+            load: busy.get(&range.id).copied().unwrap_or_default(),
+            is_resting: resting.contains(range.id),
+            is_manual: range.freedom != Freedom::Movable,
+        }));
+        let row = |seq: RangeSeq| {
+            let index = part.binary_search_by_key(&seq, |range| range.id.seq).ok()?;
+            part[index].row.as_ref()
+        };
+        let TopicMoves { topic, changes } = &mut self.plan.moves;
+        let rules = placement_rules::segment_rules(&ctx.meta, *topic);
+        let factor = ctx.meta.config(*topic).replicas.value;
+        let described = assignments::plan_topic(&ctx.rt, &ctx.meta, *topic, &rules, factor);
+        let may_move_leaders = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some();
+        let moves_max = self.moves_max.saturating_sub(changes.len());
+        for planned in plan::balance(cluster, described, &mut self.counts, &ranges, moves_max) {
+            if let Some(old) = row(planned.range) {
+                changes.insert(planned.range, to_change(old, planned, may_move_leaders));
+            }
+        }
+
+        let obstacles = &mut self.plan.obstacles;
+        if !changes.is_empty() {
+            return obstacles.clear();
+        }
+        for obstacle in plan::obstacles(cluster, described, &self.counts, &ranges) {
+            let only_seems_manual = matches!(obstacle, Obstacle::Manual { range } if row(range).is_some());
+            if !only_seems_manual && obstacles.iter().all(|known| known.name() != obstacle.name()) {
+                obstacles.push(obstacle);
+            }
+        }
+    }
 }
 
 /// A topic that is being deleted, is in the trash or is migrating stays as it is.
@@ -112,20 +196,14 @@ fn may_change(meta: &Catalog, vnode: VnodeId, topic: TopicId) -> bool {
         && state.stored(topic).is_some_and(|row| !row.life.is_deleted())
 }
 
-/// Sorted. Empty while a range from release 0.5 has no assignment, because the topic's counts would be wrong.
-fn show(state: &Vnode, topic: TopicId, may_move_leaders: bool) -> Vec<Shown> {
-    let mut shown = Vec::new();
-    for (id, range) in state.leaf_ranges_of(topic) {
-        if let Some(manual) = &range.assignment {
-            shown.push(Shown { id, replicas: manual.replicas.clone(), freedom: Freedom::Manual });
-        } else if let Some(assigned) = state.auto_assignment(id) {
-            shown.push(show_automatic(state, id, assigned, may_move_leaders));
-        } else {
-            return Vec::new();
+/// `None` for a range from release 0.5 that has no assignment yet.
+fn show(state: &Vnode, id: RangeId, range: &Range, may_move_leaders: bool) -> Option<Shown> {
+    match &range.assignment {
+        Some(manual) => {
+            Some(Shown { id, replicas: manual.replicas.clone(), freedom: Freedom::Manual, row: None })
         }
+        None => Some(show_automatic(state, id, state.auto_assignment(id)?, may_move_leaders)),
     }
-    shown.sort_unstable_by_key(|range| range.id);
-    shown
 }
 
 /// A stand-in for a follower does not keep a range from moving, or one node that flaps would stop most moves.
@@ -146,7 +224,7 @@ fn show_automatic(state: &Vnode, id: RangeId, assigned: &AutoAssignment, may_mov
     } else {
         Freedom::Displaced
     };
-    Shown { id, replicas, freedom }
+    Shown { id, replicas, freedom, row: Some(assigned.clone()) }
 }
 
 fn to_change(old: &AutoAssignment, planned: Move, may_move_leaders: bool) -> PlannedChange {

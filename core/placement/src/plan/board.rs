@@ -37,7 +37,8 @@ pub(super) struct Board<'a> {
     cluster: &'a mut Cluster,
     pub(super) topic: Topic<'a>,
     pub(super) ranges: &'a [Range<'a>],
-    pub(super) counts: Counts,
+    /// Of the whole topic, of which `ranges` may be a part.
+    pub(super) counts: &'a mut Counts,
     /// The settled, allowed nodes that have room. Sorted.
     pub(super) takers: Vec<NodeId>,
     /// Those of `takers` that meet the soft rule as well as any node does. Sorted.
@@ -53,6 +54,7 @@ impl<'a> Board<'a> {
     pub(super) fn new(
         cluster: &'a mut Cluster,
         topic: Topic<'a>,
+        counts: &'a mut Counts,
         ranges: &'a [Range<'a>],
         moves_max: usize,
     ) -> Self {
@@ -72,7 +74,6 @@ impl<'a> Board<'a> {
         };
         let mut movable: Vec<usize> = (0..ranges.len()).filter(|index| is_movable(&ranges[*index])).collect();
         movable.shared_sort_by_key(|index| Reverse(ranges[*index].load.of_leader()));
-        let counts = Counts::of(ranges.iter().map(|range| range.replicas));
         let moves = SortedMap::new();
         Self { cluster, topic, ranges, counts, takers, leaders, least_penalty, movable, moves, moves_max }
     }

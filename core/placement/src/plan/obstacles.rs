@@ -6,7 +6,7 @@ use types::collections::SortedSet;
 use types::{Codec, NodeId, RangeSeq};
 
 use super::board::Board;
-use super::cluster::{Cluster, Standing};
+use super::cluster::{Cluster, Counts, Standing};
 use super::effect::{exceeds, matters};
 use super::{Range, Topic, balance};
 
@@ -74,9 +74,15 @@ impl Cluster {
 /// [`Cluster::obstacles`] has the rest. Here a node is overloaded only by the wider measure that operators are
 /// promised: it is above 1.25 times the mean, or above the mean while another is below 0.8 times.
 #[must_use]
-pub fn obstacles(cluster: &Cluster, topic: Topic<'_>, ranges: &[Range<'_>]) -> Vec<Obstacle> {
+pub fn obstacles(
+    cluster: &Cluster,
+    topic: Topic<'_>,
+    counts: &Counts,
+    ranges: &[Range<'_>],
+) -> Vec<Obstacle> {
     let mut cluster = cluster.clone();
-    let board = Board::new(&mut cluster, topic, ranges, 0);
+    let mut counts = counts.clone();
+    let board = Board::new(&mut cluster, topic, &mut counts, ranges, 0);
     let Some(survey) = Survey::new(&board) else { return Vec::new() };
     let mut found: Vec<Obstacle> = Vec::new();
     for index in 0..ranges.len() {
@@ -87,20 +93,25 @@ pub fn obstacles(cluster: &Cluster, topic: Topic<'_>, ranges: &[Range<'_>]) -> V
         }
     }
     if !found.iter().any(|known| matches!(known, Obstacle::Resting { .. })) {
-        found.extend(due_after_rest(cluster, topic, ranges));
+        found.extend(due_after_rest(cluster, topic, counts, ranges));
     }
     found
 }
 
 /// A range that will move when its rest ends. The planner evens out smaller gaps than make a node overloaded.
-fn due_after_rest(mut cluster: Cluster, topic: Topic<'_>, ranges: &[Range<'_>]) -> Option<Obstacle> {
+fn due_after_rest(
+    mut cluster: Cluster,
+    topic: Topic<'_>,
+    mut counts: Counts,
+    ranges: &[Range<'_>],
+) -> Option<Obstacle> {
     let resting = SortedSet::from_iter(ranges.iter().filter(|range| range.is_resting).map(|range| range.seq));
     if resting.is_empty() {
         return None;
     }
     let awake = Vec::from_iter(ranges.iter().map(|range| Range { is_resting: false, ..*range }));
     // An exchange takes two moves.
-    let moves = balance(&mut cluster, topic, &awake, 2);
+    let moves = balance(&mut cluster, topic, &mut counts, &awake, 2);
     let due = moves.iter().find(|planned| resting.contains(&planned.range))?;
     Some(Obstacle::Resting { range: due.range })
 }

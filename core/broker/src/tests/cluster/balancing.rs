@@ -233,6 +233,18 @@ fn fifth_node_gets_its_share_of_a_thousand_topics_in_four_vnodes() {
 }
 
 #[test]
+fn topic_that_takes_several_steps_to_plan_becomes_even() {
+    let mut cluster = settled(3, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 4400, Vec::new())), Reply::DONE);
+    let fourth = add_node(&mut cluster);
+    cluster.advance(2 * DELAY);
+    wait_for_cause(&mut cluster, "balanced");
+    let after = lists(&cluster);
+    assert_eq!(Vec::from_iter((0..4).map(|node| led_by(&after, node))), [1100; 4]);
+    assert!(held_by(&after, fourth) >= 3150, "{}", held_by(&after, fourth));
+}
+
+#[test]
 fn flapping_node_attracts_nothing_and_stops_nothing() {
     let mut cluster = settled(3, 1);
     assert_eq!(cluster.call(0, create_fixed("t", 12, Vec::new())), Reply::DONE);

@@ -281,6 +281,21 @@ fn largest_topic_is_balanced_in_batches_with_the_busiest_first() {
 }
 
 #[test]
+fn topic_that_is_planned_in_parts_becomes_even_with_few_moves() {
+    let mut world = World::new(8);
+    world.create(1, 9000);
+    for (rank, row) in (0..).zip(&mut world.topics[0]) {
+        row.load.appended = rank * 7 % 3000;
+    }
+    world.part_size = 1800;
+    world.join(1);
+    let moves = world.settle();
+    assert_eq!(world.figures(|node| node.leaders), [1000; 9]);
+    assert_eq!(moves.iter().filter(|planned| planned.reason == Reason::Leaders).count(), 1000);
+    assert!(peak(&world.figures(|node| node.load)) <= 110);
+}
+
+#[test]
 fn absurd_figures_do_not_overflow() {
     let mut world = World::new(4);
     world.topics.push(vec![row(&[0, 1, 2], u64::MAX, u64::MAX); 5]);
@@ -291,8 +306,8 @@ fn absurd_figures_do_not_overflow() {
     let loads = [load, load, NodeLoad::default(), NodeLoad::default()];
     let nodes = loads.map(|load| Node { load, standing: Standing::Settled, is_full: false });
     let mut cluster = Cluster::new((0..).map(NodeId).zip(nodes));
-    assert_ne!(obstacles(&cluster, world.topic(0), &world.ranges(0)), []);
-    assert!(!balance(&mut cluster, world.topic(0), &world.ranges(0), 10).is_empty());
+    assert_ne!(obstacles(&cluster, world.topic(0), &world.counts(0), &world.ranges(0)), []);
+    assert!(!balance(&mut cluster, world.topic(0), &mut world.counts(0), &world.ranges(0), 10).is_empty());
     assert_eq!(layout(&mut cluster, world.topic(0), &Counts::default(), 5, 5).len(), 5);
 }
 

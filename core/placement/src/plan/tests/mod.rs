@@ -30,6 +30,8 @@ struct World {
     factor: usize,
     may_move_leaders: bool,
     moves_max: usize,
+    /// The number of a topic's ranges that are planned together.
+    part_size: usize,
     topics: Vec<Vec<Row>>,
 }
 
@@ -68,6 +70,7 @@ impl World {
             factor: 3,
             may_move_leaders: true,
             moves_max: usize::MAX,
+            part_size: usize::MAX,
             topics: Vec::new(),
         }
     }
@@ -136,7 +139,12 @@ impl World {
         let mut cluster = self.cluster();
         let mut all = Vec::new();
         for topic in 0..self.topics.len() {
-            let moves = balance(&mut cluster, self.topic(topic), &self.ranges(topic), self.moves_max);
+            let mut counts = self.counts(topic);
+            let mut moves = Vec::new();
+            for part in self.ranges(topic).chunks(self.part_size) {
+                let moves_max = self.moves_max - moves.len();
+                moves.extend(balance(&mut cluster, self.topic(topic), &mut counts, part, moves_max));
+            }
             assert!(moves.len() <= self.moves_max);
             for planned in &moves {
                 self.check(&self.topics[topic][planned.range.0 as usize], planned);
@@ -205,7 +213,7 @@ impl World {
         let cluster = self.cluster();
         let mut found = cluster.obstacles();
         for topic in 0..self.topics.len() {
-            found.extend(obstacles(&cluster, self.topic(topic), &self.ranges(topic)));
+            found.extend(obstacles(&cluster, self.topic(topic), &self.counts(topic), &self.ranges(topic)));
         }
         found.into_iter().map(Obstacle::name).collect::<SortedSet<_>>().into_iter().collect()
     }

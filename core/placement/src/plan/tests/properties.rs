@@ -71,7 +71,8 @@ fn world() -> impl Strategy<Value = World> {
 fn leader_spread(world: &World, topic: usize) -> u64 {
     let mut cluster = world.cluster();
     let ranges = world.ranges(topic);
-    let board = board::Board::new(&mut cluster, world.topic(topic), &ranges, 0);
+    let mut topic_counts = world.counts(topic);
+    let board = board::Board::new(&mut cluster, world.topic(topic), &mut topic_counts, &ranges, 0);
     let counts: Vec<u64> = board.leaders.iter().map(|node| board.counts.leaders(*node)).collect();
     if counts.is_empty() { 0 } else { spread(&counts) }
 }
