@@ -7,6 +7,7 @@
 //! fast as the new one's rises, and their sum stays the same.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use placement::plan::RangeLoad;
 use types::collections::{SharedSort, SortedMap};
@@ -20,10 +21,15 @@ pub(super) const INTERVALS: usize = 4;
 const INTERVALS_KEPT: usize = 2 * INTERVALS + 1;
 /// The busiest ranges that a node tells apart. The others count as its immovable load.
 pub(super) const BUSY_RANGES_MAX: usize = 8192;
+/// For this long after it has led a range, what a node serves of it is still the range's load. Kafka's consumers stay
+/// with the former leader until it redirects them, after 10 s.
+const READERS_FOLLOW_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     ranges: SortedMap<RangeId, History>,
+    /// For each of `ranges`, the end of the last interval in which this node led it.
+    led_until: SortedMap<RangeId, Instant>,
     immovable: History,
     interval_began_at: Option<Instant>,
     first_surveyed_at: Option<WallTime>,
@@ -65,6 +71,8 @@ impl Meter {
         let began_at = self.interval_began_at.replace(now).unwrap_or(serving_since);
         let micros = now.0.saturating_sub(began_at.0);
         let per_second = |bytes: Flow| bytes.scaled(1_000_000, micros);
+        self.led_until.extend(traffic.ranges.keys().map(|range| (*range, now)));
+        self.divide_foreign_reads(began_at, &mut traffic);
         for (range, history) in self.ranges.iter_mut() {
             history.push(per_second(traffic.ranges.remove(range).unwrap_or_default()));
         }
@@ -73,7 +81,19 @@ impl Meter {
         }
         self.ranges.retain(|_, history| *history != History::default());
         let dropped = self.drop_quietest();
+        self.led_until.retain(|range, _| self.ranges.contains_key(range));
         self.immovable.push(per_second(traffic.immovable).plus(dropped));
+    }
+
+    /// If readers that are about to leave counted as immovable, each move would look like a reason for the next.
+    fn divide_foreign_reads(&self, began_at: Instant, traffic: &mut Traffic) {
+        for (range, served) in std::mem::take(&mut traffic.led_by_others) {
+            let led_until = self.led_until.get(&range);
+            let will_leave = led_until.is_some_and(|until| began_at < until.plus(READERS_FOLLOW_WITHIN));
+            let flow =
+                if will_leave { traffic.ranges.entry(range).or_default() } else { &mut traffic.immovable };
+            *flow = flow.plus(served);
+        }
     }
 
     /// Returns what the dropped ranges had in the latest interval.
@@ -156,7 +176,7 @@ mod tests {
         let flows = bytes.iter().map(|bytes| Flow { appended: *bytes, served: 0 });
         let ranges = flows.enumerate().map(|(seq, flow)| (range(seq), flow)).collect();
         let now = Instant(meter.interval_began_at.unwrap_or_default().0 + 1_000_000);
-        meter.end_interval(now, Instant(0), Traffic { ranges, immovable: Flow::default() });
+        meter.end_interval(now, Instant(0), Traffic { ranges, ..Traffic::default() });
     }
 
     fn first_rate(meter: &Meter) -> Rate {
@@ -203,6 +223,25 @@ mod tests {
             assert_eq!(silent.plus(first_rate(&new)).lasting().total(), 80);
         }
         assert_eq!(old.ranges().count(), 0, "an idle range costs nothing");
+    }
+
+    #[test]
+    fn readers_of_a_former_leader_count_for_the_range_until_they_should_have_left() {
+        let mut meter = Meter::default();
+        pass_second(&mut meter, &[80]);
+        for second in 2..60 {
+            let served = Flow { appended: 0, served: 400 };
+            let led_by_others = [(range(0), served), (range(1), served)].into();
+            let traffic = Traffic { led_by_others, ..Traffic::default() };
+            meter.end_interval(Instant(second * 1_000_000), Instant(0), traffic);
+            let divided = [first_rate(&meter), meter.immovable()].map(|rate| rate.average.served);
+            match second {
+                5..=31 => assert_eq!(divided, [400, 400]),
+                35.. => assert_eq!(divided, [0, 800]),
+                _ => {}
+            }
+        }
+        assert!(meter.led_until.is_empty());
     }
 
     #[test]

@@ -15,6 +15,8 @@ const RANGES_MAX: usize = 32_768;
 pub(crate) struct Traffic {
     /// Of the ranges that this node leads.
     pub(crate) ranges: SortedMap<RangeId, Flow>,
+    /// What this node has served of other ranges.
+    pub(crate) led_by_others: SortedMap<RangeId, Flow>,
     /// What would stay on this node whichever ranges it led.
     pub(crate) immovable: Flow,
 }
@@ -30,21 +32,22 @@ pub(crate) struct Flow {
 
 impl Traffic {
     pub(crate) fn on_appended(&mut self, range: RangeId, bytes: usize) {
-        let flow = self.flow_of(range);
+        let flow = self.flow_of(range, true);
         flow.appended = flow.appended.saturating_add(bytes as u64);
         flow.served = flow.served.saturating_add(REQUEST_BYTES);
     }
 
     pub(crate) fn on_served(&mut self, range: RangeId, is_primary: bool, bytes: usize) {
-        let flow = if is_primary { self.flow_of(range) } else { &mut self.immovable };
+        let flow = self.flow_of(range, is_primary);
         flow.served = flow.served.saturating_add(bytes as u64 + REQUEST_BYTES);
     }
 
-    fn flow_of(&mut self, range: RangeId) -> &mut Flow {
-        if self.ranges.len() >= RANGES_MAX && !self.ranges.contains_key(&range) {
+    fn flow_of(&mut self, range: RangeId, is_primary: bool) -> &mut Flow {
+        let flows = if is_primary { &mut self.ranges } else { &mut self.led_by_others };
+        if flows.len() >= RANGES_MAX && !flows.contains_key(&range) {
             return &mut self.immovable;
         }
-        self.ranges.entry(range).or_default()
+        flows.entry(range).or_default()
     }
 }
 
