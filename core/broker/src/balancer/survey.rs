@@ -10,6 +10,7 @@ use super::{Balancer, Env, Job, Led, REST_DELAYS, leader_term, window};
 use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::metadata::{CLUSTER, Catalog};
+use crate::runtime::InternalEvent;
 
 #[derive(Clone, Debug, Codec)]
 pub(super) struct Survey {
@@ -104,6 +105,14 @@ impl Call for Survey {
 impl Survey {
     fn take_in(self, env: &mut Env<'_>) {
         let Env { balancer, ctx, .. } = env;
+        let is_nearly_full = |load: NodeLoad| load.disk.is_some_and(DiskUse::is_nearly_full);
+        if self
+            .loads
+            .iter()
+            .any(|(node, load)| is_nearly_full(*load) && !is_nearly_full(ctx.rt.loads.of(*node)))
+        {
+            ctx.emit(InternalEvent::NodeBecameNearlyFull);
+        }
         if !self.loads.is_empty() {
             ctx.rt.loads.nodes = self.loads;
         }

@@ -43,6 +43,8 @@ pub(crate) enum InternalEvent {
     },
     /// This node or a peer should hand over its primaries and Raft leaderships.
     NodeBecameSlow,
+    /// This node or a peer should give up its ranges, before its disk is full.
+    NodeBecameNearlyFull,
 
     // From `metadata`, in log order and on every node. The proposer's completion follows a vnode's event.
     /// A topic with this name was created, restored or undeleted.

@@ -193,6 +193,20 @@ fn followers_of_a_hot_partition_visit_all_nodes_of_a_shared_file_system() {
 }
 
 #[test]
+fn ranges_leave_a_nearly_full_node_after_two_rounds() {
+    // Repair passes are 5 s apart, so one of these begins long before the next.
+    for offset in [Duration::ZERO, Duration::from_millis(2500)] {
+        let mut cluster = settled(4, 1);
+        assert_eq!(cluster.call(0, create_fixed("t", 8, Vec::new())), Reply::DONE);
+        cluster.advance(DELAY + offset);
+        let space = VolumeSpace { total_bytes: 1000, free_bytes: 90, headroom_bytes: 0 };
+        cluster.nodes[1].node.ctx.rt.space.log_volume = Some(space);
+        cluster.advance(DELAY / 2 + TICK);
+        assert_eq!(held_by(&lists(&cluster), 1), 0);
+    }
+}
+
+#[test]
 fn partition_that_exceeds_a_share_is_named_only_to_those_who_may_see_it() {
     let mut cluster = settled(5, 1);
     assert_eq!(cluster.call(0, create_fixed("t", 5, Vec::new())), Reply::DONE);

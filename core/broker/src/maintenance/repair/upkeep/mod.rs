@@ -109,6 +109,7 @@ impl Upkeep {
             InternalEvent::BecameLeader
             | InternalEvent::ClusterChanged
             | InternalEvent::PeerConnection { .. }
+            | InternalEvent::NodeBecameNearlyFull
             | InternalEvent::NodeBecameSlow => request_review(ctx),
             _ => {}
         }
