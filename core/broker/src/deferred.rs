@@ -4,15 +4,23 @@
 //! The owner gets each request back after a read barrier (Raft ReadIndex) that started after it arrived, and
 //! retries it once. Requests share a barrier only if they need the same Raft groups, so no vnode delays
 //! another.
+//!
+//! A barrier misses a topic that is moving between vnodes. It is then repeated, until its timeout has passed.
+
+use std::time::Duration;
 
 use types::collections::SortedMap;
-use types::{TopicName, VnodeId, limits};
+use types::{Instant, TopicName, VnodeId, limits};
 
 use crate::api::event::{ConnectionId, RequestId};
 use crate::context::Context;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, Coverage, barriers};
 use crate::probe::probe;
+use crate::runtime::tags::metadata::MetadataTimer;
 use crate::runtime::tags::{Barrier, Scope};
+
+/// The pause before a barrier is repeated. Each step of a move takes a round trip and an fsync.
+const REPEAT_DELAY: Duration = Duration::from_millis(20);
 
 /// The metadata that must be up to date. A missing or invalid topic name needs no vnode.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +49,13 @@ struct Round<T> {
     queued: Vec<Entry<T>>,
 }
 
-type Entry<T> = (RequestId, Option<TopicName>, T);
+#[derive(Debug)]
+struct Entry<T> {
+    id: RequestId,
+    topic: Option<TopicName>,
+    arrived_at: Instant,
+    request: T,
+}
 
 impl<T> Deferred<T> {
     pub(crate) fn new(tag: fn(Scope) -> Barrier) -> Self {
@@ -75,24 +89,33 @@ impl<T> Deferred<T> {
             _ => topic.as_ref().map(|name| ctx.meta.vnode_for_name(name)),
         };
         let skips_partial = matches!(needs, Freshness::CompleteVnodes);
-        let scope = Scope { vnode, cluster, all_vnodes, skips_partial };
+        let scope = Scope { vnode, cluster, all_vnodes, skips_partial, is_repeated: false };
         probe!("read: a deferred request waits for the next barrier", self.rounds.contains_key(&scope));
-        match self.rounds.get_mut(&scope) {
-            Some(round) => round.queued.push((id, topic, request)),
-            None => self.start(ctx, scope, vec![(id, topic, request)]),
-        }
+        self.enqueue(ctx, scope, Entry { id, topic, arrived_at: ctx.rt.now, request });
         true
+    }
+
+    fn enqueue(&mut self, ctx: &mut Context, scope: Scope, entry: Entry<T>) {
+        match self.rounds.get_mut(&scope) {
+            Some(round) => round.queued.push(entry),
+            None => self.start(ctx, scope, vec![entry]),
+        }
     }
 
     fn start(&mut self, ctx: &mut Context, scope: Scope, waiting: Vec<Entry<T>>) {
         self.rounds.insert(scope, Round { waiting, queued: Vec::new() });
+        let tag = (self.tag)(scope);
+        if let Some(vnode) = scope.vnode.filter(|_| scope.is_repeated) {
+            ctx.rt.after(REPEAT_DELAY, MetadataTimer::StartBarrier(tag, vnode));
+            return;
+        }
         let mut all = if scope.all_vnodes { ctx.meta.all_vnodes() } else { Vec::new() };
         all.retain(|vnode| !(scope.skips_partial && ctx.meta.is_partial(*vnode)));
         let groups = scope.vnode.into_iter().chain(all).chain(scope.cluster.then_some(CLUSTER));
-        ctx.barriers.start(&mut ctx.rt, (self.tag)(scope), groups);
+        ctx.barriers.start(&mut ctx.rt, tag, groups);
     }
 
-    /// Returns the requests that waited for this barrier, each with whether its metadata is now up to date.
+    /// Returns the requests that need wait no longer, each with whether its metadata is now up to date.
     pub(crate) fn on_barrier(
         &mut self,
         ctx: &mut Context,
@@ -103,19 +126,29 @@ impl<T> Deferred<T> {
         if !queued.is_empty() {
             self.start(ctx, scope, queued);
         }
-        let with_outcome = |(id, topic, request): Entry<T>| {
-            // If the local ring was stale, the topic may live in a vnode that the barrier did not cover.
-            let is_covered = |(vnode, name)| scope.cluster || ctx.meta.is_authoritative_for(vnode, &name);
-            (id, request, confirmed && scope.vnode.zip(topic).is_none_or(is_covered))
-        };
-        waiting.into_iter().map(with_outcome).collect()
+        let timeout = barriers::timeout((self.tag)(scope));
+        let mut finished = Vec::new();
+        for entry in waiting {
+            let coverage = match scope.vnode.zip(entry.topic.as_ref()) {
+                Some((vnode, name)) if !scope.cluster => ctx.meta.barrier_coverage(vnode, name),
+                _ => Coverage::Covered,
+            };
+            let may_repeat = confirmed && ctx.rt.now.since(entry.arrived_at) < timeout;
+            match coverage {
+                Coverage::Moving { next } if may_repeat => {
+                    self.enqueue(ctx, Scope { vnode: Some(next), is_repeated: true, ..scope }, entry);
+                }
+                _ => finished.push((entry.id, entry.request, confirmed && coverage == Coverage::Covered)),
+            }
+        }
+        finished
     }
 
     /// Drops the requests of a closed connection.
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
         for round in self.rounds.values_mut() {
-            round.waiting.retain(|(id, ..)| id.connection != connection);
-            round.queued.retain(|(id, ..)| id.connection != connection);
+            round.waiting.retain(|entry| entry.id.connection != connection);
+            round.queued.retain(|entry| entry.id.connection != connection);
         }
     }
 }

@@ -39,7 +39,7 @@ const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after the start of a successful barrier a node may hash keys over the partition counts of its vnodes.
 pub(crate) const PARTITION_COUNT_LEASE: Duration = Duration::from_secs(2);
 
-fn timeout(tag: Barrier) -> Duration {
+pub(crate) fn timeout(tag: Barrier) -> Duration {
     match tag {
         Barrier::TopicEnd(_) | Barrier::Quorum(_) => TOPIC_END_TIMEOUT,
         Barrier::Retention | Barrier::OrphanGc | Barrier::Permissions => BARRIER_TIMEOUT,

@@ -178,6 +178,7 @@ impl Dispatcher<'_> {
                     Vec::from_iter(self.raft.connected_peers().union(self.raft.voting_only_peers()).copied());
                 self.raft.host.probe_membership(&peers);
             }
+            MetadataTimer::StartBarrier(tag, vnode) => self.barriers.start(self.rt, tag, [vnode]),
             MetadataTimer::BarrierTimeout(tag) => self.barriers.finish(env_of!(self), tag, false),
             MetadataTimer::MarkDurable => {
                 self.rt.after(MARK_DURABLE_INTERVAL, timer);

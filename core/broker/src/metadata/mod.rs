@@ -63,7 +63,7 @@ use types::VnodeId;
 
 pub(crate) use barriers::{Barriers, retriable_if_stale};
 pub(crate) use bootstrap::Bootstrap;
-pub(crate) use catalog::{Catalog, absent_reason, cover_all};
+pub(crate) use catalog::{Catalog, Coverage, absent_reason, cover_all, token_of};
 pub(crate) use dispatcher::Dispatcher;
 pub use error::MetadataError;
 pub(crate) use error::cluster_error_reason;

@@ -29,6 +29,17 @@ pub(crate) struct Selection {
     pub(crate) loaded: SortedSet<TopicKey>,
 }
 
+/// What a read barrier on one vnode has shown about a topic's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    /// Local lookups of the name are up to date.
+    Covered,
+    /// The name is moving to another vnode, or has moved. A barrier on `next` may cover it.
+    Moving { next: VnodeId },
+    /// A partial view has not loaded the name.
+    Hidden,
+}
+
 impl Catalog {
     pub(in crate::metadata) fn loaded(&self) -> &Loaded {
         &self.loaded
@@ -78,6 +89,22 @@ impl Catalog {
     pub(crate) fn is_authoritative_for(&self, vnode: VnodeId, name: &TopicName) -> bool {
         let is_owner = self.topic_by_name(name).is_none_or(|(topic, _)| self.owner_of(topic) == Some(vnode));
         self.covers(vnode, token_of(name)) && self.selects_name(vnode, name) && is_owner
+    }
+
+    /// Call it when a read barrier on `vnode` has passed.
+    ///
+    /// A vnode that has a topic knows all about it, even if it does not own the name: a moving topic is frozen until
+    /// only one vnode has it.
+    pub(crate) fn barrier_coverage(&self, vnode: VnodeId, name: &TopicName) -> Coverage {
+        let topic = self.topic_by_name(name).map(|(topic, _)| topic);
+        let holder = topic.and_then(|topic| self.owner_of(topic));
+        if self.is_authoritative_for(vnode, name) || holder == Some(vnode) {
+            Coverage::Covered
+        } else if topic.is_some() || !self.covers(vnode, token_of(name)) {
+            Coverage::Moving { next: holder.unwrap_or_else(|| self.vnode_for_name(name)) }
+        } else {
+            Coverage::Hidden
+        }
     }
 
     /// Whether the local vnode states cover the ring, so that no migrating topic can be hidden. Check this

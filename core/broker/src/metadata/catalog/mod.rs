@@ -35,7 +35,7 @@ use super::retention_rules::{Bounds, is_tiered};
 use super::state_machine::StateMachine;
 use crate::api::config::Config;
 
-pub(crate) use coverage::cover_all;
+pub(crate) use coverage::{Coverage, cover_all};
 pub(super) use coverage::{Loaded, Selection};
 pub(crate) use resolve::absent_reason;
 
@@ -401,7 +401,7 @@ impl Catalog {
 }
 
 /// Hashes a topic name to its ring token.
-pub(super) fn token_of(name: &TopicName) -> u32 {
+pub(crate) fn token_of(name: &TopicName) -> u32 {
     KeyHash::Xxh32.of(name.as_str().as_bytes())
 }
 

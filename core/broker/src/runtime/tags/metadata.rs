@@ -11,6 +11,7 @@ pub(crate) enum MetadataTimer {
     MembershipProbe,
     /// Retries calls to leaders.
     Calls,
+    StartBarrier(super::Barrier, VnodeId),
     BarrierTimeout(super::Barrier),
     /// Lets the Raft log record how much of it is durable.
     MarkDurable,

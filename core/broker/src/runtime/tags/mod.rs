@@ -213,4 +213,6 @@ pub(crate) struct Scope {
     pub(crate) all_vnodes: bool,
     /// Limits `all_vnodes` to those whose local state is complete.
     pub(crate) skips_partial: bool,
+    /// An earlier barrier has missed a moving topic. This one starts after a pause, which no other request shares.
+    pub(crate) is_repeated: bool,
 }

@@ -70,6 +70,16 @@ impl Cluster {
         panic!("the ring never has {to} vnodes");
     }
 
+    /// Advances 20 ms, in which Raft's messages travel one hop. Otherwise a whole ring change takes no time.
+    pub(super) fn advance_one_hop(&mut self) {
+        self.hold(|_, _, message| matches!(message, peer::Message::Raft(_)));
+        self.advance(Duration::from_millis(20));
+        self.hold = None;
+        if !self.held.is_empty() {
+            self.release();
+        }
+    }
+
     #[track_caller]
     fn assert_topics_spread(&mut self, vnodes: usize) {
         // On a node that was isolated, the cluster metadata may be ahead of a vnode's.
@@ -434,4 +444,45 @@ fn log_replay_on_a_new_raft_replica_resurrects_no_topic() {
     cluster.wait_until("it is a member", |cluster| is_member(cluster, outside));
     cluster.advance(Duration::from_secs(10));
     assert_eq!(cluster.nodes[outside].node.ctx.meta.all_topics().count(), 0);
+}
+
+fn create_fixed(topic: &str) -> Request {
+    let create = wire::Request::CreateFixedTopic {
+        topic: Some(Bytes::copy_from_slice(topic.as_bytes())),
+        partitions: 1,
+        settings: Default::default(),
+        dry_run: false,
+        assignments: Vec::new(),
+    };
+    create.into()
+}
+
+/// Each of these needs a read barrier, which must follow the name to its new vnode.
+#[test]
+fn requests_that_need_fresh_metadata_wait_for_a_moving_name() {
+    let mut cluster = Cluster::with_nodes(4);
+    for topic in TOPICS {
+        assert_eq!(cluster.call(0, create_fixed(topic)), Reply::DONE);
+    }
+    let leader = cluster.leader(CLUSTER).unwrap();
+    cluster.nodes[leader].send(reshard(3, false));
+    let mut requests = Vec::new();
+    let mut round = 0;
+    while !cluster.nodes.iter().all(|node| node.is_ring_stable() && node.vnodes() == 3) {
+        round += 1;
+        assert!(round < 1000, "the ring does not grow");
+        let at = round % cluster.nodes.len();
+        // Not a multiple of the nodes, so that each node gets all of them.
+        let topic = TOPICS[round % 15];
+        let as_group = Fetch { group: name("g"), ..fetch(topic) };
+        let creation = create_fixed(&format!("new{round}"));
+        for request in [creation, produce_keyed(topic, &[("k", "v")]), Request::Fetch(as_group)] {
+            requests.push((at, request.clone(), cluster.nodes[at].send(request)));
+        }
+        cluster.advance_one_hop();
+    }
+    for (at, request, id) in requests {
+        let reply = cluster.await_reply(at, id);
+        assert!(!matches!(reply, Reply::Failed(_)), "{request:?} on {at}: {reply:?}");
+    }
 }

@@ -31,8 +31,7 @@ fn barrier_on_a_topics_former_vnode_does_not_confirm_its_end() {
     cluster.held.retain(|(_, action)| matches!(action, Action::SendResponse { .. }));
     cluster.release();
     cluster.hold(move |_, to, it| to == stale && matches!(it, Message::Raft(_) | Message::RaftBulk(_)));
-    cluster.advance(4 * SECOND);
-    assert_eq!(cluster.nodes[stale].reply(request), Some(failed(Reason::Unavailable)));
+    assert_eq!(cluster.await_reply(stale, request), failed(Reason::Unavailable));
 }
 
 /// Of the two replicas that the reader knows, one is corrupt and the other has moved.
