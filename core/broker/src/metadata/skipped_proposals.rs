@@ -39,8 +39,8 @@ impl Outcome {
     }
 }
 
-/// Returns the entry's command and reply, if they are known. The state can prove only a topic's creation,
-/// because the proposer picks a unique id.
+/// Returns the entry's command and reply, if they are known. The state can prove a topic's creation,
+/// because the proposer picks a unique id, and a segment's registration, which names its proposer and its time.
 pub(super) fn infer_result(state: &Vnode, outcome: Option<Outcome>, entry: &Bytes) -> Option<(Bytes, Reply)> {
     let (_, command) = Origin::decode_entry(entry).ok()?;
     let created = |topic| {
@@ -60,6 +60,11 @@ pub(super) fn infer_result(state: &Vnode, outcome: Option<Outcome>, entry: &Byte
         (None, Some(Command::CreateTopic(create))) => created(create.id)?,
         (None, Some(Command::RestoreTopic(export) | Command::RestoreStaged { export, .. })) => {
             created(export.topic().0)?
+        }
+        (None, Some(Command::RegisterSegment(register))) => {
+            let row = state.segment(register.segment)?;
+            let is_own = row.replicas == register.replicas && row.opened_at == register.opened_at;
+            is_own.then_some(Reply::SegmentRegistered)?
         }
         _ => return None,
     };

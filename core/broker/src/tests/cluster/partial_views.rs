@@ -361,3 +361,26 @@ fn user_without_access_is_denied_and_loads_nothing() {
         }
     }
 }
+
+/// So it goes for a vnode's new member, and for the lease holder when a split begins.
+#[test]
+fn produce_succeeds_if_a_snapshot_covers_its_segments_registration() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    let create = wire::Request::CreateFixedTopic {
+        topic: name("t"),
+        partitions: 1,
+        settings: Default::default(),
+        dry_run: false,
+        assignments: vec![vec![id(outsider)]],
+    };
+    assert_eq!(cluster.call(leader, create), Reply::DONE);
+    cluster.use_topics(&["t"]);
+    cluster.advance(Duration::from_secs(1));
+    cluster.hold(move |_, to, message| to == outsider && matches!(message, Message::FollowReply(_)));
+    let request = cluster.nodes[outsider].send(produce("t", &["a"]));
+    cluster.deliver_all();
+    assert_eq!(cluster.segments(leader, "t").len(), 1);
+    assert_eq!(cluster.nodes[outsider].reply(request), None);
+    cluster.keep_complete_views(outsider);
+    assert_eq!(cluster.await_reply(outsider, request), produced(1));
+}
