@@ -240,11 +240,7 @@ impl Follower {
 /// How each group is followed.
 impl Follower {
     pub(super) fn tick(&mut self, rt: &mut Runtime, meta: &mut Catalog, raft: &RaftGroups) {
-        self.isolation.bypass_slow_replicas(
-            meta,
-            raft,
-            rt.is_serving() && rt.liveness.is_slow(rt.config.node),
-        );
+        self.isolation.bypass_replicas(rt, meta, raft);
         self.isolation.check_isolation(rt, meta, raft);
         self.update_views(rt, meta, raft);
         self.update_observed_groups(meta, raft);

@@ -5,7 +5,8 @@
 //! still learns what the leader decides about its segments. The replica keeps running, and becomes the source
 //! of the local state again once it has caught up.
 //!
-//! A follower on a slow node does the same, because its replica applies only the entries that it has fsynced.
+//! A follower on a slow node does the same, because its replica applies only the entries that it has fsynced. So
+//! does one that is leaving its vnode, because its entries end before it learns of its removal.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ const ISOLATION_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
     since: SortedMap<VnodeId, Instant>,
-    /// The groups that are observed because the local disk is slow.
+    /// The groups that are observed because the local disk is slow, or this node is leaving them.
     bypassed: Vec<VnodeId>,
     checked_at: Instant,
 }
@@ -54,18 +55,25 @@ impl Isolation {
         }
     }
 
-    /// Detaches the followers while this node is slow, so that its clients do not wait for its disk. Called
-    /// on every tick, before `check_isolation`, because a replica that catches up attaches itself.
-    pub(super) fn bypass_slow_replicas(&mut self, meta: &mut Catalog, raft: &RaftGroups, is_slow: bool) {
+    /// Detaches the followers for which this node's clients must not wait. Called on every tick, before
+    /// `check_isolation`, because a replica that catches up attaches itself.
+    pub(super) fn bypass_replicas(&mut self, rt: &Runtime, meta: &mut Catalog, raft: &RaftGroups) {
         for group in std::mem::take(&mut self.bypassed) {
             meta.with_state_machine(group, StateMachine::reattach_replica, StateMachine::reattach_replica);
         }
-        if !is_slow {
+        if !rt.is_serving() {
             return;
         }
+        let local = rt.config.node;
+        let is_slow = rt.liveness.is_slow(local);
+        let placements = meta.cluster().topology().map(|topology| &topology.placements);
+        let is_leaving = |group: VnodeId| {
+            placements.and_then(|all| all.get(&group)).is_some_and(|members| !members.contains(&local))
+        };
         let follows = |replica: &raft::Group| replica.leader().is_some_and(|it| raft.is_connected(it));
         let followers = raft.host.groups().filter(|(_, replica)| follows(replica));
-        for group in followers.map(|(group, _)| group).collect::<Vec<_>>() {
+        let bypassed = followers.map(|(group, _)| group).filter(|group| is_slow || is_leaving(*group));
+        for group in bypassed.collect::<Vec<_>>() {
             meta.with_state_machine(group, StateMachine::detach_replica, StateMachine::detach_replica);
             self.bypassed.push(group);
         }

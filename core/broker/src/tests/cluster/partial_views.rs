@@ -77,12 +77,15 @@ fn member_that_is_leaving_a_small_cluster_keeps_the_topics_that_it_is_asked_for(
     let mut cluster = Cluster::with_nodes(3);
     let leader = cluster.leader(CLUSTER).unwrap();
     let leaving = (leader + 1) % 3;
+    // Otherwise it may be told to drop its replica at once.
+    cluster.hold(move |_, to, message| to == leaving && matches!(message, Message::Raft(_)));
     regressions::drain(&mut cluster, leader, leaving);
     cluster.wait_until("it tracks requests while it is still a member", |cluster| {
         cluster.nodes[leaving].node.ctx.follower.tracks_interest()
             && cluster.nodes[leaving].node.ctx.raft.hosts_group(FIRST_VNODE)
     });
     assert_eq!(cluster.call(leaving, create("t")), Reply::DONE);
+    cluster.release();
     cluster.wait_until("it has left", |cluster| cluster.nodes[leaving].node.ctx.meta.is_partial(FIRST_VNODE));
     assert!(cluster.has_topic(leaving, "t"));
 }

@@ -285,3 +285,22 @@ fn split_waits_for_an_hour_after_a_rollback() {
     balanced.wait_for_rest();
     assert_eq!(balanced.sizes(), [3; 3]);
 }
+
+/// A removed member gets no more entries, and may learn of its removal only seconds later.
+#[test]
+fn member_that_is_leaving_does_not_wait_for_its_replica() {
+    let mut cluster = Cluster::with_nodes(4);
+    cluster.advance(Duration::from_secs(15));
+    let is_member = |cluster: &Cluster, node: usize| {
+        cluster.nodes[node].node.ctx.meta.placement(FIRST_VNODE).contains(&id(node))
+    };
+    let leaders = [FIRST_VNODE, CLUSTER].map(|group| cluster.leader(group).unwrap());
+    let leaving = (0..4).find(|node| is_member(&cluster, *node) && !leaders.contains(node)).unwrap();
+    as_changed(cluster.call(leaders[1], change_node(leaving, NodeChange::Drain, false)));
+    cluster.wait_until("it is to leave", |cluster| !is_member(cluster, leaving));
+    cluster.hold(move |_, to, message| to == leaving && matches!(message, peer::Message::Raft(_)));
+    let request = cluster.nodes[leaving].send(create("t"));
+    cluster.advance(Duration::from_millis(500));
+    assert!(cluster.nodes[leaving].node.ctx.raft.hosts_group(FIRST_VNODE));
+    assert_eq!(cluster.nodes[leaving].reply(request), Some(Reply::DONE));
+}
