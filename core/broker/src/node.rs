@@ -84,7 +84,7 @@ pub struct Node {
     recovery: Recovery,
     pub(crate) share_groups: ShareGroups,
     pub(crate) kafka_groups: KafkaGroups,
-    transactions: Transactions,
+    pub(crate) transactions: Transactions,
     pub(crate) tier: Tier,
     pub(crate) balancer: Balancer,
     pub(crate) admin: Admin,

@@ -16,6 +16,7 @@ mod drain;
 pub(crate) mod flags;
 pub(crate) mod group_offsets;
 pub(crate) mod growth;
+pub(crate) mod handover;
 mod import;
 pub(crate) mod inspect;
 pub(crate) mod job;
@@ -157,6 +158,9 @@ impl Admin {
                 self.jobs.spawn(|job| awaited_seals::report(job, *segment))
             }
             InternalEvent::VnodeSurveyWanted => self.jobs.spawn(vnode_survey::run),
+            InternalEvent::HandoverWanted { vnode, kept } => {
+                self.jobs.spawn(|job| handover::run(job, *vnode, *kept))
+            }
             InternalEvent::TurnWanted => self.jobs.spawn(capacity::take_turns),
             InternalEvent::SummariesWanted => self.refresh_summaries(deps.ctx, |_| true),
             InternalEvent::ClusterChanged => {

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use metadata::machine::Version;
+use metadata::vnode::Ownership;
 use placement::domains::Domains;
 use placement::rank::{Item, rank};
 use placement::rebalance::{self, Step as MembershipStep};
@@ -15,6 +16,7 @@ use raft::{Change, Group, MemberRole};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, NodeId, VnodeId};
 
+use super::handover::Handovers;
 use super::vnode_placer::is_finalized;
 use crate::context::Context;
 use crate::metadata::nodes::{self, NodeView};
@@ -45,7 +47,7 @@ struct Preferred {
 
 impl RaftMembers {
     /// Takes one membership step in every group that this node leads.
-    pub(super) fn reconcile(&mut self, ctx: &mut Context) {
+    pub(super) fn reconcile(&mut self, ctx: &mut Context, handovers: &mut Handovers) {
         let now = ctx.rt.now;
         if self.checked_at.replace(now).is_some_and(|at| now.since(at) > PAUSE_THRESHOLD) {
             self.frozen_until = now.plus(PAUSE_THRESHOLD);
@@ -59,7 +61,11 @@ impl RaftMembers {
             let desired = desired_raft_members(ctx, id);
             if !desired.is_empty() {
                 let next_leader = self.due_leader(ctx, id);
-                step_raft_membership(ctx, id, &desired, next_leader);
+                if let Some(successor) = step_raft_membership(ctx, id, &desired, next_leader)
+                    && handovers.is_ready(ctx, id, Ownership::Nothing)
+                {
+                    ctx.raft.transfer_leadership(&mut ctx.rt, id, Some(successor));
+                }
             }
         }
     }
@@ -122,16 +128,23 @@ pub(super) fn steady_nodes(ctx: &Context, view: &NodeView) -> Vec<NodeId> {
     view.eligible.iter().copied().filter(|node| ctx.rt.liveness.is_steady(*node, ctx.rt.now)).collect()
 }
 
-fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId], next_leader: Option<NodeId>) {
+/// Returns the next leader if the step is a transfer that is not urgent, which is left to the caller.
+fn step_raft_membership(
+    ctx: &mut Context,
+    id: VnodeId,
+    desired: &[NodeId],
+    next_leader: Option<NodeId>,
+) -> Option<NodeId> {
     let local = ctx.rt.config.node;
-    let Some(group) = ctx.raft.group(id) else { return };
+    let group = ctx.raft.group(id)?;
     let is_fast_successor = |node: &NodeId| {
         *node != local && !ctx.rt.liveness.is_slow(*node) && can_take_leadership(ctx, group, *node)
     };
     if ctx.rt.liveness.is_slow(local)
         && let Some(successor) = desired.iter().copied().find(is_fast_successor)
     {
-        return ctx.raft.transfer_leadership(&mut ctx.rt, id, Some(successor));
+        ctx.raft.transfer_leadership(&mut ctx.rt, id, Some(successor));
+        return None;
     }
     let mut membership = raft_membership(ctx, group);
     // A departing voter that has only just disconnected still counts, so it stays until its replacements
@@ -147,18 +160,15 @@ fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId], next
         MembershipStep::Promote(node) => Change::Promote(node),
         MembershipStep::Remove(node) if node == local => {
             let is_ready = |node: &NodeId| *node != local && can_take_leadership(ctx, group, *node);
-            let successor = desired.iter().copied().find(is_ready);
-            return ctx.raft.transfer_leadership(&mut ctx.rt, id, successor);
+            return desired.iter().copied().find(is_ready);
         }
         MembershipStep::Remove(node) => Change::Remove(node),
-        MembershipStep::Wait(_) | MembershipStep::Blocked => return,
-        MembershipStep::Done => {
-            // Move leadership to the first member, which the lease holder chooses so that leaders are spread.
-            let first = next_leader.filter(is_fast_successor);
-            return ctx.raft.transfer_leadership(&mut ctx.rt, id, first);
-        }
+        MembershipStep::Wait(_) | MembershipStep::Blocked => return None,
+        // Move leadership to the first member, which the lease holder chooses so that leaders are spread.
+        MembershipStep::Done => return next_leader.filter(is_fast_successor),
     };
     ctx.raft.change_members(&mut ctx.rt, id, change);
+    None
 }
 
 /// Whether `node` is a healthy voter that has every committed entry.

@@ -10,6 +10,7 @@
 
 pub(crate) mod advertised;
 pub mod bootstrap;
+mod handover;
 mod join_check;
 mod lease;
 mod members;
@@ -27,7 +28,8 @@ pub(crate) mod vnode_status;
 use std::time::Duration;
 
 use metadata::cluster::{Cluster, VnodeCount};
-use types::NodeId;
+use metadata::vnode::Ownership;
+use types::{NodeId, VnodeId};
 use wire::Reason;
 
 use crate::api::action::Action;
@@ -68,6 +70,7 @@ pub(crate) struct Control {
     ring: ring::RingChanger,
     growth: ring_growth::RingGrowth,
     survey: survey::Survey,
+    handovers: handover::Handovers,
     upgrader: upgrade::Upgrader,
     /// The cluster metadata has changed since the last pass.
     has_changes: bool,
@@ -87,6 +90,7 @@ impl Control {
             ring: ring::RingChanger::default(),
             growth: ring_growth::RingGrowth::default(),
             survey: survey::Survey::default(),
+            handovers: handover::Handovers::default(),
             upgrader: upgrade::Upgrader::default(),
             has_changes: false,
             has_handed_off: false,
@@ -114,6 +118,11 @@ impl Control {
 
     pub(crate) fn on_survey(&mut self, ctx: &mut Context, report: SurveyReport) {
         self.survey.on_report(report, ctx.rt.now);
+        schedule_pass(ctx, Duration::ZERO);
+    }
+
+    pub(crate) fn on_handover_prepared(&mut self, ctx: &mut Context, vnode: VnodeId, kept: Ownership) {
+        self.handovers.on_prepared(vnode, kept, ctx.rt.now);
         schedule_pass(ctx, Duration::ZERO);
     }
 
@@ -185,10 +194,10 @@ impl Control {
                 &mut self.survey,
                 self.growth.has_priority(now),
             );
-            self.members.reconcile(ctx);
+            self.members.reconcile(ctx, &mut self.handovers);
             self.survey.ask_if_wanted(ctx);
         }
-        self.ring.reconcile(ctx, &mut self.lease);
+        self.ring.reconcile(ctx, &mut self.lease, &mut self.handovers);
         if needs_lease || is_upgrading {
             schedule_pass(ctx, RECONCILE_INTERVAL);
         }

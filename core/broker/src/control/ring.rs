@@ -28,6 +28,7 @@ use types::collections::SharedSort;
 use types::{FenceToken, NodeId, TopicId, VnodeId};
 use wire::Reason;
 
+use super::handover::Handovers;
 use super::lease::Lease;
 use super::vnode_balancer::{automatic_planner, requested_planner};
 use super::vnode_placer::{choose_vnode_members, is_finalized, vnode_size};
@@ -106,7 +107,7 @@ impl RingChanger {
     }
 
     /// Proposes the next steps, if this node holds the lease and nothing is in flight.
-    pub(super) fn reconcile(&mut self, ctx: &mut Context, lease: &mut Lease) {
+    pub(super) fn reconcile(&mut self, ctx: &mut Context, lease: &mut Lease, handovers: &mut Handovers) {
         if !self.has_work(ctx) {
             // If leadership moved, the operator repeats the request at the new leader.
             self.target = None;
@@ -120,7 +121,7 @@ impl RingChanger {
             self.queue.clear();
         }
         if self.queue.is_empty() {
-            self.plan_steps(ctx, fence);
+            self.plan_steps(ctx, fence, handovers);
         }
         self.propose_queued_steps(ctx, fence);
     }
@@ -143,7 +144,7 @@ impl RingChanger {
         None
     }
 
-    fn plan_steps(&mut self, ctx: &mut Context, fence: FenceToken) {
+    fn plan_steps(&mut self, ctx: &mut Context, fence: FenceToken, handovers: &mut Handovers) {
         let Some(topology) = ctx.meta.cluster().topology() else { return };
         let upgrades = missing_upgrades(&ctx.meta, topology);
         if !upgrades.is_empty() {
@@ -162,6 +163,11 @@ impl RingChanger {
         let state_of = |vnode| Some(ctx.meta.vnode_state(vnode)).filter(|state| !state.is_partial());
         match ring_change::next_step(topology, fence, direction, state_of) {
             Some(NextStep::Propose { vnode, commands }) => {
+                if let [Command::SetOwnership(set)] = commands[..]
+                    && !handovers.is_ready(ctx, vnode, set.ownership)
+                {
+                    return;
+                }
                 let steps = commands.into_iter().map(|command| (vnode, command)).collect();
                 self.queue_steps(steps, fence);
             }

@@ -9,6 +9,7 @@ use types::NodeId;
 use crate::admin::awaited_seals::CompleteSeal;
 use crate::admin::capacity::TurnRequest;
 use crate::admin::growth::LearnGrowth;
+use crate::admin::handover::PrepareHandover;
 use crate::admin::job::Job;
 use crate::admin::kafka::native_members::FindMembers;
 use crate::admin::promotion::{FenceImporter, ListFenced};
@@ -47,6 +48,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         CompleteSeal::KIND => serve::<CompleteSeal>(job, body).await,
         AtRow::KIND => serve::<AtRow>(job, body).await,
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
+        PrepareHandover::KIND => serve::<PrepareHandover>(job, body).await,
         TurnRequest::KIND => serve::<TurnRequest>(job, body).await,
         Explain::KIND => serve::<Explain>(job, body).await,
         ExplainBalance::KIND => serve::<ExplainBalance>(job, body).await,

@@ -166,6 +166,11 @@ pub(crate) enum InternalEvent {
     TurnWanted,
     /// The lease holder needs to know the members of the vnodes' Raft groups.
     VnodeSurveyWanted,
+    /// The vnode's leader is about to give up all tokens but the `kept` ones.
+    HandoverWanted {
+        vnode: VnodeId,
+        kept: vnode::Ownership,
+    },
     /// The connection's user changed their own password, and keeps this session.
     SessionRenewed(ConnectionId, Session),
 }

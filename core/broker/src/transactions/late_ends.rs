@@ -35,6 +35,10 @@ impl Deciders {
         }
     }
 
+    pub(super) fn has_adder(&self) -> bool {
+        self.adder.is_some()
+    }
+
     pub(super) fn includes(&self, connection: ConnectionId, opened_at: Instant) -> bool {
         self.adder == Some(connection) || opened_at > self.since
     }

@@ -11,6 +11,7 @@
 //! - Every transaction ends without its producer: an open one times out, and markers are retried for as long as
 //!   their topic exists.
 
+mod handover;
 mod invariants;
 mod late_ends;
 mod markers;
@@ -42,6 +43,7 @@ use crate::write::Writer;
 use late_ends::Deciders;
 use requests::{Response, TransactionWork};
 
+pub(crate) use handover::HANDOVER_WAIT_MAX;
 pub(crate) use requests::may_see;
 
 /// The longest time between two checks of an unused id's age.
@@ -65,6 +67,7 @@ pub(crate) struct Transactions {
     deliveries: markers::Deliveries,
     orphans: orphans::Orphans,
     pauses: pause::Pauses,
+    handovers: SortedMap<VnodeId, handover::Handover>,
     usage: Usage,
     stats: Stats,
 }
@@ -91,7 +94,7 @@ struct Entry {
     deciders: Deciders,
     /// Replies, each with the change that it waits for.
     held: Vec<(u64, Response)>,
-    /// The requests that wait for the markers or for a backup's cut, oldest first.
+    /// The requests that wait for the markers, a backup's cut or a handover, oldest first.
     parked: Vec<TransactionWork>,
     ending: Option<markers::Ending>,
 }
@@ -117,6 +120,7 @@ impl Default for Transactions {
             deliveries: markers::Deliveries::default(),
             orphans: orphans::Orphans::default(),
             pauses: pause::Pauses::default(),
+            handovers: SortedMap::new(),
             usage: Usage::default(),
             stats: Stats::default(),
         }

@@ -298,6 +298,9 @@ impl Transactions {
         id: &GroupName,
         work: impl FnOnce(&mut Row, &mut Step) -> Result<(), Error>,
     ) -> Result<(), Error> {
+        if self.ids[id].row.state != State::Open && self.delay_beginning(ctx, id) {
+            return Err(Error::Concurrent);
+        }
         let changed_before = self.ids[id].changed;
         self.update(ctx, id, work)?;
         let entry = self.ids.get_mut(id).expect("it was just updated");

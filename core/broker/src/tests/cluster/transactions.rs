@@ -342,3 +342,68 @@ fn new_coordinator_takes_an_unnamed_end_only_from_a_connection_opened_since() {
     let after_move = cluster.nodes[next].now;
     assert_eq!(Client::call(&mut cluster, &client.id, commit(after_move)), Ok(client.producer));
 }
+
+/// Moves the coordinator of [`id_that_a_split_moves`].
+fn start_planned_move(cluster: &mut Cluster, is_split: bool) {
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let request = match is_split {
+        true => operator::reshard(2, false),
+        false => operator::change_node(leader, wire::request::NodeChange::Drain, false),
+    };
+    let reply = cluster.call(cluster.leader(CLUSTER).unwrap(), request);
+    assert!(matches!(reply, Reply::Ok(_)), "{reply:?}");
+}
+
+fn id_that_a_split_moves() -> String {
+    let moves = |id: &String| crate::metadata::token_of(&api::coordinator_topic(&group_name(id))) < 1 << 31;
+    (0..).map(|number| format!("x{number}")).find(moves).unwrap()
+}
+
+fn is_handing_over(cluster: &Cluster) -> bool {
+    cluster.nodes.iter().any(|node| node.node.transactions.has_handover())
+}
+
+fn has_moved(cluster: &Cluster, id: &GroupName, from: usize) -> bool {
+    let ctx = &cluster.nodes[from].node.ctx;
+    !ctx.raft.leads(FIRST_VNODE) || !ctx.meta.vnode_state(FIRST_VNODE).owns(&api::coordinator_topic(id))
+}
+
+/// A client with an open transaction, and its coordinator.
+fn with_open_transaction() -> (Cluster, Client, usize) {
+    let mut cluster = Cluster::with_nodes(4);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    cluster.advance(Duration::from_secs(15));
+    let client = Client::new(&mut cluster, &id_that_a_split_moves());
+    client.write(&mut cluster, "t", 0, "v");
+    let old = cluster.leader(FIRST_VNODE).unwrap();
+    (cluster, client, old)
+}
+
+#[test]
+fn planned_move_lets_a_transaction_end_on_its_connection_and_begins_no_other() {
+    for is_split in [false, true] {
+        let (mut cluster, client, old) = with_open_transaction();
+        let Client { id, producer } = client;
+        start_planned_move(&mut cluster, is_split);
+        cluster.wait_until("the move is due", |it| is_handing_over(it) || has_moved(it, &id, old));
+        cluster.advance(Duration::from_secs(1));
+        let request = |op| api::Request::Coordinator(id.clone(), op);
+        let commit = Op::End { producer, is_commit: true, raises_epoch: false, connected_at: Instant(0) };
+        assert_eq!(result(cluster.call(old, request(commit))), Ok(producer), "split: {is_split}");
+        let next = request(Op::AddGroup(producer, group_name("g")));
+        assert_eq!(result(cluster.call(old, next)), Err(Error::NotCoordinator));
+        assert!(has_moved(&cluster, &id, old));
+    }
+}
+
+#[test]
+fn open_transaction_does_not_stop_a_planned_move() {
+    for is_split in [false, true] {
+        let (mut cluster, client, old) = with_open_transaction();
+        start_planned_move(&mut cluster, is_split);
+        cluster.wait_until("the coordinator has moved", |it| has_moved(it, &client.id, old));
+        cluster.advance(Duration::from_secs(2));
+        let commit = cluster.call(coordinator(&cluster, &client.id), client.commit_request());
+        assert_eq!(result(commit), Ok(client.producer));
+    }
+}
