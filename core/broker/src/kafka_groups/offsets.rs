@@ -362,7 +362,7 @@ impl KafkaGroups {
         let question = change.call.question.clone();
         self.commits.in_flight.insert(sequence, change);
         let Some(question) = question else { return self.confirm_leadership(ctx, sequence) };
-        let target = Target::coordinator_of(&ctx.meta, question.producer);
+        let target = Target::Coordinator(question.producer);
         ctx.call_leader(
             target,
             Message::Transaction(question),

@@ -47,13 +47,8 @@ pub(crate) enum Target {
     Group(VnodeId),
     /// The vnode that owns the topic at each attempt.
     Topic(TopicId),
-}
-
-impl Target {
-    /// The vnode that coordinates the producer's transactions.
-    pub(crate) fn coordinator_of(meta: &Catalog, producer: ProducerId) -> Target {
-        Target::Group(meta.vnode_for_name(&TopicName::transactions(producer)))
-    }
+    /// The vnode that coordinates the producer's transactions at each attempt.
+    Coordinator(ProducerId),
 }
 
 /// How long a call is retried, and the timeout of each attempt. Redirects are followed regardless.
@@ -277,6 +272,7 @@ impl Call {
     fn is_hopeless(&self, env: &Env<'_>) -> bool {
         match self.target {
             Target::Group(group) => env.meta.is_removed(group),
+            Target::Coordinator(_) => false,
             Target::Topic(topic) => {
                 env.meta.stored(topic).is_none()
                     || env.meta.owner_of(topic).is_some_and(|vnode| env.raft.is_cut_off_from(vnode))
@@ -319,6 +315,7 @@ impl Target {
         match self {
             Self::Group(group) => Some(group),
             Self::Topic(topic) => meta.owner_of(topic),
+            Self::Coordinator(producer) => Some(meta.vnode_for_name(&TopicName::transactions(producer))),
         }
     }
 }

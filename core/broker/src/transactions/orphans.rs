@@ -66,7 +66,7 @@ impl Orphans {
             let overdue = Some(Overdue { number: transaction.number, spans_loss: false });
             let question =
                 Box::new(Question { producer, topic: key.topic, name, part, write: None, overdue });
-            let target = Target::coordinator_of(&ctx.meta, producer);
+            let target = Target::Coordinator(producer);
             let tag = TransactionsCall::CheckOrphan(Box::new((key, transaction)));
             ctx.call_leader(target, Message::Transaction(question), Retry::Idempotent, tag);
         }

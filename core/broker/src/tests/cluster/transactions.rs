@@ -407,3 +407,37 @@ fn open_transaction_does_not_stop_a_planned_move() {
         assert_eq!(result(commit), Ok(client.producer));
     }
 }
+
+#[test]
+fn confirmation_follows_its_coordinator_through_a_split() {
+    let (mut cluster, client, old) = with_open_transaction();
+    let Client { id, producer } = client;
+    let stays = |group: &String| crate::metadata::token_of(&group_name(group).coordinator_topic()) > 1 << 31;
+    let group = (0..).map(|number| format!("g{number}")).find(stays).unwrap();
+    let pin = wire::Request::PinTopic { topic: name("t"), pinned: true };
+    assert_eq!(cluster.call(old, pin), Reply::DONE);
+    start_planned_move(&mut cluster, true);
+    for _ in 0..500 {
+        if has_moved(&cluster, &id, old) {
+            break;
+        }
+        cluster.advance_one_hop();
+    }
+    let meta = &cluster.nodes[old].node.ctx.meta;
+    assert!(
+        has_moved(&cluster, &id, old) && meta.vnode_for_name(&api::coordinator_topic(&id)) == FIRST_VNODE
+    );
+    let transaction = Some(InTransaction { id: IdDigest::of(id.as_bytes()), producer, may_add: true });
+    let by = Committer {
+        member: "".into(),
+        instance: None,
+        generation: -1,
+        knows_member_epochs: true,
+        leader_epoch: None,
+        topic_id: None,
+        transaction,
+    };
+    let op = GroupOp::Commit { by, topic: topic(), offsets: [(0, CommittedOffset::new(1))].into() };
+    let reply = cluster.call(old, kafka_groups::request(&group, op));
+    assert_eq!(reply, GroupReply::OffsetsChanged { partitions: 1 }.into());
+}

@@ -326,7 +326,7 @@ pub(crate) fn ask_coordinator(
         let part = Part::Partition(row.partitions_in(range.span).next()?.number);
         Some(Box::new(Question { producer, topic, name: row.name.clone(), part, write, overdue }))
     });
-    let target = Target::coordinator_of(&ctx.meta, producer);
+    let target = Target::Coordinator(producer);
     match question {
         Some(question) => ctx.call_leader(target, Message::Transaction(question), Retry::Idempotent, tag),
         None => ctx.rt.complete(Completion::Call(Box::new((tag, Err(CallError::NoLeader))))),
