@@ -17,6 +17,7 @@ use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, NodeId, VnodeId};
 
 use super::handover::Handovers;
+use super::schedule_pass;
 use super::vnode_placer::is_finalized;
 use crate::context::Context;
 use crate::metadata::nodes::{self, NodeView};
@@ -28,6 +29,9 @@ use crate::runtime::liveness::Health;
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 /// A node that has just joined may connect to a group's leader this long after the lease holder has named it.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
+
+/// When the next step follows a promotion that makes the voters even. Until then, one zone may hold half of them.
+const AFTER_PROMOTION: Duration = Duration::from_millis(40);
 
 #[derive(Debug, Default)]
 pub(super) struct RaftMembers {
@@ -157,7 +161,14 @@ fn step_raft_membership(
     membership.caught_up.retain(|node| !desired.contains(node) || ctx.raft.reaches_vote_of(*node));
     let change = match rebalance::next_step(&membership, desired) {
         MembershipStep::Add(node) => Change::AddLearner(node),
-        MembershipStep::Promote(node) => Change::Promote(node),
+        MembershipStep::Promote(_) if awaits_other_learner(ctx, &membership) => return None,
+        MembershipStep::Promote(node) => {
+            let becomes_even = [voters::SMALL_GROUP, voters::LARGE_GROUP].contains(&membership.voters.len());
+            if becomes_even && placement_rules::group_domains(&ctx.meta).is_some() {
+                schedule_pass(ctx, AFTER_PROMOTION);
+            }
+            Change::Promote(node)
+        }
         MembershipStep::Remove(node) if node == local => {
             let is_ready = |node: &NodeId| *node != local && can_take_leadership(ctx, group, *node);
             return desired.iter().copied().find(is_ready);
@@ -169,6 +180,14 @@ fn step_raft_membership(
     };
     ctx.raft.change_members(&mut ctx.rt, id, change);
     None
+}
+
+/// Whether a sound group of three is growing to five, and one of its learners is still catching up. Four voters
+/// tolerate no more failures than three, and with three zones depend on one of them.
+fn awaits_other_learner(ctx: &Context, membership: &rebalance::Membership) -> bool {
+    let rebalance::Membership { voters, learners, caught_up } = membership;
+    let is_sound = voters.len() == voters::SMALL_GROUP && voters.iter().all(|node| caught_up.contains(node));
+    is_sound && learners.iter().any(|node| !caught_up.contains(node) && ctx.raft.is_connected(*node))
 }
 
 /// Whether `node` is a healthy voter that has every committed entry.

@@ -286,6 +286,23 @@ fn split_waits_for_an_hour_after_a_rollback() {
     assert_eq!(balanced.sizes(), [3; 3]);
 }
 
+#[test]
+fn group_keeps_three_voters_until_both_newcomers_have_caught_up() {
+    let mut balanced = Balanced::new(3, 1, keep_ring);
+    balanced.wait_for_rest();
+    balanced.cluster.hold(|_, to, message| match message {
+        peer::Message::Raft(all) => to == 4 && all.iter().any(|envelope| envelope.vnode == FIRST_VNODE),
+        _ => false,
+    });
+    balanced.grow_to(5);
+    let cluster = &mut balanced.cluster;
+    cluster.wait_until("the vnode has five members", |cluster| placements(cluster)[&FIRST_VNODE].len() == 5);
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(cluster.voters(FIRST_VNODE), 3);
+    cluster.release();
+    cluster.wait_until("it has five voters", |cluster| cluster.voters(FIRST_VNODE) == 5);
+}
+
 /// A removed member gets no more entries, and may learn of its removal only seconds later.
 #[test]
 fn member_that_is_leaving_does_not_wait_for_its_replica() {
