@@ -3,13 +3,14 @@
 //! The CLI reconnects to the leader instead. A browser cannot, because its session exists on one node only.
 
 use bytes::{Buf, Bytes};
+use metadata::cluster::Command;
 use types::Codec;
 use wire::{Payload, Reason, Request, Response, VectoredBuf};
 
 use super::job::{Job, NODE_TIMEOUT};
 use super::{Admin, Deps, Outcome, ready, ring};
 use crate::jobs::calls::Call;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, cluster_error_reason};
 use crate::runtime::CallError;
 
 /// Size of a frame's length prefix.
@@ -30,7 +31,7 @@ impl Call for ChangeRing {
     type Reply = Bytes;
 
     async fn serve(self, job: &Job) -> Bytes {
-        let result = job.with_env(move |env| self.run(&mut env.deps)).await;
+        let result = self.run(job).await;
         let mut frame = VectoredBuf::new();
         result.map_or_else(Response::Error, Response::Ok).encode(0, &mut frame);
         frame.advance(LENGTH_BYTES);
@@ -63,7 +64,23 @@ impl ChangeRing {
         }
     }
 
-    pub(crate) fn run(self, deps: &mut Deps<'_>) -> Result<Payload, Reason> {
+    pub(crate) async fn answer(self, job: Job) -> Outcome {
+        ready(self.run(&job).await?)
+    }
+
+    /// Returns once the next leader, too, would know whether the number of vnodes is fixed.
+    async fn run(self, job: &Job) -> Result<Payload, Reason> {
+        let plan = job.with_env(move |env| self.start(&mut env.deps)).await?;
+        if self.vnode_count.is_some()
+            && !self.dry_run
+            && let Some(count) = job.with_env(|env| env.deps.control.unstored_vnode_count()).await
+        {
+            job.propose_cluster(Command::SetVnodeCount(count)).await.map_err(cluster_error_reason)?;
+        }
+        Ok(plan)
+    }
+
+    fn start(self, deps: &mut Deps<'_>) -> Result<Payload, Reason> {
         match self.vnode_count {
             Some(to) => ring::reshard(deps.ctx, deps.control, to, self.dry_run),
             None => ring::rebalance(deps.ctx, deps.control, self.dry_run),

@@ -116,6 +116,11 @@ impl Control {
         self.growth.set_count(ctx, VnodeCount::Automatic);
     }
 
+    /// How the number of vnodes is chosen, if that has changed on this node and is not committed yet.
+    pub(crate) fn unstored_vnode_count(&self) -> Option<VnodeCount> {
+        self.growth.unstored
+    }
+
     pub(crate) fn on_survey(&mut self, ctx: &mut Context, report: SurveyReport) {
         self.survey.on_report(report, ctx.rt.now);
         schedule_pass(ctx, Duration::ZERO);

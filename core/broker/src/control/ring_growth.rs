@@ -29,7 +29,7 @@ const PRIORITY_TIME: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct RingGrowth {
     /// What this node has yet to store. It applies here already.
-    unstored: Option<VnodeCount>,
+    pub(super) unstored: Option<VnodeCount>,
     in_flight: Option<VnodeCount>,
     /// Since when the next split has been due.
     due_since: Option<Instant>,

@@ -248,7 +248,8 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
         R::DescribeRing { from_token, max } => admin.describe_ring(ctx, caller(&request), from_token, max),
         R::ChangeNode { node, change, dry_run } => admin.change_node(caller(&request), node, change, dry_run),
         R::Reshard { .. } | R::Rebalance { .. } => {
-            ready(leader::ChangeRing::of(&request)?.run(deps!(node, admin))?)
+            let change = leader::ChangeRing::of(&request)?;
+            admin.serve(id, move |job| change.answer(job))
         }
         R::ListFlags => flags::list(ctx),
         R::EnableFlag { flag, dry_run } => {

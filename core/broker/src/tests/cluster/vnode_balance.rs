@@ -287,6 +287,23 @@ fn split_waits_for_an_hour_after_a_rollback() {
 }
 
 #[test]
+fn reshard_is_acknowledged_only_once_the_count_is_stored() {
+    let mut balanced = Balanced::new(3, 1, keep_ring);
+    balanced.cluster.wait_until("there are three voters", |cluster| cluster.voters(CLUSTER) == 3);
+    let leader = balanced.leader();
+    let cluster = &mut balanced.cluster;
+    for (to, count) in [(1, VnodeCount::Fixed), (AUTOMATIC_VNODES, VnodeCount::Automatic)] {
+        cluster.hold(|_, _, message| super::races::carries_entries(message));
+        let request = cluster.nodes[leader].send(reshard(to, false));
+        cluster.advance(Duration::from_millis(200));
+        assert_eq!(cluster.nodes[leader].reply(request), None);
+        cluster.release();
+        as_resharding(cluster.await_reply(leader, request));
+        assert_eq!(cluster.nodes[leader].node.ctx.meta.cluster().vnode_count(), count);
+    }
+}
+
+#[test]
 fn group_keeps_three_voters_until_both_newcomers_have_caught_up() {
     let mut balanced = Balanced::new(3, 1, keep_ring);
     balanced.wait_for_rest();
