@@ -9,6 +9,7 @@ use std::time::Duration;
 use metadata::cluster::{Cluster, Command, Declaration, PolicyName};
 use metadata::machine::Version;
 use metadata::vnode::Topic;
+use placement::voters;
 use types::collections::SortedMap;
 use types::quota::Quotas;
 use types::settings::{
@@ -325,6 +326,11 @@ impl Catalog {
                     let consumer_session_timeout = Duration::from_millis(session_ms.unwrap_or_default());
                     let config = GroupConfig { consumer_session_timeout, ..GroupConfig::default() };
                     config.consumer_heartbeat_interval().as_millis().to_string()
+                }
+                // Unless it is set, the cluster raises it to five by itself.
+                (settings::VNODE_REPLICAS, Source::Default) => {
+                    let groups = self.cluster().topology().into_iter().flat_map(|it| it.placements.values());
+                    groups.map(Vec::len).fold(voters::SMALL_GROUP, usize::max).to_string()
                 }
                 _ if is_topic => self.shown_value(definition.name, found).to_owned(),
                 _ => found.value.to_owned(),

@@ -304,6 +304,22 @@ fn reshard_is_acknowledged_only_once_the_count_is_stored() {
 }
 
 #[test]
+fn unset_factor_is_reported_as_the_size_in_use() {
+    let reported = |balanced: &Balanced| {
+        let meta = &balanced.cluster.nodes[balanced.leader()].node.ctx.meta;
+        let none = types::settings::Settings::default();
+        let layers = meta.defaults().layers(types::settings::Binding::None, &none);
+        let all = meta.report(types::settings::Scope::Cluster, layers);
+        all.into_iter().find(|setting| setting.definition.name == VNODE_REPLICAS).unwrap().value
+    };
+    let mut balanced = Balanced::new(2, 1, keep_ring);
+    assert_eq!(reported(&balanced), "3");
+    balanced.grow_to(5);
+    balanced.cluster.wait_until("it has five voters", |cluster| cluster.voters(FIRST_VNODE) == 5);
+    assert_eq!(reported(&balanced), "5");
+}
+
+#[test]
 fn group_keeps_three_voters_until_both_newcomers_have_caught_up() {
     let mut balanced = Balanced::new(3, 1, keep_ring);
     balanced.wait_for_rest();
