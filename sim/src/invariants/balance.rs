@@ -4,7 +4,7 @@
 //!   tolerates. Every topic reaches its factor.
 //! - `BALANCE-SETTLES`: with a steady load and no faults, moves stop. Zones, leaders, load and vnodes are then even, or
 //!   `explain balance` names the obstacle.
-//! - `BALANCE-SEAMLESS`: a planned move fails no write. The record model checks order and duplicates.
+//! - `BALANCE-SEAMLESS`: a planned move fails no write or fetch. The record model checks order and duplicates.
 //! - `BALANCE-MANUAL`: the balancer changes no manual assignment.
 //! - `BALANCE-RESTART`: a node that flaps gets no work, and a rolling restart changes no replica list, except by
 //!   a move that evens out the true loads.

@@ -161,9 +161,9 @@ impl World {
                 | Reason::InvalidCursor
                 | Reason::PositionBeyondEnd),
             ) => Err(Violation::new("READS", format!("node {id} failed a valid fetch with {reason:?}"))),
-            Reply::Failed(_) => {
+            Reply::Failed(reason) => {
                 self.summary.reads_failed += 1;
-                Ok(())
+                self.check_failed_read(self.records.readers[index].sent_at, *reason)
             }
             other => {
                 Err(Violation::new("REPLY", format!("unexpected fetch reply from node {id}: {other:?}")))

@@ -21,7 +21,7 @@ use crate::cluster::records::produce::Producer;
 use crate::cluster::records::{Records, bytes};
 use crate::cluster::world::{SimEvent, World};
 use crate::invariants::balance::SEAMLESS;
-use crate::invariants::ensure;
+use crate::invariants::{Violation, ensure};
 
 /// The native producers are numbered: the streams, the one for bursts, and the idempotent one.
 const STREAMS: usize = 3;
@@ -166,10 +166,11 @@ impl World {
         busy.map(|producer| format!("{producer:?} still has requests in flight"))
     }
 
-    /// From now on, no new write may fail.
+    /// From now on, no new write or fetch may fail.
     pub(super) fn begin_calm(&mut self) {
         self.clock.log(|| "balance: calm begins".to_owned());
         self.balance().calm_from = Some(self.next_number());
+        self.balance().calm_since = self.clock.now;
     }
 
     /// A write that hangs until the next fault must not be blamed on that.
@@ -190,9 +191,16 @@ impl World {
         if calm_from.is_none_or(|first| request < first) {
             return Ok(());
         }
-        // A split of a vnode is no move of a range. A node that cannot confirm a name meanwhile asks for a retry.
-        ensure(reason == Some(Reason::Unavailable) && self.may_migrate_topics(), SEAMLESS, || {
-            format!("produce {request} fails with {reason:?}, although there is no fault")
-        })
+        Err(Violation::new(
+            SEAMLESS,
+            format!("produce {request} fails with {reason:?}, although there is no fault"),
+        ))
+    }
+
+    /// Takes a fetch that has failed, in any world.
+    pub(in crate::cluster::records) fn check_failed_read(&self, sent_at: u64, reason: Reason) -> Checked {
+        let balance = self.records.kafka.balance.as_ref();
+        let is_calm = balance.is_some_and(|balance| balance.is_calm() && sent_at >= balance.calm_since);
+        ensure(!is_calm, SEAMLESS, || format!("a fetch fails with {reason:?}, although there is no fault"))
     }
 }

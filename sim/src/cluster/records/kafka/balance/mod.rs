@@ -4,7 +4,7 @@
 //! phases:
 //!
 //! 1. One node starts and gets a topic. The others join, and get a second topic and one with manual assignments.
-//! 2. A few [`episodes`] follow. In a calm one only planned moves happen, so no write may fail.
+//! 2. A few [`episodes`] follow. In a calm one only planned moves happen, so no write or fetch may fail.
 //! 3. The load becomes [`steady`], and the moves must stop. Odd seeds then restart every node.
 //!
 //! All the while, [`watch`] sees each change of the metadata, [`isr`] compares Kafka's Metadata with the disks, and the
@@ -70,6 +70,8 @@ pub(in crate::cluster) struct Balance {
     ticks: u64,
     /// While only planned moves happen, the number of the first request that may not fail.
     calm_from: Option<u64>,
+    /// When that began.
+    calm_since: u64,
     volumes: SortedMap<NodeId, VolumeSpace>,
     /// Other files have taken most of this node's volume.
     nearly_full: Option<NodeId>,

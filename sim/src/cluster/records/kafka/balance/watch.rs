@@ -42,8 +42,6 @@ pub(super) struct Watch {
     pub(super) sealed: SortedMap<SegmentId, Sealed>,
     pub(super) vnodes: SortedMap<VnodeId, Vec<NodeId>>,
     ring_version: u64,
-    /// When a split of a vnode was last seen.
-    split_at: Option<u64>,
     /// When an assignment or a vnode last moved, and when a sealed segment did.
     pub(super) moved_at: u64,
     pub(super) segment_moved_at: u64,
@@ -195,22 +193,8 @@ impl World {
         Ok(())
     }
 
-    fn is_splitting(&self) -> bool {
-        let known = state(self).watch.vnodes.len();
-        let topology = self.newest_cluster().and_then(|cluster| cluster.topology());
-        topology.is_some_and(|it| it.pending.is_some() || it.placements.len() > known.max(1))
-    }
-
-    /// Whether some node may not know which vnode has a topic.
-    pub(super) fn may_migrate_topics(&self) -> bool {
-        self.is_splitting() || state(self).watch.split_at.is_some_and(|at| self.clock.now < at + SECOND / 4)
-    }
-
     pub(super) fn watch_vnodes(&mut self) -> Checked {
         let now = self.clock.now;
-        if self.is_splitting() {
-            self.balance().watch.split_at = Some(now);
-        }
         let topology = self.newest_cluster().and_then(|cluster| cluster.topology());
         let Some(topology) = topology.filter(|it| it.version > state(self).watch.ring_version).cloned()
         else {
