@@ -20,13 +20,13 @@ use crate::write::placement::automatic;
 const DELAY: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum When {
+pub(super) enum When {
     Now,
     AtNextRoll,
 }
 
 /// A cluster whose topic `t` has all its partitions on `replicas`. Only the test changes that.
-fn assigned(nodes: usize, partitions: u32, replicas: &[usize]) -> Cluster {
+pub(super) fn assigned(nodes: usize, partitions: u32, replicas: &[usize]) -> Cluster {
     let mut cluster = Cluster::with_nodes(nodes);
     for node in &mut cluster.nodes {
         node.node.ctx.rt.config.set_balance_delay(Duration::ZERO);
@@ -40,7 +40,7 @@ fn assigned(nodes: usize, partitions: u32, replicas: &[usize]) -> Cluster {
 }
 
 /// Proposes the change for every partition. No time passes.
-fn assign(cluster: &mut Cluster, replicas: &[usize], when: When) {
+pub(super) fn assign(cluster: &mut Cluster, replicas: &[usize], when: When) {
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let topic = cluster.nodes[leader].root_range().topic;
     let replicas: Vec<NodeId> = replicas.iter().copied().map(id).collect();
@@ -104,7 +104,7 @@ fn assert_nobody_is_avoided(cluster: &Cluster) {
 }
 
 /// Everything but the traffic of the write path, so that a node that gets none of it has stale metadata.
-fn is_metadata(message: &Message) -> bool {
+pub(super) fn is_metadata(message: &Message) -> bool {
     !matches!(
         message,
         Message::Append(_) | Message::AppendReply(_) | Message::Replica(_) | Message::ReplicaReply(_)

@@ -8,6 +8,7 @@ use types::settings::{
 use wire::request::{ConfigScope, NodeChange};
 
 use super::explain::{as_explanation, explain_range, text};
+use super::moves::is_metadata;
 use super::operator::{as_changed, change_node};
 use super::repair::node_index;
 use super::*;
@@ -388,4 +389,22 @@ fn drain_during_a_reassignment_keeps_the_old_factor() {
     as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
     cluster.wait_until("the segments have moved", |cluster| is_only_on(cluster, &[0, 1, 3]));
     assert_eq!(holders_of_next_record(&mut cluster), [0, 1, 3]);
+}
+
+#[test]
+fn elected_leader_that_has_yet_to_see_the_seal_is_not_avoided() {
+    let mut cluster = assigned(3, &[0, 1, 2], 1);
+    let new = if cluster.leader(FIRST_VNODE) == Some(1) { 2 } else { 1 };
+    assert_eq!(reassign(&mut cluster, &[new, 0, 3 - new]), None);
+    assert_eq!(place(&mut cluster, Change::ElectPreferred), None);
+    cluster.hold(move |_, to, message| to == new && is_metadata(message));
+    cluster.wait_until("the segment is sealed", |it| {
+        it.segments(0, "t").iter().all(|(_, row)| !row.is_active())
+    });
+    let request = cluster.nodes[0].send(produce("t", &["x"]));
+    cluster.advance(Duration::from_millis(300));
+    cluster.release();
+    assert_eq!(cluster.await_reply(0, request), produced(1));
+    let (_, newest) = cluster.segments(0, "t").pop().unwrap();
+    assert_eq!((newest.replicas[0], newest.replicas.len()), (id(new), 3));
 }

@@ -720,11 +720,15 @@ impl Forwarders {
                 }
                 if hint.is_none() {
                     placement::avoid_not_serving(ctx, target);
-                } else if is_automatic {
-                    // The target is healthy, and one of the two nodes is about to learn more.
-                    if self.range_mut(id).note_handover(ctx.rt.now, target) >= HANDOVER_WAIT_MAX {
-                        placement::avoid_not_serving(ctx, target);
-                    }
+                    return;
+                }
+                // The target is probably healthy, and one of the two nodes about to learn more.
+                let is_assigned = is_automatic || assignments::in_force(&ctx.meta, id).is_some();
+                if is_assigned && self.range_mut(id).note_handover(ctx.rt.now, target) < HANDOVER_WAIT_MAX {
+                    return;
+                }
+                if is_automatic {
+                    placement::avoid_not_serving(ctx, target);
                 } else if !is_in_doubt {
                     placement::avoid(ctx, target);
                 }
