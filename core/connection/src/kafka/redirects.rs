@@ -4,8 +4,9 @@
 //! would stay with the stand-in, and depend on two nodes instead of one. A client that cannot move is still served,
 //! apart from one `NOT_LEADER_OR_FOLLOWER` a minute.
 //!
-//! Without sequence numbers, only the client keeps its retries in order, and Java reverses two batches that fail
-//! together. Such a producer is therefore redirected only while it has one batch of the partition in flight at a time.
+//! Without sequence numbers, only the client keeps its retries in order. Java reverses two batches that fail
+//! together, and librdkafka may learn of the leader and send it a later batch before the refusal arrives. Such a
+//! producer is therefore redirected only while it has one batch of the partition in flight at a time.
 
 use std::time::Duration;
 
@@ -25,8 +26,6 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 const PIPELINE_TIME: Duration = Duration::from_secs(1);
 /// A quota delays such batches, but their clients give up after this time.
 const THROTTLED_PIPELINE_TIME: Duration = Duration::from_secs(30);
-/// Half of librdkafka's retry backoff. A slower refusal could arrive after the batch before it has been retried.
-const PROMPT_RESPONSE_TIME: Duration = Duration::from_millis(50);
 /// Further partitions are served without redirects.
 pub(super) const PARTITIONS_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 
@@ -38,12 +37,6 @@ pub(super) struct Redirects {
     unsent: Vec<(TopicName, u32)>,
     checked_at: Instant,
     throttled_until: Instant,
-    /// When a response last took longer than [`PROMPT_RESPONSE_TIME`].
-    slow_at: Instant,
-    /// The batches without sequence numbers that await their response, in all partitions.
-    unanswered: usize,
-    /// When one of them was last answered, or the first of them arrived.
-    progress_at: Instant,
 }
 
 /// A batch whose producer expects a response.
@@ -51,18 +44,9 @@ pub(super) struct Redirects {
 pub(super) struct Arrival {
     pub(super) received_at: Instant,
     pub(super) crc: u32,
-    pub(super) order: RetryOrder,
+    pub(super) is_sequenced: bool,
     /// Whether another request has arrived behind its own.
     pub(super) has_successor: bool,
-}
-
-/// What keeps a producer's retries in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RetryOrder {
-    SequenceNumbers,
-    /// librdkafka sorts the batches that fail within one backoff.
-    SortedQueue,
-    Nothing,
 }
 
 #[derive(Default)]
@@ -102,21 +86,16 @@ impl Redirects {
     /// Like [`redirects`](Self::redirects), for a batch. Those that were pipelined behind a
     /// redirected batch are refused too, or they would overtake its retry.
     pub(super) fn refuses_batch(&mut self, topic: &TopicName, number: u32, batch: Arrival) -> bool {
-        let Arrival { received_at: now, crc, order, has_successor } = batch;
+        let Arrival { received_at: now, crc, is_sequenced, has_successor } = batch;
         let throttled_until = self.throttled_until;
-        let is_prompt = self.is_prompt(now);
-        if order != RetryOrder::SequenceNumbers {
-            if self.unanswered == 0 {
-                self.progress_at = now;
-            }
-            self.unanswered += 1;
-        }
+        // A producer that is back after a move may know more than the last check, and has not shown that it is serial.
+        let may_have_returned = self.checked_at < now && self.is_unused(now, topic, number);
         let Some(partition) = self.use_partition(now, topic, number) else { return false };
         let is_pipelined = partition.unanswered > 0 || now < partition.answered_at;
-        if is_pipelined {
+        if is_pipelined || may_have_returned {
             partition.pipelined_at = Some(now);
         }
-        if order != RetryOrder::SequenceNumbers {
+        if !is_sequenced {
             partition.unanswered += 1;
         }
         if let (Some(refused), Some(at)) = (partition.refused, partition.redirected_at) {
@@ -128,12 +107,8 @@ impl Redirects {
             }
         }
         let is_serial = partition.pipelined_at.is_none_or(|at| now >= at.plus(SETTLE_TIME));
-        let keeps_order = match order {
-            RetryOrder::SequenceNumbers => true,
-            // Requests that lay unread during a quota's pause only seem to be serial.
-            RetryOrder::SortedQueue => is_prompt || (is_serial && !has_successor),
-            RetryOrder::Nothing => is_serial && !has_successor,
-        };
+        // Requests that lay unread during a quota's pause only seem to be serial.
+        let keeps_order = is_sequenced || (is_serial && !has_successor);
         let is_redirected = keeps_order && partition.take_redirect(now);
         partition.refused = is_redirected.then_some(crc);
         if is_redirected {
@@ -142,20 +117,13 @@ impl Redirects {
         is_redirected
     }
 
-    /// Whether the refusals of pipelined batches would reach the client together. They share one order with the
-    /// responses of other partitions, so one that is moving now holds them up, before any response has been slow.
-    fn is_prompt(&self, now: Instant) -> bool {
-        let is_stalled = self.unanswered > 0 && now > self.progress_at.plus(PROMPT_RESPONSE_TIME);
-        !is_stalled && now >= self.slow_at.max(self.throttled_until).plus(PIPELINE_TIME)
+    fn is_unused(&self, now: Instant, topic: &TopicName, number: u32) -> bool {
+        let partition = self.partitions.get(&(topic.clone(), number));
+        partition.is_some_and(|partition| now.since(partition.used_at) >= SETTLE_TIME)
     }
 
     /// Call for each batch without sequence numbers that [`refuses_batch`](Self::refuses_batch) has seen.
-    pub(super) fn on_answered(&mut self, now: Instant, topic: &TopicName, number: u32, received_at: Instant) {
-        if now > received_at.plus(PROMPT_RESPONSE_TIME) {
-            self.slow_at = now;
-        }
-        self.unanswered = self.unanswered.saturating_sub(1);
-        self.progress_at = now;
+    pub(super) fn on_answered(&mut self, now: Instant, topic: &TopicName, number: u32) {
         if let Some(partition) = self.use_partition(now, topic, number) {
             partition.unanswered = partition.unanswered.saturating_sub(1);
             partition.answered_at = now;
@@ -236,19 +204,19 @@ mod tests {
         Instant(millis * 1000)
     }
 
-    fn pipelined(millis: u64) -> Arrival {
-        Arrival { received_at: at(millis), crc: 0, order: RetryOrder::SortedQueue, has_successor: true }
-    }
-
     #[test]
-    fn librdkafka_is_not_redirected_while_another_partition_holds_up_its_responses() {
+    fn producer_that_returns_is_redirected_only_by_a_fresh_check() {
         let topic = TopicName::new(b"t").unwrap();
-        for (waited, is_redirected) in [(10, true), (200, false)] {
+        let batch =
+            |millis| Arrival { received_at: at(millis), crc: 0, is_sequenced: false, has_successor: false };
+        for (returns_at, is_redirected) in [(21_000, false), (20_000, true)] {
             let mut redirects = Redirects::default();
             assert!(!redirects.redirects(at(0), &topic, 0));
-            redirects.finish_check(at(0), &[(topic.clone(), [0].into())].into());
-            assert!(!redirects.refuses_batch(&topic, 1, pipelined(20_000)));
-            assert_eq!(redirects.refuses_batch(&topic, 0, pipelined(20_000 + waited)), is_redirected);
+            for now in [at(2_000), at(20_000)] {
+                redirects.start_check(now);
+                redirects.finish_check(now, &[(topic.clone(), [0].into())].into());
+            }
+            assert_eq!(redirects.refuses_batch(&topic, 0, batch(returns_at)), is_redirected);
         }
     }
 }

@@ -34,7 +34,7 @@ use self::recompress::Recompressor;
 pub(super) use self::unacknowledged::Unacknowledged;
 use super::groups::FAN_OUT;
 use super::mailbox::CONCURRENT_JOB_BYTES_MAX;
-use super::redirects::{Arrival, RetryOrder};
+use super::redirects::Arrival;
 use super::{Call, redirects, topic_ids};
 use crate::ORDINARY_REQUEST_BYTES_MAX;
 
@@ -141,7 +141,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     }
     let now = cx.now();
     for (topic, partition) in unsequenced {
-        cx.state(|state| state.redirects.on_answered(now, &topic, partition, cx.received_at));
+        cx.state(|state| state.redirects.on_answered(now, &topic, partition));
     }
     for (topic, partition) in redirected {
         cx.state(|state| state.redirects.on_refusal_sent(now, &topic, partition));
@@ -247,15 +247,10 @@ impl Append {
     /// Responses keep their order, so the client learns of a redirect only when its earlier batches have ended.
     fn redirect(&mut self, cx: &Call) {
         for (partition, batch) in &self.batches {
-            let order = match batch.sequence {
-                Some(_) => RetryOrder::SequenceNumbers,
-                None if cx.state(|state| state.is_librdkafka) => RetryOrder::SortedQueue,
-                None => RetryOrder::Nothing,
-            };
             let arrival = Arrival {
                 received_at: cx.received_at,
                 crc: batch.crc,
-                order,
+                is_sequenced: batch.sequence.is_some(),
                 has_successor: cx.has_successor,
             };
             if cx.state(|state| state.redirects.refuses_batch(&self.topic, *partition, arrival)) {
