@@ -435,6 +435,9 @@ impl Node {
             Message::Copy(order) => self.maintenance.repair_mut().on_order(ctx, node, call, order),
             Message::CopyCharge { bytes } => self.maintenance.repair_mut().on_charge(ctx, node, call, bytes),
             Message::Newcomer(question) => ctx.rt.respond(node, call, self.writer.confirm_newcomer(question)),
+            Message::SwitchBarrier(barrier) => {
+                self.kafka.produces.switches.on_barrier(ctx, node, call, barrier)
+            }
             Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),
             Message::MemberHeartbeats(_)
             | Message::MemberCommit(_)
@@ -475,6 +478,9 @@ impl Node {
             Some(Rpc::Replica(tag)) => ctx.replicas.on_rpc(&mut ctx.rt, node, tag, response),
             Some(Rpc::Write(tag)) => self.writer.on_rpc(ctx, rpc, tag, response),
             Some(Rpc::Newcomer(tag)) => self.writer.on_newcomer_rpc(ctx, tag, response),
+            Some(Rpc::Switch(tag)) => {
+                self.kafka.produces.on_switch_answer(deps!(self, kafka), tag, response.as_ref())
+            }
             Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), tag, response),
             Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),
@@ -495,6 +501,7 @@ impl Node {
             Timer::Write(tag) => self.writer.on_timer(ctx, tag),
             Timer::Read(tag) => self.reader.on_timer(ctx, &self.writer, tag),
             Timer::KafkaProduce => self.kafka.produces.on_timer(deps!(self, kafka)),
+            Timer::Switch(tag) => self.kafka.produces.switches.on_timer(ctx, tag),
             Timer::Ledgers => self.kafka.ledgers.on_timer(deps!(self, kafka)),
             Timer::KafkaFetch(tag) => self.kafka.fetches.on_timer(deps!(self, kafka), tag.0),
             Timer::Health => {

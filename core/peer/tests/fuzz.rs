@@ -17,8 +17,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, UnknownOutcome,
-        WatermarkReply, WatermarkRequest,
+        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, SwitchBarrier, TraceParent,
+        UnknownOutcome, WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -402,6 +402,11 @@ fn message() -> impl Strategy<Value = Message> {
                 producer: ProducerId(b),
             }),
             Kind::NewcomerReply => Message::NewcomerReply(a < b),
+            Kind::SwitchBarrier => Message::SwitchBarrier(SwitchBarrier {
+                range: RangeId { topic: TopicId(a.into()), seq: RangeSeq(b) },
+                started_at: types::WallTime(a),
+            }),
+            Kind::SwitchBarrierReply => Message::SwitchBarrierReply { is_in_use: a < b },
             Kind::ConfirmClosedReply => Message::ConfirmClosedReply(a < b),
             Kind::KafkaGroup => Message::KafkaGroup {
                 group: key(a, &short).group,

@@ -17,7 +17,7 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, TraceParent,
+        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, SwitchBarrier, TraceParent,
         TransactionRefusal, UnknownOutcome, WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
@@ -537,6 +537,11 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
             format!("{RANGE_HEX}{:016x}{:016x}", 2, 3),
         ),
         (Message::NewcomerReply(true), "01".to_owned()),
+        (
+            Message::SwitchBarrier(SwitchBarrier { range: RANGE, started_at: WallTime(2) }),
+            format!("{RANGE_HEX}{:016x}", 2),
+        ),
+        (Message::SwitchBarrierReply { is_in_use: true }, "01".to_owned()),
         (Message::ConfirmClosedReply(true), "01".to_owned()),
         (Message::Readers(key()), key_hex.clone()),
         (Message::ReadersReply(true), "01".to_owned()),

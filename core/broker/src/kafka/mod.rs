@@ -7,6 +7,7 @@ pub(crate) mod import;
 pub(crate) mod kinds;
 pub(crate) mod ledgers;
 pub(crate) mod produce;
+mod switches;
 
 use crate::api::config::Config;
 use crate::context::Context;

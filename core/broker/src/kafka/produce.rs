@@ -3,7 +3,8 @@
 //! - A batch is held until the topic is fixed.
 //! - A refused batch neither makes its topic fixed nor gives its range a ledger. A transactional batch that would
 //!   is therefore held until its coordinator has confirmed it.
-//! - A partition's batches reach the writer in arrival order.
+//! - A connection's batches for a partition reach the writer in arrival order. Those without sequence numbers may
+//!   first wait for the ones that other nodes have received: see [`switches`](super::switches).
 //! - A batch is out of sequence only if a read barrier shows that its segment is still active. A deposed primary
 //!   lacks the producer's latest batches, and that error is fatal to some clients.
 //! - A held batch outlasts its connection, which a producer with `acks=0` may close at once. The writer refuses
@@ -14,6 +15,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use metadata::vnode::{Life, Topic};
+use peer::Message;
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Answer;
 use types::collections::SortedMap;
@@ -23,6 +25,7 @@ use wire::Reason;
 
 use super::Deps;
 use super::kinds::Kinds;
+use super::switches::Switches;
 use crate::api::append::{Appended, Cause, Failure, Outcome, TransactionRefusal};
 use crate::api::event::RequestId;
 use crate::api::kafka::produce::{Error, Reply, Request, Stored};
@@ -34,7 +37,7 @@ use crate::metadata::{Catalog, nodes};
 use crate::payload::{KafkaBatch, Records};
 use crate::probe::probe;
 use crate::runtime::abandonment::Receipt;
-use crate::runtime::tags::write::HeldBatchCall;
+use crate::runtime::tags::write::{HeldBatchCall, SwitchRpc};
 use crate::runtime::tags::{Barrier, Scope, Timer};
 use crate::runtime::{CallResult, InternalEvent};
 use crate::write::{Origin, answer_of, ask_coordinator};
@@ -47,7 +50,7 @@ const UNAVAILABLE: Error = Error::Transient(Reason::Unavailable);
 
 type Partition = (TopicId, u32);
 /// A request, and the index of one of its batches.
-type BatchId = (RequestId, u32);
+pub(super) type BatchId = (RequestId, u32);
 
 #[derive(Debug)]
 pub(crate) struct Produces {
@@ -58,12 +61,19 @@ pub(crate) struct Produces {
     /// The indexes of the batches that a primary has found out of sequence.
     out_of_sequence: Deferred<u32>,
     pub(crate) kinds: Kinds,
+    pub(crate) switches: Switches,
 }
 
 impl Default for Produces {
     fn default() -> Self {
-        let (requests, held, held_bytes, kinds) = Default::default();
-        Self { requests, held, held_bytes, out_of_sequence: Deferred::new(Barrier::KafkaSequence), kinds }
+        Self {
+            requests: SortedMap::new(),
+            held: SortedMap::new(),
+            held_bytes: 0,
+            out_of_sequence: Deferred::new(Barrier::KafkaSequence),
+            kinds: Kinds::default(),
+            switches: Switches::default(),
+        }
     }
 }
 
@@ -85,14 +95,18 @@ struct Slot {
 }
 
 #[derive(Debug)]
-struct Held {
-    id: BatchId,
+pub(super) struct Held {
+    pub(super) id: BatchId,
     records: Records,
     session: Session,
     deadline: Instant,
 }
 
 impl Held {
+    fn new(now: Instant, id: BatchId, records: Records, session: &Session) -> Self {
+        Self { id, records, session: session.clone(), deadline: now.plus(HOLD_TIMEOUT) }
+    }
+
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.records.records.len()
     }
@@ -145,22 +159,52 @@ impl Produces {
         self.requests.insert(id, Progress { topic, batches: unanswered, remaining: batches.len() });
         for (index, (number, batch)) in (0..).zip(batches) {
             let id = (id, index);
-            let partition = (topic, number);
-            let checked = rules.check(number, &batch);
+            if let Err(error) = rules.check(number, &batch) {
+                self.complete(deps.ctx, id, Err(error));
+                continue;
+            }
+            let range = RangeId { topic, seq: RangeSeq(number.into()) };
+            let barrier =
+                batch.arrival.and_then(|arrival| self.switches.on_batch(deps.ctx, id, range, arrival));
             let records = batch.into_records(&session.user);
-            let target = match checked {
-                Err(error) => Poll::Ready(Err(error)),
-                Ok(()) if self.held.contains_key(&partition) => Poll::Pending,
-                Ok(()) => self.target(deps.ctx, partition, id, &records, session),
-            };
-            match target {
-                Poll::Ready(target) => self.submit(deps, id, records, target),
-                Poll::Pending => {
-                    let deadline = deps.ctx.rt.now.plus(HOLD_TIMEOUT);
-                    self.hold(deps.ctx, partition, Held { id, records, session: session.clone(), deadline });
-                }
+            match barrier {
+                Some(queue) => queue.push(Held::new(deps.ctx.rt.now, id, records, session)),
+                None => self.submit_or_hold(deps, (topic, number), id, records, session),
             }
         }
+    }
+
+    pub(crate) fn on_switch_answer(
+        &mut self,
+        deps: &mut Deps<'_>,
+        rpc: SwitchRpc,
+        response: Option<&Message>,
+    ) {
+        let number = u32::try_from(rpc.range.seq.0).expect("the range was named by a partition's number");
+        for Held { id, records, session, .. } in self.switches.on_answer(rpc, response) {
+            if deps.ctx.rt.is_serving() {
+                self.submit_or_hold(deps, (rpc.range.topic, number), id, records, &session);
+            } else {
+                self.complete(deps.ctx, id, Err(UNAVAILABLE));
+            }
+        }
+    }
+
+    fn submit_or_hold(
+        &mut self,
+        deps: &mut Deps<'_>,
+        partition: Partition,
+        id: BatchId,
+        records: Records,
+        session: &Session,
+    ) {
+        if !self.held.contains_key(&partition)
+            && let Poll::Ready(target) = self.target(deps.ctx, partition, id, &records, session)
+        {
+            return self.submit(deps, id, records, target);
+        }
+        let batch = Held::new(deps.ctx.rt.now, id, records, session);
+        self.hold(deps.ctx, partition, batch);
     }
 
     /// The range that takes a partition's batches. Starts to make the topic fixed if necessary.
@@ -258,6 +302,7 @@ impl Produces {
     }
 
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
+        self.switches.on_event(event);
         if matches!(event, InternalEvent::MetadataAdvanced) && !self.held.is_empty() {
             deps.ctx.rt.timers.set(Timer::KafkaProduce, deps.ctx.rt.now);
         }
@@ -316,6 +361,7 @@ impl Produces {
     }
 
     fn complete(&mut self, ctx: &mut Context, (id, index): BatchId, result: Result<Stored, Error>) {
+        self.switches.on_result(ctx.rt.now, (id, index));
         let progress = self.requests.get_mut(&id).expect("a request stays until its last result");
         progress.batches[index as usize].result = Some(result);
         progress.remaining -= 1;

@@ -80,6 +80,7 @@ mod stale_deletion;
 mod stale_views;
 mod streams;
 mod stuck_ranges;
+mod switches;
 mod tier_reads;
 mod tiering;
 mod topic_limits;

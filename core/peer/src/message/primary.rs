@@ -24,6 +24,15 @@ pub struct Newcomer {
     pub producer: ProducerId,
 }
 
+/// A producer without idempotence may have switched to the sender. The receiver answers once the Kafka batches without
+/// sequence numbers that it has received have their results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct SwitchBarrier {
+    pub range: RangeId,
+    /// Decides which of two barriers waits for the batches behind the other.
+    pub started_at: WallTime,
+}
+
 /// The records of one produce request that belong to one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubBatch {

@@ -52,6 +52,7 @@ by_owner! {
         Gate,
     /// Checks the Kafka batches that wait for a mark or a coordinator.
     KafkaProduce,
+        Switch(write::SwitchTimer),
         /// The next step of the pass over the ranges with transactions.
         Ledgers,
         EvictTopics,
@@ -68,6 +69,7 @@ by_owner! {
         Replica(replica::ReplicaRpc),
         Write(write::WriteRpc),
         Newcomer(write::NewcomerRpc),
+        Switch(write::SwitchRpc),
         Read(read::ReadRpc),
         Groups(groups::GroupsRpc),
         Close(maintenance::CloseRpc),

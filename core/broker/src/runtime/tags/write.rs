@@ -48,6 +48,21 @@ pub(crate) struct SnapshotProposal(pub(crate) RangeId);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NewcomerRpc(pub(crate) peer::message::primary::Newcomer);
 
+/// A barrier before a connection's batches for a range.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SwitchRpc {
+    pub(crate) connection: crate::api::event::ConnectionId,
+    pub(crate) range: RangeId,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SwitchTimer {
+    /// Answers the barriers of other nodes that need wait no longer.
+    Answer,
+    /// Forgets idle ranges and connections.
+    Expire,
+}
+
 /// Sub-batches forwarded to this range's primary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteRpc(pub(crate) RangeId);

@@ -1,0 +1,165 @@
+//! A producer without idempotence keeps its order when it switches to another broker with batches in flight.
+//!
+//! Each node has one connection, so the tests' producers differ only in the nodes that they use.
+
+use peer::Message;
+
+use super::kafka_produce::{batch_of, offset, to};
+use super::moves::{When, assign, assigned};
+use super::*;
+use crate::arrival::Arrival;
+use crate::tests::topic_kinds::create_fixed;
+
+/// Longer than a barrier takes if nothing is in flight, and much shorter than its timeout.
+const A_WHILE: Duration = Duration::from_millis(300);
+
+/// A batch without a result.
+struct Sent {
+    node: usize,
+    id: RequestId,
+}
+
+fn send_arrived_at(cluster: &mut Cluster, node: usize, earliest: Instant) -> Sent {
+    let mut batch = batch_of(None, &["x"]);
+    batch.arrival = Some(Arrival { earliest: Some(earliest), ..Arrival::default() });
+    Sent { node, id: cluster.nodes[node].send(to(0, batch)) }
+}
+
+fn send(cluster: &mut Cluster, node: usize) -> Sent {
+    send_arrived_at(cluster, node, cluster.nodes[node].now)
+}
+
+/// Returns the batches' offsets, which must come without a timeout.
+#[track_caller]
+fn offsets(cluster: &mut Cluster, batches: &[Sent]) -> Vec<u64> {
+    cluster.advance(A_WHILE);
+    let result = |sent: &Sent| cluster.nodes[sent.node].reply(sent.id).expect("the batch has its result");
+    batches.iter().map(result).map(|reply| offset(reply).unwrap()).collect()
+}
+
+#[track_caller]
+fn write(cluster: &mut Cluster, node: usize) {
+    let sent = send(cluster, node);
+    offsets(cluster, &[sent]);
+}
+
+#[track_caller]
+fn assert_stored_in_order(cluster: &mut Cluster, batches: &[Sent]) {
+    let offsets = offsets(cluster, batches);
+    assert!(offsets.is_sorted(), "{offsets:?}");
+}
+
+fn move_to(cluster: &mut Cluster, leader: usize) {
+    assign(cluster, &[leader, (leader + 1) % 3, (leader + 2) % 3], When::Now);
+    cluster.advance(A_WHILE);
+}
+
+fn barrier_count(cluster: &Cluster) -> usize {
+    cluster.rpc_log.iter().filter(|message| matches!(message, Message::SwitchBarrier(_))).count()
+}
+
+#[test]
+fn batch_at_the_new_leader_waits_for_those_that_the_old_one_forwards() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    write(&mut cluster, 0);
+    // The last two return to connections that the producer has used before.
+    for (old, new) in [(0, 1), (1, 2), (2, 1), (1, 0)] {
+        move_to(&mut cluster, new);
+        cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
+        let batches = [old, old, new, new].map(|node| send(&mut cluster, node));
+        cluster.advance(A_WHILE);
+        cluster.release();
+        assert_stored_in_order(&mut cluster, &batches);
+    }
+}
+
+#[test]
+fn batch_waits_for_those_that_lie_unread_at_the_old_leader() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    write(&mut cluster, 0);
+    move_to(&mut cluster, 1);
+    let arrived_at = cluster.nodes[0].now;
+    let mut batches = vec![send(&mut cluster, 0)];
+    let switched = send(&mut cluster, 1);
+    for _ in 0..10 {
+        cluster.advance(Duration::from_millis(20));
+        batches.push(send_arrived_at(&mut cluster, 0, arrived_at));
+    }
+    batches.push(switched);
+    assert_stored_in_order(&mut cluster, &batches);
+}
+
+#[test]
+fn producer_that_stays_at_the_old_leader_does_not_hold_up_one_that_has_left() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    write(&mut cluster, 0);
+    move_to(&mut cluster, 1);
+    let switched = send(&mut cluster, 1);
+    for _ in 0..10 {
+        send(&mut cluster, 0);
+        cluster.advance(Duration::from_millis(20));
+    }
+    assert!(cluster.nodes[1].reply(switched.id).is_some());
+}
+
+#[test]
+fn barriers_that_cross_put_the_leader_last() {
+    for leader in 0..3 {
+        let mut cluster = assigned(3, 1, &[0, 1, 2]);
+        move_to(&mut cluster, leader);
+        let batches = [(leader + 1) % 3, leader].map(|node| send(&mut cluster, node));
+        assert_stored_in_order(&mut cluster, &batches);
+    }
+}
+
+#[test]
+fn producer_that_returns_before_its_switch_is_over_keeps_its_order() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    write(&mut cluster, 0);
+    move_to(&mut cluster, 1);
+    let away = send(&mut cluster, 1);
+    assign(&mut cluster, &[0, 1, 2], When::Now);
+    cluster.advance(Duration::from_millis(20));
+    let back = send(&mut cluster, 0);
+    assert_stored_in_order(&mut cluster, &[away, back]);
+}
+
+#[test]
+fn steady_producers_need_no_barriers() {
+    for nodes in [&[0][..], &[0, 1, 2]] {
+        let mut cluster = assigned(3, 1, &[0, 1, 2]);
+        let mut write_in_turn = |rounds: usize| {
+            for node in nodes.repeat(rounds) {
+                write(&mut cluster, node);
+            }
+            barrier_count(&cluster)
+        };
+        let at_first = write_in_turn(3);
+        assert!(at_first > 0);
+        assert_eq!(write_in_turn(3), at_first, "{nodes:?}");
+    }
+}
+
+#[test]
+fn old_leader_that_dies_holds_up_no_batch() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    let new = cluster.leader(FIRST_VNODE).unwrap();
+    let old = (new + 1) % 3;
+    move_to(&mut cluster, new);
+    write(&mut cluster, old);
+    cluster.hold(|_, _, message| matches!(message, Message::SwitchBarrierReply { is_in_use: true }));
+    let switched = send(&mut cluster, new);
+    cluster.advance(A_WHILE);
+    assert_eq!(cluster.nodes[new].reply(switched.id), None);
+    cluster.isolate(old);
+    offsets(&mut cluster, &[switched]);
+}
+
+#[test]
+fn cluster_that_may_have_nodes_of_release_0_5_sends_no_barrier() {
+    let mut cluster = Cluster::with_configured_nodes(InMemory, 3, pin_to_release_0_5);
+    cluster.use_topics(&["t"]);
+    assert_eq!(cluster.call(0, create_fixed(1)), Reply::DONE);
+    write(&mut cluster, 0);
+    assert_eq!(barrier_count(&cluster), 0);
+}
