@@ -201,6 +201,8 @@ summary! {
     vnode_moves,
     /// Moves that met a burst of pipelined writes.
     move_bursts,
+    /// Producers without idempotence that changed their broker with batches in flight.
+    broker_switches,
     /// ISRs that were compared with the disks, and those that were not full.
     full_isrs,
     shrunk_isrs,

@@ -58,6 +58,8 @@ pub(super) enum SimEvent {
     ImpatientTick,
     /// A producer sends its next request to a range that is moving.
     Burst,
+    /// This Kafka producer of the `balance` world sends its next batch.
+    SwitchingProducer(usize),
     /// The node's end of a Kafka connection has input.
     KafkaServe(broker::ConnectionId),
     /// The operator of a tiered cluster, or its rival, acts.
@@ -296,6 +298,7 @@ impl World {
             SimEvent::KafkaTick => self.kafka_tick(),
             SimEvent::ImpatientTick => self.impatient_tick(),
             SimEvent::Burst => self.continue_burst(),
+            SimEvent::SwitchingProducer(index) => self.run_switching_producer(index),
             SimEvent::KafkaServe(id) => self.serve_kafka(id),
             SimEvent::ConsumerTick => self.consumer_tick(),
             SimEvent::TieringTick => self.tiering_tick(),

@@ -160,6 +160,7 @@ fn balance() {
     let total = run("balance", 0..12);
     exceeds(&total, &[("range_moves", 100), ("move_bursts", 30), ("segment_moves", 20), ("vnode_moves", 20)]);
     exceeds(&total, &[("full_isrs", 5000), ("shrunk_isrs", 100), ("records_acknowledged", 5000)]);
+    exceeds(&total, &[("broker_switches", 20)]);
     exceeds(&total, &[("flapping_nodes", 0), ("rolling_restarts", 0), ("removed", 0), ("ring_changes", 3)]);
 }
 

@@ -52,6 +52,8 @@ pub(super) enum Client {
     ShareMember(usize),
     Producer(usize),
     Impatient(usize),
+    /// Pipelines without idempotence, and follows the leader. It acts only while there are no faults.
+    Switching(usize),
     Consumer(usize),
     Transactional(usize),
     /// Repeats the requests of a producer.
@@ -116,13 +118,13 @@ impl World {
             return Ok(());
         };
         let sent_at = self.clock.now;
-        // It has its own timeouts, and no broker could keep its order if the network delayed it.
-        let is_impatient = matches!(client, Client::Impatient(_));
-        let is_delayed = !is_impatient && self.is_unlucky(0.005);
+        // No broker could keep their order if the network delayed them. An impatient one has its own timeouts.
+        let is_unsequenced = matches!(client, Client::Impatient(_) | Client::Switching(_));
+        let is_delayed = !is_unsequenced && self.is_unlucky(0.005);
         let delay = if is_delayed { self.pick(&[50_000, 500_000, 5_000_000]) } else { 0 };
         let timeout = if is_delayed {
             0
-        } else if is_impatient {
+        } else if is_unsequenced {
             TIMEOUT
         } else {
             self.pick(&[2_000_000, 6_000_000, TIMEOUT])
@@ -237,6 +239,8 @@ impl World {
         match client {
             Client::Compaction(_) | Client::Namesake(_) | Client::Careless(_) | Client::SessionCloser => {}
             Client::Worker(_) | Client::ShareMember(_) | Client::RestartScript => {}
+            // Its batches stay in flight, which fails the run.
+            Client::Switching(_) => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
             Client::Impatient(index) => self.on_impatient_disconnect(index),
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),

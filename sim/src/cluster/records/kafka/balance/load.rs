@@ -164,6 +164,7 @@ impl World {
     pub(super) fn find_busy_producer(&self) -> Option<String> {
         let busy = self.records.producers.iter().find(|producer| !producer.is_idle());
         busy.map(|producer| format!("{producer:?} still has requests in flight"))
+            .or_else(|| state(self).switching.find_busy())
     }
 
     /// From now on, no new write or fetch may fail.

@@ -8,12 +8,13 @@
 //! 3. The load becomes [`steady`], and the moves must stop. Odd seeds then restart every node.
 //!
 //! All the while, [`watch`] sees each change of the metadata, [`isr`] compares Kafka's Metadata with the disks, and the
-//! clients of [`load`] write and read.
+//! clients of [`load`] and [`switching`] write and read.
 
 mod episodes;
 mod isr;
 mod load;
 mod steady;
+mod switching;
 mod watch;
 
 use std::time::Duration;
@@ -78,6 +79,7 @@ pub(in crate::cluster) struct Balance {
     /// The other volumes report no size any more.
     hides_volumes: bool,
     load: load::Load,
+    switching: switching::Switching,
     watch: watch::Watch,
     isr: isr::Observations,
 }

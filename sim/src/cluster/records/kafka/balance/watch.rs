@@ -174,11 +174,16 @@ impl World {
             let Some((id, _)) = vnode.topic_by_name(&name).filter(|_| vnode.owns(&name)) else { continue };
             for (range, _) in vnode.ranges_of(id) {
                 let partition = Partition { topic, number: range.seq.0 as u32 };
+                let leader_before = state(self).watch.lists.get(&partition).map(|list| list.replicas[0]);
                 if self.balance().watch.on_range(vnode, partition, range, now)? {
                     has_moved = true;
                     self.clock.log(|| format!("balance: moved {}", state(self).watch.last_move));
                     self.summary.range_moves += 1;
                     self.start_burst(partition);
+                    let leader = state(self).watch.lists[&partition].replicas[0];
+                    if let Some(old_leader) = leader_before.filter(|node| *node != leader) {
+                        self.start_switches(partition, old_leader);
+                    }
                 }
                 let moved = self.balance().watch.on_segments(vnode, range, topic == MANUAL_TOPIC, now)?;
                 self.summary.segment_moves += moved;
