@@ -1,6 +1,7 @@
-"""Sends numbered records with librdkafka's defaults until a file exists, reads them back, and prints JSON.
+"""Sends numbered records with librdkafka until a file exists, reads them back, and prints JSON.
 
-The arguments are the brokers, the topic, its partitions and that file.
+The arguments are the brokers, the topic, its partitions, that file, the key of the records, and the settings that
+differ from the defaults, as JSON.
 """
 
 import json
@@ -12,7 +13,8 @@ from pathlib import Path
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 
 # Less than a write takes, so that a partition has several requests in flight.
-PAUSE_SECONDS = 0.004
+PAUSE_SECONDS = 0.01
+STATISTICS_INTERVAL_MS = 250
 
 
 class Outcomes:
@@ -22,6 +24,20 @@ class Outcomes:
         self.longest_ms = 0
         self.acknowledged = set()
         self.errors = Counter()
+        self.brokers = {}
+        self.switches = 0
+        self.in_flight_max = 0
+
+    def on_statistics(self, text: str) -> None:
+        statistics = json.loads(text)
+        for broker in statistics["brokers"].values():
+            self.in_flight_max = max(self.in_flight_max, broker["waitresp_cnt"])
+        for topic in statistics["topics"].values():
+            for number, partition in topic["partitions"].items():
+                broker = partition["broker"]
+                if broker >= 0:
+                    self.switches += self.brokers.get(number, broker) != broker
+                    self.brokers[number] = broker
 
     def on_error(self, error: KafkaError) -> None:
         self.errors[error.name()] += 1
@@ -35,13 +51,14 @@ class Outcomes:
         self.longest_ms = max(self.longest_ms, record.latency() * 1000)
 
 
-def produce(bootstrap: str, topic: str, partitions: int, stop_file: Path) -> Outcomes:
+def produce(settings: dict, topic: str, partitions: int, key: bytes, stop_file: Path) -> Outcomes:
     outcomes = Outcomes()
-    producer = Producer({"bootstrap.servers": bootstrap, "error_cb": outcomes.on_error})
+    callbacks = {"error_cb": outcomes.on_error, "stats_cb": outcomes.on_statistics}
+    producer = Producer(settings | callbacks | {"statistics.interval.ms": STATISTICS_INTERVAL_MS})
     is_announced = False
     while not stop_file.exists():
         for partition in range(partitions):
-            producer.produce(topic, str(outcomes.sent), partition=partition, on_delivery=outcomes.on_delivery)
+            producer.produce(topic, str(outcomes.sent), key, partition, on_delivery=outcomes.on_delivery)
             outcomes.sent += 1
         time.sleep(PAUSE_SECONDS)
         producer.poll(0)
@@ -52,7 +69,7 @@ def produce(bootstrap: str, topic: str, partitions: int, stop_file: Path) -> Out
     return outcomes
 
 
-def read_back(bootstrap: str, topic: str, partitions: int, acknowledged: set[int]) -> dict[str, int]:
+def read_back(bootstrap: str, topic: str, partitions: int, key: bytes, acknowledged: set[int]) -> dict[str, int]:
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "check", "enable.partition.eof": True})
     consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(partitions)])
     counts = {"duplicated": 0, "reordered": 0}
@@ -68,11 +85,14 @@ def read_back(bootstrap: str, topic: str, partitions: int, acknowledged: set[int
                 raise RuntimeError(record.error())
             unfinished.discard(record.partition())
             continue
+        if record.key() != key:
+            continue
         number = int(record.value())
         if number in seen:
             counts["duplicated"] += 1
         elif number < highest[record.partition()]:
             counts["reordered"] += 1
+            print(f"record {number} is late, at offset {record.offset()} of partition {record.partition()}")
         seen.add(number)
         highest[record.partition()] = max(number, highest[record.partition()])
     consumer.close()
@@ -80,15 +100,19 @@ def read_back(bootstrap: str, topic: str, partitions: int, acknowledged: set[int
 
 
 def main() -> None:
-    bootstrap, topic, partitions, stop_file = sys.argv[1:]
-    outcomes = produce(bootstrap, topic, int(partitions), Path(stop_file))
+    bootstrap, topic, partitions, stop_file, name, changes = sys.argv[1:]
+    key = name.encode()
+    settings = {"bootstrap.servers": bootstrap} | json.loads(changes)
+    outcomes = produce(settings, topic, int(partitions), key, Path(stop_file))
     summary = {
         "sent": outcomes.sent,
         "failed": outcomes.failed,
         "errors": outcomes.errors,
         "longest_ms": outcomes.longest_ms,
+        "switches": outcomes.switches,
+        "in_flight_max": outcomes.in_flight_max,
     }
-    print(json.dumps(summary | read_back(bootstrap, topic, int(partitions), outcomes.acknowledged)))
+    print(json.dumps(summary | read_back(bootstrap, topic, int(partitions), key, outcomes.acknowledged)))
 
 
 if __name__ == "__main__":
