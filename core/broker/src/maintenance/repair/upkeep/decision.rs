@@ -286,11 +286,12 @@ fn present_nodes(ctx: &Context, state: &Vnode, range: RangeId, rules: &Rules) ->
     if state.active_segment(range).is_some() && !present.is_empty() {
         return present;
     }
-    // Metadata has named this node, by the rule of release 0.5.
-    let named = preferred_primary(ctx, range);
-    if present.is_empty() && rules.allows(named) {
-        present.push(named);
+    // Release 0.5 would open the next segment there. Its Metadata names the first node of a sealed segment instead, but
+    // the upgrade's restarts have reordered those, so keeping them would leave some nodes without leaders.
+    let next = preferred_primary(ctx, range);
+    if present.is_empty() && rules.allows(next) {
+        present.push(next);
     }
-    present.shared_sort_by_key(|node| *node != named);
+    present.shared_sort_by_key(|node| *node != next);
     present
 }
