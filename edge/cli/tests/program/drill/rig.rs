@@ -12,7 +12,9 @@ use super::report::FaultRecord;
 use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
 use crate::process::ext4::Ext4;
 use crate::process::hosts::{Addressing, Hosts};
-use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
+use crate::process::node::{
+    Node, create_topic, runtime, wait_converged, wait_for_topic,
+};
 use crate::process::{Broker, Fixture, wait_for};
 
 /// The cluster must recover from any fault within this time.
@@ -258,6 +260,23 @@ impl<const N: usize> Rig<N> {
             }
         }
         None
+    }
+
+    /// What `explain balance` says, unless that is that no move would help.
+    pub(crate) fn imbalance(&self) -> Option<String> {
+        let explained = self.runtime.block_on(async { self.nodes[0].admin().await.explain_balance().await });
+        let explanation = match explained {
+            Ok(explanation) => explanation,
+            Err(error) => return Some(error.to_string()),
+        };
+        let cause = String::from_utf8_lossy(&explanation.cause);
+        let is_even = cause == "balanced" || cause == "limited";
+        (!is_even).then(|| format!("{cause}: {}", String::from_utf8_lossy(&explanation.text)))
+    }
+
+    /// The moves of ranges that the nodes have counted since they started. `None` if one does not answer.
+    pub(crate) fn balance_moves(&self) -> Option<u64> {
+        (0..N).map(|index| self.metric_sum(index, "malachi_balance_moves_total")).sum()
     }
 
     /// Waits until the cluster is healthy and every writer has a new acknowledgement, then records the fault.

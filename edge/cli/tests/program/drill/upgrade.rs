@@ -1,9 +1,11 @@
 //! The upgrade drill: from the previous release to this build, back and forward again, with native and Kafka clients.
-//! It then finalizes, which must turn share groups on and end the way back. It repeats that from this build to the
-//! canary, which also raises the format.
+//! It then finalizes, which must split the vnode under that load and end the way back. It repeats that from this build
+//! to the canary, which also raises the format. [`placement`] follows the ranges through the same steps.
 //!
 //! `make drill-upgrade` builds the other binaries. The `canary` feature adds a machine version, a
 //! command, a cluster flag and an on-disk format.
+
+pub(crate) mod placement;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
@@ -20,6 +22,8 @@ use crate::process::{Fixture, wait_for};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
 const CAP: &str = "MALACHI_RA_MACHINE_VERSION";
+/// The name that both releases know.
+const DELAY: &str = "MALACHI_PRIMARY_BALANCE_DELAY_MS";
 const CANARY_RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "-canary");
 const CANARY_COMMAND: &str = "flag enable canary-command --yes";
 const CANARY_FLAG: &str = "flag enable canary";
@@ -28,12 +32,11 @@ pub(crate) fn run(config: DrillConfig) {
     let new = std::env::var("DRILL_NEW_BINARY").expect("run `make drill-upgrade`");
     let mut order = [0, 1, 2];
     Random::new(config.seed).shuffle(&mut order);
-    let old = std::env::var("DRILL_OLD_BINARY").expect("run `make drill-upgrade`");
+    let old = old_binary();
     let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| {
         fixture.binary = Some(old.clone());
-        let address = kafka_address(fixture);
-        fixture.env.push(("MALACHI_KAFKA_PORT".to_owned(), "9092".to_owned()));
-        fixture.env.push(("MALACHI_KAFKA_ADVERTISED_ADDRESS".to_owned(), address));
+        fixture.env.push((DELAY.to_owned(), "5s".to_owned()));
+        with_kafka_port(fixture);
     });
     let load = rig.load();
     let mut kafka = KafkaClients::start(&rig);
@@ -45,23 +48,25 @@ pub(crate) fn run(config: DrillConfig) {
     rig.finish(load, "Upgrade", config);
 }
 
+fn old_binary() -> String {
+    std::env::var("DRILL_OLD_BINARY").expect("run `make drill-upgrade`")
+}
+
 fn upgrade_from_previous(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, order: [usize; 3], old: &str) {
     let original_formats = formats(rig);
     let version = status(rig)["machine_version"].as_u64().unwrap();
     kafka.check("progress");
+    kafka.check("share groups");
     for binary in [CURRENT, old, CURRENT] {
         for index in order {
             roll(rig, load, &[index], binary);
             kafka.check("progress");
         }
-        if binary == CURRENT {
-            kafka.check("no share groups");
-        }
         // The nodes are compared at one index of their logs, which each transaction moves.
         kafka.check("pause");
         assert_eq!(status(rig)["machine_version"], version);
         assert_eq!(formats(rig), original_formats);
-        metadata::assert_equal(&rig.nodes);
+        assert_eq!(metadata::assert_equal(&rig.nodes), 2, "the vnode has split too early");
     }
 }
 
@@ -71,7 +76,11 @@ fn finalize_current(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, index:
     kafka.check("progress");
     raise_version(rig, index);
     assert_eq!(status(rig)["rollback_free"], false);
-    kafka.check("share groups");
+    wait_for("a vnode for each node", || {
+        rig.nodes.iter().all(|node| node.metric("malachi_raft_groups") == Some(4))
+    });
+    rig.await_recovery(load, "finalized, and split the vnode".to_owned(), Duration::ZERO, Duration::ZERO);
+    kafka.check("progress");
 
     let began = Instant::now();
     rig.stop(index);
@@ -144,7 +153,7 @@ fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize) {
 }
 
 /// Returns the output of `upgrade finalize`.
-fn raise_version(rig: &Rig, via: usize) -> String {
+fn raise_version<const N: usize>(rig: &Rig<N>, via: usize) -> String {
     let version = status(rig)["machine_version"].as_u64();
     let original_formats = formats(rig);
     wait_for("nothing to block the upgrade", || rig.cli(via, "upgrade check").is_ok());
@@ -190,16 +199,16 @@ fn roll(rig: &mut Rig, load: &Load, nodes: &[usize], binary: &str) {
     }
 }
 
-fn status(rig: &Rig) -> Value {
+fn status<const N: usize>(rig: &Rig<N>) -> Value {
     serde_json::from_str(&rig.cli(0, "upgrade status --json").unwrap()).unwrap()
 }
 
-fn markers(rig: &Rig) -> Vec<String> {
+fn markers<const N: usize>(rig: &Rig<N>) -> Vec<String> {
     let dirs = rig.nodes.iter().flat_map(|node| [node.fixture.log_dir(), node.fixture.raft_dir()]);
     dirs.map(|dir| std::fs::read_to_string(dir.join("malachi.format")).unwrap()).collect()
 }
 
-fn formats(rig: &Rig) -> Vec<String> {
+fn formats<const N: usize>(rig: &Rig<N>) -> Vec<String> {
     markers(rig).iter().map(|marker| marker.lines().next().unwrap().to_owned()).collect()
 }
 
@@ -209,6 +218,12 @@ fn assert_rollback_is_free(rig: &Rig, version: u64, original_formats: &[String])
     assert!(status["machine_version"] == version && status["rollback_free"] == true, "{status}");
     assert_eq!(formats(rig), original_formats);
     metadata::assert_equal(&rig.nodes);
+}
+
+fn with_kafka_port(fixture: &mut Fixture) {
+    let address = kafka_address(fixture);
+    fixture.env.push(("MALACHI_KAFKA_PORT".to_owned(), "9092".to_owned()));
+    fixture.env.push(("MALACHI_KAFKA_ADVERTISED_ADDRESS".to_owned(), address));
 }
 
 fn kafka_address(fixture: &Fixture) -> String {

@@ -1,4 +1,4 @@
-"""The upgrade drill's Kafka clients: a producer, a group that copies its records in transactions, and later a
+"""The upgrade drill's Kafka clients: a producer, a group that copies its records in transactions, and a
 share group.
 
 Each line of standard input names a check, which prints `ok` once it has passed.
@@ -9,12 +9,11 @@ import sys
 import threading
 import time
 import traceback
-from contextlib import closing, suppress
+from contextlib import closing
 
 from confluent_kafka import (
     AcknowledgeType,
     Consumer,
-    KafkaError,
     KafkaException,
     Producer,
     ShareConsumer,
@@ -109,7 +108,7 @@ def verify():
 
 
 def work():
-    """Rejects the first record, which the previous release has written, and accepts the others."""
+    """Rejects the first record, and accepts the others."""
     consumer = ShareConsumer(WORKER)
     consumer.subscribe(["input"])
     while True:
@@ -133,23 +132,6 @@ def configure_workers(admin):
     admin.incremental_alter_configs([group])[group].result(TIMEOUT_SECONDS)
 
 
-def create_dead_letter_topic(admin):
-    topic = NewTopic("dead", 1, config={"errors.deadletterqueue.group.enable": "true"})
-    error = admin.create_topics([topic])["dead"].exception(TIMEOUT_SECONDS)
-    if error:
-        print(f"creating the dead-letter topic failed: {error}", file=sys.stderr)
-    return error is None or error.args[0].code() == KafkaError.TOPIC_ALREADY_EXISTS
-
-
-def assert_refused(code, action):
-    try:
-        action()
-    except KafkaException as error:
-        assert error.args[0].code() == code, error
-    else:
-        raise AssertionError(f"error {code} was expected")
-
-
 def wait_for(description, condition):
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
@@ -163,19 +145,10 @@ def progress():
     wait_for("a new record to be copied", lambda: len(copied) > before)
 
 
-def no_share_groups():
-    assert_refused(KafkaError.INVALID_CONFIG, lambda: configure_workers(AdminClient(BROKER)))
-    consumer = ShareConsumer(WORKER)
-    consumer.subscribe(["input"])
-    assert_refused(KafkaError.UNSUPPORTED_VERSION, lambda: wait_for("a refusal", lambda: consumer.poll(1)))
-    with suppress(KafkaException):
-        consumer.close()
-
-
 def share_groups():
     admin = AdminClient(BROKER)
-    # Each node and vnode learns of the new version a moment after the cluster.
-    wait_for("the dead-letter topic", lambda: create_dead_letter_topic(admin))
+    topic = NewTopic("dead", 1, config={"errors.deadletterqueue.group.enable": "true"})
+    admin.create_topics([topic])["dead"].result(TIMEOUT_SECONDS)
     configure_workers(admin)
     threading.Thread(target=work, daemon=True).start()
     written = set(acknowledged)
@@ -205,7 +178,6 @@ for thread in threads:
 checks = {
     "progress": progress,
     "pause": paused.set,
-    "no share groups": no_share_groups,
     "share groups": share_groups,
     "finish": finish,
 }
