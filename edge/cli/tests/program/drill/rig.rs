@@ -13,7 +13,7 @@ use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
 use crate::process::ext4::Ext4;
 use crate::process::hosts::{Addressing, Hosts};
 use crate::process::node::{
-    Node, create_topic, runtime, wait_converged, wait_for_topic,
+    Node, convergence_problem, create_topic, runtime, wait_converged, wait_for_topic,
 };
 use crate::process::{Broker, Fixture, wait_for};
 
@@ -260,6 +260,11 @@ impl<const N: usize> Rig<N> {
             }
         }
         None
+    }
+
+    /// Says why not every Raft group has a leader among `nodes` and all of them as voters, if that is so.
+    pub(crate) fn raft_problem(&self, nodes: &[usize]) -> Option<String> {
+        convergence_problem(&Vec::from_iter(nodes.iter().map(|index| &self.nodes[*index])))
     }
 
     /// What `explain balance` says, unless that is that no move would help.

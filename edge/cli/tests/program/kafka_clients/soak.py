@@ -23,13 +23,15 @@ KIP_848 = {"group.protocol": "consumer"}
 CODECS = ["none", "lz4", "none", "zstd", "gzip"]
 VALUE_BYTES = 512
 TOMBSTONE_RETENTION_SECONDS = 45
+# Several balance delays.
+SHIFT_SECONDS = 40
 LOCK = threading.Lock()
 
 
 def call(name, *arguments):
     with LOCK:
-        print(json.dumps({name: arguments if len(arguments) > 1 else arguments[0]}), flush=name != "read")
-        return json.loads(input()) if name == "send" else None
+        print(json.dumps({name: arguments[0] if len(arguments) == 1 else arguments}), flush=name != "read")
+        return json.loads(input()) if name in ("send", "is_steady") else None
 
 
 def value(key, number):
@@ -38,19 +40,24 @@ def value(key, number):
 
 
 def rounds(name, count, pause):
-    for number in range(count):
+    """The last round waits while the load is steady, because a new session pauses or changes the codec."""
+    number = 0
+    while number < count:
         yield number
         call("progress", name)
         time.sleep(pause)
+        if number != count - 2 or not call("is_steady"):
+            number += 1
 
 
-def send(producer, topic, writer, count):
+def send(producer, topic, writer, count, partition=-1):
     records = call("send", topic, writer, count)
     # Neither deduplication nor retention may depend on a record's own timestamp.
     yesterday_ms = int(time.time() - 86_400) * 1000
     for key, number, is_tombstone in records:
         payload = None if is_tombstone else value(key, number)
-        producer.produce(topic, payload, key, headers={"number": str(number)}, timestamp=yesterday_ms)
+        headers = {"number": str(number)}
+        producer.produce(topic, payload, key, partition, headers=headers, timestamp=yesterday_ms)
     return records
 
 
@@ -138,6 +145,34 @@ def write_orders(name, session):
         write(producer, "orders", 20)
 
 
+def write_clicks(name, session):
+    """Writes to all the partitions that one broker leads, and to those of the next in each session."""
+    # Load is measured after compression, and the first codec is none.
+    producer = idempotent_producer(name, 0)
+    topic = producer.list_topics("clicks", 30).topics["clicks"]
+    if topic.error:
+        raise KafkaException(topic.error)
+    partitions = topic.partitions.values()
+    leaders = sorted({it.leader for it in partitions})
+    hot = [it.id for it in partitions if it.leader == leaders[session % len(leaders)]]
+    call("note", f"the hot partitions are {hot}")
+    call("count", "shifts of the load")
+    shift_at = time.monotonic() + SHIFT_SECONDS
+    while time.monotonic() < shift_at or call("is_steady"):
+        round_ends_at = time.monotonic() + 0.5
+        records = [record for it in hot for record in send(producer, "clicks", f"kafka-{it}", 40, it)]
+        producer.flush()
+        call("settle", "clicks", records, "Acknowledged")
+        call("progress", name)
+        time.sleep(max(0, round_ends_at - time.monotonic()))
+
+
+def rest_while_steady(name):
+    while call("is_steady"):
+        call("progress", name)
+        time.sleep(1)
+
+
 def transact(name, session):
     """Ends with an open transaction. The next session fences it, or has a new id and lets it time out."""
     producer = transactional_producer(f"payer-{session // 2}", {})
@@ -180,12 +215,14 @@ def copy_orders(name, _session):
 
 
 def scan_topics(name, session):
+    rest_while_steady(name)
     topic, partitions = [("orders", 3), ("accounts", 2), ("payments", 2)][session % 3]
     scan(name, topic, partitions, f"scan-{session}")
     time.sleep(10)
 
 
 def churn_topics(name, session):
+    rest_while_steady(name)
     admin, topic = AdminClient(BROKER), f"kafka-{session}"
     for old in admin.list_topics(timeout=10).topics:
         if old.startswith("kafka-"):
@@ -205,7 +242,7 @@ def be_member(name, _session, topic, settings, seconds):
     with consumer(f"kafka-{topic}", settings | {"enable.auto.offset.store": not has_markers}) as client:
         client.subscribe([topic])
         deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
+        while time.monotonic() < deadline or call("is_steady"):
             message = client.poll(1)
             check(name, message)
             if has_markers and message is not None and not message.error():
@@ -228,7 +265,7 @@ def start(name, job, *arguments):
 
 
 def main():
-    for job in [write_orders, transact, copy_orders, scan_topics, churn_topics]:
+    for job in [write_orders, write_clicks, transact, copy_orders, scan_topics, churn_topics]:
         call("progress", f"Kafka {job.__name__}")
         start(f"Kafka {job.__name__}", job)
     for topic, settings in [("events", COOPERATIVE), ("orders", KIP_848), ("payments", CLASSIC)]:

@@ -144,22 +144,28 @@ pub(crate) fn wait_ready(nodes: &[&Node]) {
 /// Waits until each Raft group has one leader and every node as a voter. The ring may have grown during a long test.
 #[track_caller]
 pub(crate) fn wait_converged(nodes: &[&Node]) {
+    let mut problem = None;
+    wait_until(|| {
+        problem = convergence_problem(nodes);
+        problem.is_none()
+    });
+    assert_eq!(problem, None);
+}
+
+/// What [`wait_converged`] waits for.
+pub(crate) fn convergence_problem(nodes: &[&Node]) -> Option<String> {
     const SERIES: [&str; 4] = [
         "malachi_raft_groups",
         "malachi_raft_groups_led",
         "malachi_raft_learners",
         "malachi_raft_groups_leaderless",
     ];
-    let count = nodes.len() as u64;
-    let mut metrics = Vec::new();
-    let converged = wait_until(|| {
-        metrics = nodes.iter().map(|node| node.metrics(SERIES)).collect();
-        let sum = |index: usize| metrics.iter().map(|values| values[index]).sum::<Option<u64>>();
-        let groups = sum(0).unwrap_or(0) / count;
-        let all_members = groups >= 2 && metrics.iter().all(|values| values[0] == Some(groups));
-        all_members && [1, 2, 3].map(sum) == [Some(groups), Some(0), Some(0)]
-    });
-    assert!(converged, "Raft groups did not converge: {SERIES:?} are {metrics:?}");
+    let metrics = Vec::from_iter(nodes.iter().map(|node| node.metrics(SERIES)));
+    let sum = |index: usize| metrics.iter().map(|values| values[index]).sum::<Option<u64>>();
+    let groups = sum(0).unwrap_or(0) / nodes.len() as u64;
+    let all_members = groups >= 2 && metrics.iter().all(|values| values[0] == Some(groups));
+    let is_converged = all_members && [1, 2, 3].map(sum) == [Some(groups), Some(0), Some(0)];
+    (!is_converged).then(|| format!("Raft groups have not converged: {SERIES:?} are {metrics:?}"))
 }
 
 pub(crate) fn create_topic(node: &Node, topic: &str, runtime: &Runtime) {

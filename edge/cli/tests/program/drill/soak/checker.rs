@@ -26,6 +26,7 @@ impl Shared {
             random: Random::new(seed),
             journal,
             is_writing: true,
+            is_steady: false,
             commit_delay: RECOVERY_TIMEOUT,
             ledgers: BTreeMap::new(),
             followers: BTreeMap::new(),
@@ -46,6 +47,8 @@ pub(super) struct Checker {
     random: Random,
     journal: File,
     pub(super) is_writing: bool,
+    /// The load neither shifts nor comes in waves, no session ends, and nobody scans or creates topics.
+    pub(super) is_steady: bool,
     /// How long a committed record may be invisible, while its marker or an earlier transaction is pending.
     pub(super) commit_delay: Duration,
     ledgers: BTreeMap<String, Ledger>,

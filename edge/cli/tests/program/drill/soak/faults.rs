@@ -8,7 +8,7 @@ use crate::drill::pause_for;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Kill,
-    /// Segments and vnodes that are on both nodes lose their quorum.
+    /// Segments that are on both nodes lose their quorum. No Raft group does, because each has five members.
     KillTwo,
     Restart,
     /// The node returns with empty directories.
@@ -16,8 +16,9 @@ pub(super) enum Fault {
     Pause,
     Isolate,
     OneWayPartition,
-    /// Partitions two nodes from the other three.
+    /// Partitions two nodes from the other three, with the same effect on quorums.
     Divide,
+    /// Removes two vnodes, and then lets the cluster add them again.
     Reshard,
     /// With one in how many requests it hits.
     Store(s3::Fault, u64),
@@ -48,6 +49,12 @@ impl Soak {
             Fault::KillTwo | Fault::OneWayPartition | Fault::Divide => 2,
             _ => 1,
         });
+        let loses_two = matches!(fault, Fault::KillTwo | Fault::Divide);
+        if loses_two {
+            self.wait("five members in every Raft group", |soak| {
+                soak.rig.raft_problem(&Vec::from_iter(0..NODES))
+            });
+        }
         let duration = self.random.between(3000, 20_000);
         let names = Vec::from_iter(targets.iter().map(|node| self.rig.nodes[*node].name));
         self.shared.lock().announce(&format!("{fault:?} {names:?} for {duration:.0?}"));
@@ -63,10 +70,14 @@ impl Soak {
                 links().for_each(|(one, other)| self.rig.hosts.partition(one, other))
             }
             Fault::OneWayPartition => self.rig.hosts.partition_one_way(targets[0], targets[1]),
-            Fault::Reshard => self.command(&format!("reshard --to {}", VNODES + 2)),
+            Fault::Reshard => self.command(&format!("reshard --to {VNODES}")),
             Fault::Store(fault, every) => self.proxy.inject(fault, every),
         }
         pause_for(duration);
+        if loses_two {
+            let majority = Vec::from_iter((0..NODES).filter(|node| !targets.contains(node)));
+            self.wait("a leader for every Raft group", |soak| soak.rig.raft_problem(&majority));
+        }
         match fault {
             Fault::Kill | Fault::KillTwo | Fault::Restart => self.rig.spawn_nodes(targets),
             Fault::LostDisk => {
@@ -82,7 +93,7 @@ impl Soak {
                 links().for_each(|(one, other)| self.rig.hosts.heal(one, other))
             }
             Fault::OneWayPartition => self.rig.hosts.heal(targets[0], targets[1]),
-            Fault::Reshard => self.command(&format!("reshard --to {VNODES}")),
+            Fault::Reshard => self.command("reshard --auto"),
             Fault::Store(..) => self.proxy.heal(),
         }
         self.wait("recovery", |soak| soak.rig.problem());

@@ -11,8 +11,9 @@ use crate::kafka_clients::install::python;
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Call {
-    /// The only call that has a reply.
+    /// Only this call and the next have a reply.
     Send(String, String, usize),
+    IsSteady(),
     Settle(String, Vec<Id>, Outcome),
     Follow(String, String, bool),
     BeginScan(String, String),
@@ -44,6 +45,7 @@ impl Clients {
                         let ids = serde_json::to_string(&checker.send(&topic, &writer, count)).unwrap();
                         drop(writeln!(replies, "{ids}"));
                     }
+                    Call::IsSteady() => drop(writeln!(replies, "{}", checker.is_steady)),
                     Call::Settle(topic, ids, outcome) => checker.settle(&topic, &ids, outcome),
                     Call::Follow(name, topic, may_repeat) => checker.follow(&name, &topic, may_repeat),
                     Call::BeginScan(name, topic) => checker.begin_scan(&name, &topic),

@@ -1,5 +1,6 @@
 //! The soak: five nodes run every feature at once, with a fault every minute. See `docs/internals/soak.md`.
 
+mod balance;
 mod checker;
 mod faults;
 mod kafka;
@@ -25,7 +26,9 @@ use super::{DrillConfig, Random, binary, env_number, log, metadata, pause_for, w
 use crate::process::TARGET_FAILED;
 
 const NODES: usize = 5;
+/// At the start and in a reshard. The cluster adds the other two by itself.
 const VNODES: u32 = 3;
+const BALANCE_DELAY: Duration = Duration::from_secs(5);
 const BUCKET: &str = "soak";
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A shorter run is still filling its caches in its second quarter.
@@ -34,13 +37,14 @@ const LEVELLING_TIME: Duration = Duration::from_secs(40 * 60);
 const RETENTION: Duration = Duration::from_secs(180);
 /// `soak.py` has it too.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(45);
-const TOPICS: [(&str, &str); 6] = [
+const TOPICS: [(&str, &str); 7] = [
     ("events", ""),
     ("state", ""),
     ("orders", " -p 3"),
     ("copies", " -p 2"),
     ("payments", " -p 2"),
     ("accounts", " -p 2"),
+    ("clicks", " -p 10"),
 ];
 const COMPACTED: [&str; 2] = ["state", "accounts"];
 const TRANSACTIONAL: [&str; 2] = ["payments", "accounts"];
@@ -82,7 +86,7 @@ const SETTINGS: [(&str, &str); 30] = [
 ];
 
 /// Kinds of `malachi_log_events_total`, and other counters, that must rise during the load.
-const NODE_EVENTS: [&str; 16] = [
+const NODE_EVENTS: [&str; 20] = [
     "range_split_by_load",
     "ranges_merged_by_load",
     "range_compacted",
@@ -99,9 +103,18 @@ const NODE_EVENTS: [&str; 16] = [
     "malachi_kafka_transactions_committed_total",
     "malachi_kafka_transactions_aborted_total",
     "malachi_tier_cache_misses_total",
+    "vnode_moved",
+    balance::RANGE_MOVES,
+    "malachi_balance_moves_total{reason=\"load\"}",
+    "malachi_balance_moves_total{reason=\"return\"}",
 ];
-const CLIENT_EVENTS: [&str; 4] =
-    ["records aborted", "scans after a tombstone expired", "native groups deleted", "Kafka topics deleted"];
+const CLIENT_EVENTS: [&str; 5] = [
+    "records aborted",
+    "scans after a tombstone expired",
+    "native groups deleted",
+    "Kafka topics deleted",
+    "shifts of the load",
+];
 /// Gauges that must return to zero once the clients and topics are gone.
 const LEFTOVERS: [&str; 7] = [
     "malachi_store_replicas",
@@ -167,6 +180,7 @@ impl Soak {
                 ("AWS_ENDPOINT_URL", format!("http://{}", listener.local_addr().unwrap())),
                 ("MALACHI_ADVERTISED_ADDRESS", node.fixture.address()),
                 ("MALACHI_INITIAL_VNODES", VNODES.to_string()),
+                ("MALACHI_BALANCE_DELAY_MS", BALANCE_DELAY.as_millis().to_string()),
                 ("MALACHI_RETENTION_MAX_AGE_MS", RETENTION.as_millis().to_string()),
             ];
             rig.runtime.spawn(forward(listener, proxy.port));
@@ -224,6 +238,8 @@ impl Soak {
             pause_for(SAMPLE_INTERVAL);
             self.observe(began.elapsed());
         }
+        self.settle();
+        self.observe(began.elapsed());
         self.shared.lock().announce("killing all nodes");
         (0..NODES).for_each(|node| self.rig.kill(node));
         self.rig.spawn_nodes(&Vec::from_iter(0..NODES));
@@ -271,6 +287,7 @@ impl Soak {
             self.command(&format!("segment verify {topic}"));
         }
         self.wait("repair", |soak| soak.nonzero(&["malachi_segments_under_replicated"]));
+        self.wait("full ISRs after the kill", Self::short_isr);
         metadata::assert_equal(&self.rig.nodes);
         self.keep_data("data-after-load");
         for topic in self.rig.nodes[0].topics(&self.rig.runtime) {

@@ -33,7 +33,7 @@ enum ClientRole {
     Groups,
 }
 
-const JOBS: [ClientRole; 13] = [
+const JOBS: [ClientRole; 14] = [
     ClientRole::Write("events", 40),
     ClientRole::Write("state", 20),
     ClientRole::Write("orders", 2),
@@ -41,6 +41,7 @@ const JOBS: [ClientRole; 13] = [
     ClientRole::Follow("orders", "orders"),
     ClientRole::Follow("payments", "payments"),
     ClientRole::Follow("copies", "orders"),
+    ClientRole::Follow("clicks", "clicks"),
     ClientRole::Member("events", 23),
     ClientRole::Member("events", 101),
     ClientRole::Member("payments", 47),
@@ -111,9 +112,7 @@ impl Worker {
             ClientRole::Write(topic, busy) => {
                 let mut producer = client.producer(topic, 8);
                 while began.elapsed() < SESSION {
-                    let is_busy =
-                        self.shared.lock().began.elapsed().as_secs() % WAVE_SECONDS < WAVE_SECONDS / 3;
-                    self.write(&mut producer, topic, if is_busy { busy } else { 2 }).await?;
+                    self.write(&mut producer, topic, if self.is_in_wave() { busy } else { 2 }).await?;
                     self.finish_round(ROUND).await;
                 }
             }
@@ -124,10 +123,16 @@ impl Worker {
             }
             ClientRole::Member(topic, seconds) => {
                 let mut consumer = client.stream_consumer(topic).group("native").open().await?;
-                timeout(Duration::from_secs(seconds), self.read(&mut consumer)).await.unwrap_or(Ok(()))?;
+                tokio::select! {
+                    result = self.read(&mut consumer) => result?,
+                    () = self.stay(Duration::from_secs(seconds)) => {}
+                }
                 if session.is_multiple_of(2) {
                     consumer.close().await?;
                 }
+            }
+            ClientRole::Scan | ClientRole::Topics | ClientRole::Groups if self.is_steady() => {
+                self.finish_round(SESSION / 4).await;
             }
             ClientRole::Scan => {
                 // Each topic meets each node.
@@ -168,6 +173,23 @@ impl Worker {
             }
         }
         Ok(())
+    }
+
+    /// Waits for at least `duration`. A member that left would interrupt a steady load.
+    async fn stay(&self, duration: Duration) {
+        sleep(duration).await;
+        while self.is_steady() {
+            sleep(ROUND).await;
+        }
+    }
+
+    fn is_steady(&self) -> bool {
+        self.shared.lock().is_steady
+    }
+
+    fn is_in_wave(&self) -> bool {
+        let checker = self.shared.lock();
+        !checker.is_steady && checker.began.elapsed().as_secs() % WAVE_SECONDS < WAVE_SECONDS / 3
     }
 
     async fn finish_round(&self, pause: Duration) {
