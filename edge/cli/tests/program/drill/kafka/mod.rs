@@ -12,6 +12,7 @@ use super::rig::{RECOVERY_TIMEOUT, Rig, Volumes};
 use super::{DrillConfig, Random, log, metadata, pause_for, replicas, report, wait_until_clear};
 
 const NODES: usize = 5;
+const EVERY_NODE: [usize; NODES] = [0, 1, 2, 3, 4];
 /// Keeps the output of every client and node until the next run.
 const OUTPUT_DIR: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/drill-kafka");
 
@@ -20,13 +21,13 @@ enum Fault {
     KillPrimary,
     /// Also kills a member of each group, so that the new coordinator has to rebalance.
     KillCoordinator,
-    /// Segments and vnodes that are on both nodes lose their quorum.
+    /// Segments that are on both nodes lose their quorum. No Raft group does, because each has five members.
     KillTwo,
     /// Pauses a node with SIGSTOP. When it resumes, it reads requests that clients have retried elsewhere.
     Freeze,
     /// Partitions a node from its peers. Clients can still reach it.
     Isolate,
-    /// Partitions two nodes from the other three. Clients can reach both sides.
+    /// Partitions two nodes from the other three, with the same effect on quorums. Clients can reach both sides.
     Divide,
     /// Adds vnodes and removes some again, which moves topics and coordinators.
     Reshard,
@@ -67,6 +68,12 @@ pub(crate) fn run(config: DrillConfig) {
     drill.finish(config);
 }
 
+/// Waits until every Raft group has all of `nodes` as voters, and one of them as its leader.
+#[track_caller]
+fn await_raft_groups(rig: &Rig<NODES>, nodes: &[usize]) {
+    wait_until_clear(RECOVERY_TIMEOUT, || rig.raft_problem(nodes)).unwrap();
+}
+
 impl Drill {
     fn start(random: Random) -> Self {
         drop(std::fs::remove_dir_all(OUTPUT_DIR));
@@ -75,6 +82,7 @@ impl Drill {
         let addresses = rig.nodes.each_ref().map(|node| format!("[{}]:9092", node.fixture.host));
         for (node, address) in rig.nodes.iter_mut().zip(&addresses) {
             let settings = [
+                ("MALACHI_BALANCE_DELAY_MS", "5s"),
                 ("MALACHI_KAFKA_PORT", "9092"),
                 ("MALACHI_KAFKA_ADVERTISED_ADDRESS", address),
                 ("MALACHI_KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS", SESSION_TIMEOUT_MS),
@@ -83,14 +91,8 @@ impl Drill {
             let kept = format!("{OUTPUT_DIR}/node-{}.log", node.name);
             std::os::unix::fs::symlink(kept, node.fixture.output_path()).unwrap();
         }
-        rig.start_nodes(&Vec::from_iter(0..NODES));
-        let members = || rig.nodes.iter().filter_map(|node| node.metric("malachi_raft_groups")).sum::<u64>();
-        wait_until_clear(RECOVERY_TIMEOUT, || {
-            // Every node has the cluster Raft group, and three have the vnode.
-            rig.problem()
-                .or_else(|| (members() < NODES as u64 + 3).then(|| "a Raft group is short".to_owned()))
-        })
-        .unwrap();
+        rig.start_nodes(&EVERY_NODE);
+        await_raft_groups(&rig, &EVERY_NODE);
         // The second topic starts elastic. Segments also roll between the faults.
         rig.cli(0, &format!("topic create fixed -p {PARTITIONS} --set segment.ms=20000")).unwrap();
         rig.cli(0, "topic create grown --set segment.ms=20000").unwrap();
@@ -112,6 +114,7 @@ impl Drill {
         };
         let other = (target + 1 + self.random.below(NODES - 1)) % NODES;
         let [name, other_name] = [target, other].map(|index| self.rig.nodes[index].name);
+        let majority = Vec::from_iter((0..NODES).filter(|node| ![target, other].contains(node)));
         match fault {
             Fault::KillPrimary => {
                 self.rig.kill(target);
@@ -125,9 +128,11 @@ impl Drill {
                 });
             }
             Fault::KillTwo => {
+                await_raft_groups(&self.rig, &EVERY_NODE);
                 self.rig.kill(target);
                 self.rig.kill(other);
                 pause_for(self.random.between(1000, 5000));
+                await_raft_groups(&self.rig, &majority);
                 self.rig.start_nodes(&[target, other]);
                 self.await_recovery(&format!("{name} and {other_name} killed"), None);
             }
@@ -140,10 +145,12 @@ impl Drill {
                 self.hold(&format!("{name} isolated"), |rig| rig.hosts.set_link_up(target, true));
             }
             Fault::Divide => {
-                let majority = (0..NODES).filter(|node| ![target, other].contains(node));
-                let links: Vec<_> = majority.flat_map(|node| [(target, node), (other, node)]).collect();
+                await_raft_groups(&self.rig, &EVERY_NODE);
+                let links: Vec<_> =
+                    majority.iter().flat_map(|&node| [(target, node), (other, node)]).collect();
                 links.iter().for_each(|&(one, another)| self.rig.hosts.partition(one, another));
                 pause_for(self.random.between(8000, 15_000));
+                await_raft_groups(&self.rig, &majority);
                 links.iter().for_each(|&(one, another)| self.rig.hosts.heal(one, another));
                 self.await_recovery(&format!("{name} and {other_name} partitioned from the others"), None);
             }
