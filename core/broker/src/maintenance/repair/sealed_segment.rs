@@ -577,7 +577,8 @@ impl RepairJob {
             .shrink(item, &repaired, rf)
             .filter(|_| may_shrink)
             .or_else(|| {
-                rules.improve(item, &repaired, &targets::for_rules(&rules, &repaired, &alive, &preferences))
+                let candidates = targets::for_rules(ctx, &rules, &repaired, &alive, &preferences);
+                rules.improve(item, &repaired, &candidates)
             })
             .filter(|_| all_healthy);
         let is_allowed = |planned: &Move| {

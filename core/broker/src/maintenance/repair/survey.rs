@@ -205,7 +205,7 @@ impl Survey {
                 let lacks_zone =
                     rules.domains.as_ref().is_some_and(|domains| domains.count(set) < set.len().min(*zones));
                 let can_improve = || {
-                    let candidates = targets::for_rules(rules, set, &view.eligible, &preferences);
+                    let candidates = targets::for_rules(ctx, rules, set, &view.eligible, &preferences);
                     rules.improve(Item::Segment(id), set, &candidates).is_some()
                 };
                 config.replicas.is_chosen() && set.len() > factor

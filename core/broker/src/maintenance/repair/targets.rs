@@ -53,16 +53,25 @@ pub(super) fn fill(
     if rules.accepts(&other) { other } else { preferred }
 }
 
-/// The `candidates` to which a replica of `set` may move for a placement rule. Only a hard rule outranks free space.
+/// The `candidates` to which a replica of `set` may move for a placement rule. Only a hard rule outranks free space, or
+/// sends a copy to a node that may be flapping.
 pub(super) fn for_rules(
+    ctx: &Context,
     rules: &Rules,
     set: &[NodeId],
     candidates: &SortedSet<NodeId>,
     preferences: &Preferences,
 ) -> SortedSet<NodeId> {
     if rules.accepts(set) {
-        candidates.difference(&preferences.last_resort).copied().collect()
+        let roomy = candidates.difference(&preferences.last_resort).copied();
+        roomy.filter(|node| !uses_whole_cluster(&ctx.meta) || has_stayed_up(ctx, *node)).collect()
     } else {
         candidates.clone()
     }
+}
+
+/// An automatic assignment waits as long before it takes a node for its zone.
+fn has_stayed_up(ctx: &Context, node: NodeId) -> bool {
+    ctx.rt.liveness.is_steady(node, ctx.rt.now)
+        || ctx.rt.config.balance_delay().is_some() && nodes::is_settled(&ctx.rt, &ctx.meta, node)
 }
