@@ -296,8 +296,17 @@ impl Health {
     fn judge_speed(&mut self, ctx: &mut Context) {
         // A withdrawn node keeps comparing, so that it does not return as a leader with a slow disk.
         let peers = self.connected().filter(|(_, peer)| !peer.is_excluded());
-        let reports: Vec<_> = peers.map(|(_, peer)| peer.speed).collect();
+        let (mut nodes, mut reports): (Vec<_>, Vec<_>) =
+            peers.map(|(node, peer)| (*node, peer.speed)).unzip();
         self.speed.tick(&reports);
+        nodes.push(self.node);
+        reports.push(self.speed.report());
+        ctx.rt.liveness.long_fsyncs.clear();
+        for (node, report) in nodes.into_iter().zip(reports) {
+            if let Some(report) = report.filter(|report| report.fsync_ms >= speed::SLOW_MS) {
+                ctx.rt.liveness.long_fsyncs.insert(node, Duration::from_millis(report.fsync_ms.into()));
+            }
+        }
         ctx.rt.liveness.are_most_disks_slow = self.speed.is_shared();
         let is_slow = self.speed.is_slow();
         if is_slow != ctx.rt.liveness.is_slow(self.node) {

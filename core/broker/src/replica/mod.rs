@@ -51,6 +51,9 @@ pub(crate) const EPOCH_TORN: Epoch = Epoch(0);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for creating the replica of a new segment on a disk that is busy with other writes.
 pub(crate) const BUSY_CREATE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A new replica takes several fsyncs, and waits for those of the seals and creations before it.
+const CREATE_FSYNCS_MAX: u32 = 40;
+const CREATE_EXTRA_MAX: Duration = Duration::from_secs(60);
 /// Timeout for a read or a timestamp lookup.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeouts grow by a second for this many bytes, or a slow link could never carry a large batch.
@@ -307,6 +310,13 @@ impl Replicas {
     }
 }
 
+/// How much longer `node` may take to create a replica, because its fsyncs are known to be slow. With a fixed timeout,
+/// a cluster whose disks are all slow would abandon each new segment in turn.
+pub(crate) fn create_extra(rt: &Runtime, node: NodeId) -> Duration {
+    let fsync = rt.liveness.long_fsyncs.get(&node).copied().unwrap_or_default();
+    fsync.saturating_mul(CREATE_FSYNCS_MAX).min(CREATE_EXTRA_MAX)
+}
+
 /// How long a node may take to read a batch from a peer, and to append it.
 pub(crate) fn copy_timeout(batch_bytes: usize) -> Duration {
     READ_TIMEOUT + WRITE_TIMEOUT + Duration::from_secs((batch_bytes / BYTES_PER_SECOND_MIN) as u64)
@@ -368,7 +378,9 @@ fn send_rpc(rt: &mut Runtime, node: NodeId, tag: Io, request: Request, transfer:
     let timeout = match request {
         Request::Read { .. } | Request::SeekTime { .. } => READ_TIMEOUT,
         Request::Verify { .. } => VERIFY_TIMEOUT,
-        Request::Create { epoch: EPOCH_FIRST, rebuilding: false, .. } => BUSY_CREATE_TIMEOUT,
+        Request::Create { epoch: EPOCH_FIRST, rebuilding: false, .. } => {
+            BUSY_CREATE_TIMEOUT + create_extra(rt, node)
+        }
         _ => WRITE_TIMEOUT,
     };
     let timeout = timeout + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);

@@ -67,6 +67,8 @@ pub(crate) struct Liveness {
     slow: SortedSet<NodeId>,
     /// Fsyncs are slow on this node and on most others, so moving work would not help.
     pub(crate) are_most_disks_slow: bool,
+    /// The fsync times that the nodes in service have measured, this one included. Short ones are left out.
+    pub(crate) long_fsyncs: SortedMap<NodeId, Duration>,
 }
 
 impl Liveness {
@@ -77,6 +79,7 @@ impl Liveness {
             registered: SortedMap::new(),
             slow: SortedSet::new(),
             are_most_disks_slow: false,
+            long_fsyncs: SortedMap::new(),
         }
     }
 

@@ -12,6 +12,7 @@ use types::collections::SortedMap;
 use types::{NodeId, RangeId, SegmentId};
 
 use super::consume::Reader;
+use super::model::RecordId;
 use super::scenarios::three_node_world;
 use crate::cluster::client::Op;
 use crate::cluster::gray_faults::PathFault;
@@ -25,9 +26,18 @@ const DEADLINE: u64 = 15 * SECOND;
 const WATCH: u64 = 70 * SECOND;
 /// The limit for one request. It allows for the retransmissions of a healthy network.
 const PROMPT: u64 = 900_000;
+const PROMPTLY: Limits = Limits { request: PROMPT, retries: 0 };
 const STEP: u64 = 20_000;
 const PACKET_BYTES: usize = 1400;
 const BOTH: &[Volume] = &[Volume::Log, Volume::Raft];
+
+/// In microseconds.
+#[derive(Clone, Copy)]
+struct Limits {
+    request: u64,
+    /// For how long a write is repeated while a range is getting a new segment.
+    retries: u64,
+}
 
 /// One link of a node, or all of them, drop large packets or lose many.
 pub fn bad_path(seed: u64, options: Options) -> Outcome {
@@ -65,7 +75,7 @@ pub fn bad_path(seed: u64, options: Options) -> Outcome {
         world.finish_within(PROMPT, victim, "reply", |world| {
             Ok(world.records.pending.keys().all(|(id, _)| *id != victim))
         })?;
-        world.check_steady_service(&others, PROMPT, &may_return)?;
+        world.check_steady_service(&others, PROMPTLY, &may_return)?;
         ensure(is_one_link || !world.leads_anything(victim), "GRAY", || format!("{victim} leads again"))
     })
 }
@@ -77,7 +87,7 @@ pub fn slow_node(seed: u64, options: Options) -> Outcome {
         world.slow_down(victim, volumes, [1000, 3000, 1000, 250, 3000][(seed % 5) as usize]);
         world.load_until(world.clock.now + DEADLINE)?;
         ensure(!world.leads_anything(victim), "GRAY", || format!("{victim} still leads"))?;
-        world.check_steady_service(&world.ids(), PROMPT, &[])?;
+        world.check_steady_service(&world.ids(), PROMPTLY, &[])?;
         ensure(!world.leads_anything(victim), "GRAY", || format!("{victim} leads again"))?;
         let segments = world.open_segments();
         ensure(segments.iter().all(|(_, set)| set.len() == 3), "GRAY", || {
@@ -86,21 +96,27 @@ pub fn slow_node(seed: u64, options: Options) -> Outcome {
     })
 }
 
-/// All nodes have slow fsyncs, so nothing may move. They must still be able to replace a leader.
+/// All nodes have slow fsyncs, so only the balancer may move anything. They must still be able to open segments, and
+/// to replace a leader.
 pub fn equally_slow_nodes(seed: u64, options: Options) -> Outcome {
-    let mut world = three_node_world(seed, options);
-    // A planned move is no effect of the fault, and the limit below is for a write to open segments.
-    let settings = world.records.settings.as_mut().expect("the world has records");
-    settings.primary_balance_delay = std::time::Duration::ZERO;
-    run_in(world, seed, |world, _| {
+    run(seed, options, |world, _| {
         let millis = [300, 1000, 3000][(seed % 3) as usize];
         for id in world.ids() {
             // A simulated disk runs one fsync at a time, so slower ones would add up to a request timeout.
             world.slow_down(id, &[Volume::Log], millis.min(1000));
             world.slow_down(id, &[Volume::Raft], millis);
         }
-        world.check_steady_service(&world.ids(), 20 * millis * 1000, &[])?;
+        let limits = Limits { request: 20 * millis * 1000, retries: 80 * millis.min(1000) * 1000 };
+        world.check_steady_service(&world.ids(), limits, &[])?;
         let leader = world.vnode_leader().expect("a commit has just succeeded");
+        // Few seeds have a planned move at this point.
+        let ranges = world.automatic_lists().len();
+        world.request_and_wait(leader, Op::Describe("r0".to_owned()))?;
+        world.request_and_wait(leader, Op::Split("r0".to_owned()))?;
+        world.wait(|world| {
+            (world.automatic_lists().len() == ranges).then(|| "no range has split".to_owned())
+        })?;
+        world.write_within(limits, leader, &[])?;
         world.stop_process(leader, true);
         world.wait(|world| world.vnode_leader().is_none().then(|| "no leader is elected".to_owned()))
     })
@@ -112,14 +128,7 @@ fn run(
     options: Options,
     script: impl FnOnce(&mut World, NodeId) -> Result<(), Violation>,
 ) -> Outcome {
-    run_in(three_node_world(seed, options), seed, script)
-}
-
-fn run_in(
-    mut world: World,
-    seed: u64,
-    script: impl FnOnce(&mut World, NodeId) -> Result<(), Violation>,
-) -> Outcome {
+    let mut world = three_node_world(seed, options);
     let settings = world.records.settings.as_mut().expect("the world has records");
     (settings.split_rate, settings.audit_one_in, settings.segment_bytes) = (None, 200, 1 << 30);
     (settings.follower_lag_max, settings.group_commit) = (std::time::Duration::from_secs(10), (None, None));
@@ -170,10 +179,26 @@ impl World {
         self.open_segments().into_iter().map(|(id, set)| (id.range, set[0])).collect()
     }
 
+    /// A range that has just moved has no primary until its next write, so it counts for its preferred leader.
+    fn next_primaries(&self) -> Vec<(RangeId, NodeId)> {
+        let mut primaries = self.primaries();
+        for (range, list) in self.automatic_lists() {
+            if !primaries.iter().any(|(open, _)| *open == range) {
+                primaries.push((range, list[0]));
+            }
+        }
+        primaries
+    }
+
     fn automatic_lists(&self) -> SortedMap<RangeId, Vec<NodeId>> {
         let rows =
             self.latest_state_of("r0").into_iter().flat_map(|state| state.auto_assignments_after(None));
         rows.map(|(range, assignment)| (range, assignment.replicas.clone())).collect()
+    }
+
+    fn moved_since(&self, lists: &SortedMap<RangeId, Vec<NodeId>>) -> Vec<RangeId> {
+        let now = self.automatic_lists();
+        now.keys().chain(lists.keys()).copied().filter(|range| now.get(range) != lists.get(range)).collect()
     }
 
     fn leads_anything(&mut self, id: NodeId) -> bool {
@@ -192,28 +217,50 @@ impl World {
         Ok(())
     }
 
-    /// Writes, reads and commits through each of `nodes` in turn. Each request has `limit` microseconds.
+    /// Writes to every range, and returns one of the records. A write to the `known` segments must not fail. One that
+    /// waits for a new segment may, because on slow disks that takes longer than a request's timeout.
+    fn write_within(
+        &mut self,
+        limits: Limits,
+        via: NodeId,
+        known: &[(SegmentId, Vec<NodeId>)],
+    ) -> Result<RecordId, Violation> {
+        let retries_end = self.clock.now + limits.retries;
+        loop {
+            let record = (self.write_padded(via, 0, PACKET_BYTES)?.expect("the topic exists"), 0);
+            let is_stored = |world: &Self| world.records.model.acknowledged_topic(record).is_some();
+            let deadline = self.clock.now + limits.request;
+            while !is_stored(self) && !self.records.producers[0].is_idle() && self.clock.now < deadline {
+                self.run_until(self.clock.now + STEP)?;
+            }
+            if is_stored(self) {
+                return Ok(record);
+            }
+            ensure(self.clock.now < retries_end && self.open_segments() != known, "GRAY", || {
+                format!("a write through {via} failed or is late")
+            })?;
+            self.run_until(self.clock.now + SECOND)?;
+        }
+    }
+
+    /// Writes, reads and commits through each of `nodes` in turn.
     fn check_steady_service(
         &mut self,
         nodes: &[NodeId],
-        limit: u64,
+        limits: Limits,
         may_return: &[(RangeId, NodeId)],
     ) -> Result<(), Violation> {
-        let roles = |world: &Self| (world.summary.elections, world.primaries());
+        let roles = |world: &Self| (world.summary.elections, world.next_primaries());
         let end = self.clock.now + WATCH;
         let mut before = roles(self);
         let lists_before = self.automatic_lists();
-        // A range that has just moved has no primary until its next write.
-        for (range, list) in &lists_before {
-            if !before.1.iter().any(|(open, _)| open == range) {
-                before.1.push((*range, list[0]));
-            }
-        }
+        let limit = limits.request;
+        let mut known = self.open_segments();
+        let mut moved = Vec::new();
         for &via in nodes.iter().cycle() {
-            let record = (self.write_padded(via, 0, PACKET_BYTES)?.expect("the topic exists"), 0);
-            self.finish_within(limit, via, "write", |world| {
-                Ok(world.records.model.acknowledged_topic(record).is_some())
-            })?;
+            let record = self.write_within(limits, via, &known)?;
+            known = self.open_segments();
+            moved.extend(self.moved_since(&lists_before));
             let reader = self.ids().iter().position(|id| *id == via).expect("the node exists");
             self.finish_within(limit, via, "read", |world| {
                 let is_read = world.records.readers[reader].progress.seen.contains(&record);
@@ -233,11 +280,9 @@ impl World {
         }
         let mut after = roles(self);
         // The children of a split share their nodes, until the balancer spreads them.
-        let lists_after = self.automatic_lists();
-        let has_same_list =
-            |(range, _): &(RangeId, NodeId)| lists_before.get(range) == lists_after.get(range);
-        before.1.retain(has_same_list);
-        after.1.retain(has_same_list);
+        moved.extend(self.moved_since(&lists_before));
+        before.1.retain(|(range, _)| !moved.contains(range));
+        after.1.retain(|(range, _)| !moved.contains(range));
         // A range that is returning has no primary until its next write.
         let may_move = |it: &(RangeId, NodeId)| !may_return.is_empty() && !may_return.contains(it);
         let is_steady = before.1.iter().all(|it| after.1.contains(it) || may_move(it))

@@ -23,6 +23,7 @@ use replication::primary::{
 };
 use storage::format::batch::{Batch, HEADER_BYTES};
 use storage::store::{self, State as ReplicaState};
+use types::collections::SharedSort;
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime, limits, quorum};
 
 use super::{
@@ -33,7 +34,7 @@ use crate::api::action::SealCause;
 use crate::context::Context;
 use crate::metadata::{assignments, placement_rules};
 use crate::probe::probe;
-use crate::replica::{BUSY_CREATE_TIMEOUT, EPOCH_FIRST};
+use crate::replica::{BUSY_CREATE_TIMEOUT, EPOCH_FIRST, create_extra};
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::stuck;
@@ -93,7 +94,7 @@ impl ReplicaSet {
         quorum::seal_count(replicas) >= quorum::ack_count(replicas)
     }
 
-    /// Disks that are merely busy get more time, because a failover would only add to their work.
+    /// Disks that are merely busy or slow get more time, because a failover would only add to their work.
     fn create_timeout(&self, ctx: &Context) -> Duration {
         let is_working = |(index, node): &(usize, &NodeId)| {
             self.primary.matched(*index).is_some() || ctx.replicas.is_making_progress(ctx.rt.now, **node)
@@ -101,7 +102,11 @@ impl ReplicaSet {
         let working = self.replicas.iter().enumerate().filter(is_working).count();
         let needed = quorum::ack_count(self.replicas.len());
         let responsive = self.primary.status(ctx.rt.now).responsive;
-        if working.min(responsive) >= needed { BUSY_CREATE_TIMEOUT } else { CREATE_TIMEOUT }
+        let timeout = if working.min(responsive) >= needed { BUSY_CREATE_TIMEOUT } else { CREATE_TIMEOUT };
+        // The segment waits only for the fastest quorum.
+        let mut extras = Vec::from_iter(self.replicas.iter().map(|node| create_extra(&ctx.rt, *node)));
+        extras.shared_sort();
+        timeout + extras[needed - 1]
     }
 
     /// Steers new segments away from followers whose replica has failed, and from a slow local disk.
