@@ -117,6 +117,11 @@ impl World {
         if !self.has_automatic_vnode_size() {
             config.set("vnode.replication.factor", setup.vnode_replicas);
         }
+        // In these seeds the ring grows by itself, as it does by default.
+        if !self.is_scenario && self.seed % 7 == 6 {
+            config.set_balance_delay(std::time::Duration::from_secs(1));
+            config.automatic_vnodes_max = setup.nodes_max;
+        }
         config.topic_idle = std::time::Duration::from_secs([1, 3, 60][(seed % 3) as usize]);
         config.replace_after = setup.replace_after;
         config.snapshot_entries = setup.snapshot_entries;
