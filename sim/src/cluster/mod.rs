@@ -208,6 +208,8 @@ summary! {
     shrunk_isrs,
     flapping_nodes,
     rolling_restarts,
+    /// The times that ranges moved during one, and evened out the true loads.
+    restart_moves,
     /// Runs that settled with an obstacle.
     limited_balances,
     /// Records delivered to share groups, those with a count above 1, and those whose lock cannot have ended yet.

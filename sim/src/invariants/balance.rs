@@ -30,8 +30,8 @@ pub(crate) const ISR: &str = "BALANCE-ISR";
 
 /// The factor of every topic.
 pub(crate) const FACTOR: usize = 3;
-/// The broker ignores a gap of 4 KiB per second. Its measurement of a short window may be off by as much again.
-const LOAD_SLACK: u64 = 8192;
+/// The broker ignores a gap of 4 KiB per second. Its measurement of a short window may be off by two requests.
+const LOAD_SLACK: u64 = 4096 + 1200;
 
 /// A change of a list of nodes.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +65,14 @@ impl Change<'_> {
         })
     }
 
+    /// For the members of a vnode, while some of them are `absent`.
+    pub(crate) fn replaces_only(self, absent: &[NodeId], subject: impl Debug) -> Result<(), Violation> {
+        let keeps_others = self.before.iter().all(|node| absent.contains(node) || self.after.contains(node));
+        ensure(keeps_others && self.after.len() == self.before.len(), SAFE, || {
+            format!("{subject:?} takes a step while {absent:?} are down: {self:?}")
+        })
+    }
+
     pub(crate) fn spares(self, flapping: NodeId, subject: impl Debug) -> Result<(), Violation> {
         ensure(self.before.contains(&flapping) || !self.after.contains(&flapping), RESTART, || {
             format!("node {flapping} flaps, and gets {subject:?}: {self:?}")
@@ -86,11 +94,9 @@ pub(crate) fn uneven(holders: &[NodeId], peers: &[NodeId]) -> Option<String> {
     (gap > 1).then(|| format!("{counts:?}"))
 }
 
-/// Takes the load of every eligible node. The promise is 1.25 times the mean, and the rest allows for measuring.
-pub(crate) fn overloaded(loads: &SortedMap<NodeId, u64>) -> Option<String> {
-    let mean = loads.values().sum::<u64>().checked_div(loads.len() as u64)?;
-    let (node, load) = loads.iter().find(|(_, load)| **load > mean * 3 / 2 + LOAD_SLACK)?;
-    Some(format!("node {node} carries {load} bytes per second, and the mean is {mean}"))
+/// Whether a node with the load `high` must give `moved` of it to one with `low`, whatever a measurement's error.
+pub(crate) fn is_move_due(high: u64, low: u64, moved: u64) -> bool {
+    high > low * 5 / 4 + LOAD_SLACK && high - low >= moved * 3 / 2
 }
 
 /// Falls when load passes from a busier node to a less busy one.

@@ -17,7 +17,7 @@ const TICKS_PER_REQUEST: u64 = 6;
 /// A majority completes a seal, and the last follower needs a moment more.
 const SEAL_GRACE: u64 = SECOND;
 /// The peers of a node that has lost power keep their connections for up to three seconds.
-const DETECTION: u64 = 3 * SECOND + SECOND / 2;
+pub(super) const DETECTION: u64 = 3 * SECOND + SECOND / 2;
 const FULL_TIMEOUT: u64 = 90 * SECOND;
 
 #[derive(Default)]

@@ -51,6 +51,14 @@ struct Stream {
     period: u64,
 }
 
+impl Stream {
+    /// The bytes per second of the replica at `position`.
+    fn load_at(self, position: usize) -> u64 {
+        let bytes = if position == 0 { REQUEST_BYTES + RECORD_BYTES } else { RECORD_BYTES };
+        bytes * SECOND / (self.period * TICK)
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Burst {
     partition: Partition,
@@ -84,13 +92,17 @@ impl World {
         let mut loads = SortedMap::from_iter(nodes.iter().map(|node| (*node, 0)));
         for stream in &state(self).load.streams {
             for (position, node) in state(self).watch.lists[&stream.partition].replicas.iter().enumerate() {
-                let bytes = if position == 0 { REQUEST_BYTES + RECORD_BYTES } else { RECORD_BYTES };
                 if let Some(load) = loads.get_mut(node) {
-                    *load += bytes * SECOND / (stream.period * TICK);
+                    *load += stream.load_at(position);
                 }
             }
         }
         loads
+    }
+
+    /// What each stream makes the leader of its partition carry.
+    pub(super) fn busy_partitions(&self) -> SortedMap<Partition, u64> {
+        state(self).load.streams.iter().map(|stream| (stream.partition, stream.load_at(0))).collect()
     }
 
     pub(super) fn run_balance_clients(&mut self) -> Checked {

@@ -267,6 +267,7 @@ impl World {
     fn finish_balance(&mut self) -> Checked {
         self.stop_faults()?;
         self.records.is_draining = true;
+        self.balance().watch.settled_leaders.clear();
         self.heal_kafka_producers()?;
         self.wait(Self::find_busy_producer)?;
         self.wait(Self::find_unread)?;

@@ -4,6 +4,7 @@ use broker::test_hooks::{CLUSTER_GROUP, TestHooks};
 use metadata::cluster::VnodeCount;
 use types::NodeId;
 
+use super::watch::Partition;
 use super::{Checked, MANUAL_TOPIC, SECOND, state};
 use crate::cluster::records::topic_name;
 use crate::cluster::world::World;
@@ -38,6 +39,10 @@ impl World {
         self.balance().load.is_steady = true;
         self.balance().watch.moved_at = self.clock.now;
         self.expect_within(DELAYS_MAX * state(self).delay + SETTLE_TIMEOUT, SETTLES, Self::find_unsettled)?;
+        for partition in self.busy_partitions().into_keys() {
+            let watch = &mut self.balance().watch;
+            watch.settled_leaders.insert(partition, vec![watch.lists[&partition].replicas[0]]);
+        }
         let explained = self.explain_balance();
         self.clock.log(|| format!("balance: settled with {explained:?}"));
         self.summary.limited_balances += u64::from(explained.is_some_and(|it| it.cause == "limited"));
@@ -74,8 +79,15 @@ impl World {
         if !is_final || explained.mentions("rests") {
             return Some(format!("nothing moves, but it is {explained:?}"));
         }
-        let problem = self.find_misplaced_range().or_else(|| self.find_uneven_work(&explained));
-        let problem = problem.or_else(|| self.find_uneven_vnodes())?;
+        let checks = [
+            Self::find_misplaced_range,
+            Self::find_uneven_leaders,
+            Self::find_uneven_followers,
+            Self::find_uneven_load,
+            Self::find_uneven_vnodes,
+            Self::find_uneven_vnode_leaders,
+        ];
+        let problem = checks.iter().find_map(|check| check(self))?;
         Some(format!("{problem}, although it is {explained:?}"))
     }
 
@@ -106,8 +118,8 @@ impl World {
         })
     }
 
-    /// Rules 2 and 3. Nothing in this world keeps an automatic topic's leaders uneven.
-    fn find_uneven_work(&self, explained: &Explained) -> Option<String> {
+    /// Rule 2. Nothing in this world keeps an automatic topic's leaders uneven.
+    fn find_uneven_leaders(&self) -> Option<String> {
         let roomy = self.roomy_nodes();
         for topic in 0..MANUAL_TOPIC {
             let lists = state(self).watch.lists.iter().filter(|(partition, _)| partition.topic == topic);
@@ -116,8 +128,48 @@ impl World {
                 return Some(format!("the leaders of {} are {counts}", topic_name(topic)));
             }
         }
-        // A nearly full disk is an obstacle too, but does not explain a load.
-        balance::overloaded(&self.loads_of(&roomy)).filter(|_| !explained.mentions("of topic"))
+        None
+    }
+
+    /// Rule 2. Nothing keeps a quiet range's follower from moving within its zone.
+    fn find_uneven_followers(&self) -> Option<String> {
+        let lists = &state(self).watch.lists;
+        let busy = self.busy_partitions();
+        let count = |topic: usize, node: NodeId| {
+            lists.iter().filter(|(it, list)| it.topic == topic && list.replicas.contains(&node)).count()
+        };
+        let is_quiet =
+            |partition: &Partition| partition.topic != MANUAL_TOPIC && !busy.contains_key(partition);
+        for (partition, list) in lists.iter().filter(|(partition, _)| is_quiet(partition)) {
+            for taker in self.roomy_nodes().into_iter().filter(|node| !list.replicas.contains(node)) {
+                let has_more = |giver: &&NodeId| {
+                    rack(**giver) == rack(taker)
+                        && count(partition.topic, **giver) > count(partition.topic, taker) + 1
+                };
+                if let Some(giver) = list.replicas[1..].iter().find(has_more) {
+                    return Some(format!(
+                        "node {giver} keeps {partition:?}, and node {taker} lacks its share"
+                    ));
+                }
+            }
+        }
+        None
+    }
+
+    /// Rule 3. So few streams nearly always exceed a node's share, so it is no excuse that `explain balance` names one.
+    ///
+    /// A node that leads no busy range can take any automatic one, if need be in exchange for a quiet one.
+    fn find_uneven_load(&self) -> Option<String> {
+        let loads = self.loads_of(&self.roomy_nodes());
+        let busy = self.busy_partitions();
+        let leader_of = |partition: &Partition| state(self).watch.lists[partition].replicas[0];
+        let idle = loads.iter().filter(|(node, _)| busy.keys().all(|it| leader_of(it) != **node));
+        let low = idle.map(|(_, load)| *load).min()?;
+        let (partition, _) = busy.iter().find(|(partition, moved)| {
+            partition.topic != MANUAL_TOPIC
+                && balance::is_move_due(loads[&leader_of(partition)], low, **moved)
+        })?;
+        Some(format!("{partition:?} stays on node {}, and the loads are {loads:?}", leader_of(partition)))
     }
 
     fn find_uneven_vnodes(&self) -> Option<String> {
@@ -137,6 +189,17 @@ impl World {
             balance::uneven(&members, &same_zone)
         })?;
         Some(format!("the memberships within a zone are {uneven}"))
+    }
+
+    fn find_uneven_vnode_leaders(&self) -> Option<String> {
+        let watch = &state(self).watch;
+        let leaders = Vec::from_iter(watch.vnodes.keys().filter_map(|vnode| watch.raft_leaders.get(vnode)));
+        let count = |node: &NodeId| leaders.iter().filter(|leader| **leader == node).count();
+        watch.vnodes.iter().find_map(|(vnode, members)| {
+            let leader = watch.raft_leaders.get(vnode)?;
+            let idler = members.iter().find(|member| count(member) + 1 < count(leader))?;
+            Some(format!("node {leader} leads {vnode}, and at least two vnodes more than node {idler}"))
+        })
     }
 
     /// Takes a cluster that gets no more records.

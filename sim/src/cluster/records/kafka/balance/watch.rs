@@ -1,16 +1,19 @@
 //! Compares each new state of the metadata with the last one.
 //!
-//! The metadata does not say why a list of nodes has changed. A change counts as a balancing move unless the list had a
-//! node that is *excused*: one that drains, is nearly full, or has lately been down.
+//! The metadata does not say why a list of nodes has changed. So a list may lose a node that is *excused*: one that
+//! drains, is nearly full, or has lately been down. It must keep the copies and zones that its other nodes gave it.
+
+use std::fmt::Debug;
 
 use metadata::vnode::Vnode;
 use types::collections::SortedMap;
 use types::{NodeId, RangeId, SegmentId, TopicName, VnodeId};
 
+use super::isr::DETECTION;
 use super::{Checked, MANUAL_TOPIC, PARTITIONS, SECOND, state};
 use crate::cluster::records::topic_name;
 use crate::cluster::world::World;
-use crate::invariants::balance::{Change, FACTOR, MANUAL, RESTART, SAFE, unevenness};
+use crate::invariants::balance::{Change, FACTOR, MANUAL, RESTART, SAFE, SETTLES, unevenness};
 use crate::invariants::{Violation, ensure};
 
 /// A repair that began during a node's absence may end this long after it.
@@ -27,6 +30,8 @@ pub(super) struct Partition {
 pub(super) struct List {
     pub(super) range: RangeId,
     pub(super) replicas: Vec<NodeId>,
+    /// The first replica, or its stand-in.
+    leader: NodeId,
 }
 
 /// A sealed segment with records.
@@ -41,6 +46,8 @@ pub(super) struct Watch {
     pub(super) lists: SortedMap<Partition, List>,
     pub(super) sealed: SortedMap<SegmentId, Sealed>,
     pub(super) vnodes: SortedMap<VnodeId, Vec<NodeId>>,
+    /// The node that was last seen to lead each Raft group.
+    pub(super) raft_leaders: SortedMap<VnodeId, NodeId>,
     ring_version: u64,
     /// When an assignment or a vnode last moved, and when a sealed segment did.
     pub(super) moved_at: u64,
@@ -51,6 +58,8 @@ pub(super) struct Watch {
     pub(super) draining: Vec<NodeId>,
     pub(super) flapping: Option<NodeId>,
     pub(super) is_restarting: bool,
+    /// The leaders that each busy partition has had since the cluster settled. Empty before that.
+    pub(super) settled_leaders: SortedMap<Partition, Vec<NodeId>>,
 }
 
 impl Watch {
@@ -66,16 +75,38 @@ impl Watch {
         nodes.iter().any(|node| self.excused_until.get(node).is_some_and(|until| now < *until))
     }
 
+    fn unexcused(&self, nodes: &[NodeId], now: u64) -> Vec<NodeId> {
+        nodes.iter().copied().filter(|node| !self.is_excused(&[*node], now)).collect()
+    }
+
+    fn spare_flapping(&self, subject: impl Debug, change: Change<'_>) -> Checked {
+        self.flapping.map_or(Ok(()), |flapping| change.spares(flapping, subject))
+    }
+
+    fn on_leader(&self, subject: impl Debug, before: NodeId, after: NodeId) -> Checked {
+        self.spare_flapping(("the lead of", subject), Change { before: &[before], after: &[after] })
+    }
+
     fn on_automatic(&self, partition: Partition, change: Change<'_>, now: u64) -> Checked {
-        if !self.is_excused(change.before, now) {
-            change.keeps_copies(partition)?;
-        }
-        if let Some(flapping) = self.flapping {
-            change.spares(flapping, partition)?;
-            let first = Change { before: &change.before[..1], after: &change.after[..1] };
-            first.spares(flapping, ("the lead of", partition))?;
-        }
-        Ok(())
+        Change { before: &self.unexcused(change.before, now), ..change }.keeps_copies(partition)?;
+        self.spare_flapping(partition, change)?;
+        self.on_leader(partition, change.before[0], change.after[0])
+    }
+
+    fn on_automatic_segment(&self, segment: SegmentId, change: Change<'_>, now: u64) -> Checked {
+        let staying = self.unexcused(change.before, now);
+        Change { before: &staying, ..change }.keeps_copies(segment)?;
+        // A repair may use any node that is up.
+        if staying.len() < FACTOR { Ok(()) } else { self.spare_flapping(segment, change) }
+    }
+
+    /// A manual assignment outranks the zones, and takes its segments back from a stand-in.
+    fn on_manual_segment(&self, segment: SegmentId, change: Change<'_>, list: &List, now: u64) -> Checked {
+        let staying = self.unexcused(change.before, now);
+        let is_dropped = |node: &NodeId| list.replicas.contains(node) && !change.after.contains(node);
+        ensure(!staying.iter().any(is_dropped), MANUAL, || {
+            format!("{segment} leaves its assignment {:?}: {change:?}", list.replicas)
+        })
     }
 
     /// Only a drain changes it, because this world has no hard rules.
@@ -87,17 +118,36 @@ impl Watch {
         })
     }
 
-    fn on_vnode(&self, vnode: VnodeId, change: Change<'_>, now: u64) -> Checked {
+    /// The cluster must have noticed that the `absent` nodes are down.
+    fn on_vnode(&self, vnode: VnodeId, change: Change<'_>, absent: &[NodeId], now: u64) -> Checked {
         // The drain of any node may leave too few for five members.
-        if !self.is_excused(change.before, now) && !self.is_excused(&self.draining, now) {
-            change.keeps_tolerance(vnode)?;
+        if !self.is_excused(&self.draining, now) {
+            let dropped =
+                Vec::from_iter(change.before.iter().copied().filter(|it| !change.after.contains(it)));
+            if change.before.iter().any(|node| absent.contains(node)) {
+                change.replaces_only(absent, vnode)?;
+            } else if !self.is_excused(&dropped, now) {
+                change.keeps_tolerance(vnode)?;
+            }
         }
-        if let Some(flapping) = self.flapping {
-            change.spares(flapping, vnode)?;
-        }
+        self.spare_flapping(vnode, change)?;
+        self.on_leader(vnode, change.before[0], change.after[0])?;
         ensure(!self.is_restarting || !change.changes_members(), RESTART, || {
             format!("a rolling restart moves {vnode}: {change:?}")
         })
+    }
+
+    /// The noise of the measurements may make one more move due, but never its opposite.
+    fn forbid_return(&mut self, partition: Partition, leader: NodeId) -> Checked {
+        let Some(leaders) = self.settled_leaders.get_mut(&partition) else { return Ok(()) };
+        if leaders.last() == Some(&leader) {
+            return Ok(());
+        }
+        ensure(!leaders.contains(&leader), SETTLES, || {
+            format!("{partition:?} returns to node {leader} under a steady load, after {leaders:?}")
+        })?;
+        leaders.push(leader);
+        Ok(())
     }
 
     /// Returns whether the partition has moved.
@@ -109,10 +159,10 @@ impl Watch {
         now: u64,
     ) -> Result<bool, Violation> {
         let is_manual = partition.topic == MANUAL_TOPIC;
-        let replicas = if is_manual {
-            vnode.assignment(range).map(|assignment| &assignment.replicas)
+        let row = if is_manual {
+            vnode.assignment(range).map(|assignment| (&assignment.replicas, assignment.leader))
         } else {
-            vnode.auto_assignment(range).map(|assignment| &assignment.replicas)
+            vnode.auto_assignment(range).map(|assignment| (&assignment.replicas, assignment.leader))
         };
         let missing = || {
             Violation::new(
@@ -120,28 +170,28 @@ impl Watch {
                 format!("{partition:?} lacks its assignment"),
             )
         };
-        let after = replicas.ok_or_else(missing)?;
-        let before = self.lists.insert(partition, List { range, replicas: after.clone() });
-        let Some(before) = before.filter(|before| before.replicas != *after) else { return Ok(false) };
+        let (after, leader) = row.ok_or_else(missing)?;
+        let list = List { range, replicas: after.clone(), leader };
+        let Some(before) = self.lists.insert(partition, list) else { return Ok(false) };
+        self.on_leader(partition, before.leader, leader)?;
+        if before.replicas == *after {
+            return Ok(false);
+        }
         let change = Change { before: &before.replicas, after };
         if is_manual {
             self.on_manual(partition, change)?;
         } else {
             self.on_automatic(partition, change, now)?;
         }
+        self.forbid_return(partition, after[0])?;
         self.moved_at = now;
         self.last_move = format!("{partition:?}: {change:?}");
         Ok(true)
     }
 
     /// Returns the number of segments that have moved.
-    fn on_segments(
-        &mut self,
-        vnode: &Vnode,
-        range: RangeId,
-        is_manual: bool,
-        now: u64,
-    ) -> Result<u64, Violation> {
+    fn on_segments(&mut self, vnode: &Vnode, partition: Partition, now: u64) -> Result<u64, Violation> {
+        let range = self.lists[&partition].range;
         let mut moved = 0;
         for (segment, row) in vnode.segments_of(range).filter(|(_, row)| row.end() > Some(row.start)) {
             let sealed = self
@@ -152,9 +202,11 @@ impl Watch {
                 continue;
             }
             let before = std::mem::replace(&mut sealed.replicas, row.replicas.clone());
-            // A manual assignment outranks the zones, and takes its segments back from a stand-in.
-            if !is_manual && !self.is_excused(&before, now) {
-                Change { before: &before, after: &row.replicas }.keeps_copies(segment)?;
+            let change = Change { before: &before, after: &row.replicas };
+            if partition.topic == MANUAL_TOPIC {
+                self.on_manual_segment(segment, change, &self.lists[&partition], now)?;
+            } else {
+                self.on_automatic_segment(segment, change, now)?;
             }
             self.segment_moved_at = now;
             moved += 1;
@@ -185,7 +237,7 @@ impl World {
                         self.start_switches(partition, old_leader);
                     }
                 }
-                let moved = self.balance().watch.on_segments(vnode, range, topic == MANUAL_TOPIC, now)?;
+                let moved = self.balance().watch.on_segments(vnode, partition, now)?;
                 self.summary.segment_moves += moved;
             }
         }
@@ -193,6 +245,7 @@ impl World {
         // that the restart has caused rests on wrong loads, and does not even out the true ones.
         if let Some(before) = loads_before.filter(|_| has_moved) {
             let is_gain = unevenness(&self.loads_of(&self.ids())) < unevenness(&before);
+            self.summary.restart_moves += 1;
             ensure(is_gain, RESTART, || format!("a rolling restart moves {}", state(self).watch.last_move))?;
         }
         Ok(())
@@ -200,6 +253,7 @@ impl World {
 
     pub(super) fn watch_vnodes(&mut self) -> Checked {
         let now = self.clock.now;
+        self.watch_raft_leaders()?;
         let topology = self.newest_cluster().and_then(|cluster| cluster.topology());
         let Some(topology) = topology.filter(|it| it.version > state(self).watch.ring_version).cloned()
         else {
@@ -207,6 +261,7 @@ impl World {
         };
         self.balance().watch.ring_version = topology.version;
         self.balance().watch.moved_at = now;
+        let absent = self.absent_nodes();
         for (vnode, after) in topology.placements {
             let watch = &mut self.balance().watch;
             let before = watch.vnodes.insert(vnode, after.clone()).unwrap_or_default();
@@ -216,13 +271,30 @@ impl World {
             let change = Change { before: &before, after: &after };
             // A new vnode's members were chosen when its split began.
             if !before.is_empty() {
-                watch.on_vnode(vnode, change, now)?;
+                watch.on_vnode(vnode, change, &absent, now)?;
             }
             watch.last_move = format!("{vnode}: {change:?}");
             self.clock.log(|| format!("balance: moved {vnode}: {change:?}"));
             self.summary.vnode_moves += 1;
         }
         Ok(())
+    }
+
+    fn watch_raft_leaders(&mut self) -> Checked {
+        for group in self.groups() {
+            let Some((leader, _)) = self.leader(group) else { continue };
+            let watch = &mut self.balance().watch;
+            if let Some(before) = watch.raft_leaders.insert(group, leader) {
+                watch.on_leader(group, before, leader)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The nodes that have been down for so long that every other one knows it.
+    fn absent_nodes(&self) -> Vec<NodeId> {
+        let stopped = state(self).isr.stopped_at.iter();
+        stopped.filter(|(_, at)| **at + DETECTION < self.clock.now).map(|(node, _)| *node).collect()
     }
 
     pub(super) fn find_narrow_assignment(&self) -> Option<String> {
