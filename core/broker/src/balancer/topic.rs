@@ -47,8 +47,9 @@ pub(super) struct PlannedChange {
 /// A range as the planner sees it.
 struct Shown {
     id: RangeId,
-    /// The node that leads it, or should, is first.
     replicas: Vec<NodeId>,
+    /// The node that leads it, unless that is the preferred one.
+    stand_in: Option<NodeId>,
     freedom: Freedom,
     /// As it was read. `None` for a manual assignment.
     row: Option<AutoAssignment>,
@@ -155,23 +156,21 @@ impl Planning {
         let ranges = Vec::from_iter(part.iter().map(|range| plan::Range {
             seq: range.id.seq,
             replicas: &range.replicas,
+            stand_in: range.stand_in,
             load: busy.get(&range.id).copied().unwrap_or_default(),
             is_resting: resting.contains(range.id),
             is_manual: range.freedom != Freedom::Movable,
         }));
-        let row = |seq: RangeSeq| {
-            let index = part.binary_search_by_key(&seq, |range| range.id.seq).ok()?;
-            part[index].row.as_ref()
-        };
+        let shown = |seq: RangeSeq| part.get(part.binary_search_by_key(&seq, |range| range.id.seq).ok()?);
+        let row = |seq: RangeSeq| shown(seq)?.row.as_ref();
         let TopicMoves { topic, changes } = &mut self.plan.moves;
         let rules = placement_rules::segment_rules(&ctx.meta, *topic);
         let factor = ctx.meta.config(*topic).replicas.value;
         let described = assignments::plan_topic(&ctx.rt, &ctx.meta, *topic, &rules, factor);
-        let may_move_leaders = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some();
         let moves_max = self.moves_max.saturating_sub(changes.len());
         for planned in plan::balance(cluster, described, &mut self.counts, &ranges, moves_max) {
-            if let Some(old) = row(planned.range) {
-                changes.insert(planned.range, to_change(old, planned, may_move_leaders));
+            if let Some(Shown { row: Some(old), stand_in, .. }) = shown(planned.range) {
+                changes.insert(planned.range, to_change(old, planned, *stand_in));
             }
         }
 
@@ -200,7 +199,8 @@ fn may_change(meta: &Catalog, vnode: VnodeId, topic: TopicId) -> bool {
 fn show(state: &Vnode, id: RangeId, range: &Range, may_move_leaders: bool) -> Option<Shown> {
     match &range.assignment {
         Some(manual) => {
-            Some(Shown { id, replicas: manual.replicas.clone(), freedom: Freedom::Manual, row: None })
+            let replicas = manual.replicas.clone();
+            Some(Shown { id, replicas, stand_in: None, freedom: Freedom::Manual, row: None })
         }
         None => Some(show_automatic(state, id, state.auto_assignment(id)?, may_move_leaders)),
     }
@@ -212,32 +212,23 @@ fn show_automatic(state: &Vnode, id: RangeId, assigned: &AutoAssignment, may_mov
     let primary = open.and_then(|(_, segment)| segment.replicas.first().copied()).unwrap_or(assigned.leader);
     let is_giving_way =
         primary != assigned.leader && open.is_some_and(|(id, _)| id.seq < assigned.moves_below);
-    let mut replicas = assigned.replicas.clone();
+    let replicas = assigned.replicas.clone();
     let freedom = if is_giving_way {
         Freedom::StillMoving
     } else if primary == assigned.preferred_leader() && primary == assigned.leader {
         Freedom::Movable
     } else if !may_move_leaders && replicas.contains(&primary) {
-        // With returns off, a stand-in leads until an election. Its followers may still change.
-        move_to_front(&mut replicas, primary);
+        // With returns off, a stand-in leads until an election. The other followers may still change.
         Freedom::Movable
     } else {
         Freedom::Displaced
     };
-    Shown { id, replicas, freedom, row: Some(assigned.clone()) }
+    let stand_in = Some(primary).filter(|node| *node != assigned.preferred_leader());
+    Shown { id, replicas, stand_in, freedom, row: Some(assigned.clone()) }
 }
 
-fn to_change(old: &AutoAssignment, planned: Move, may_move_leaders: bool) -> PlannedChange {
-    let Move { mut replicas, reason, is_urgent, .. } = planned;
-    let leader = replicas[0];
-    if !may_move_leaders {
-        move_to_front(&mut replicas, old.preferred_leader());
-    }
+fn to_change(old: &AutoAssignment, planned: Move, stand_in: Option<NodeId>) -> PlannedChange {
+    let Move { replicas, reason, is_urgent, .. } = planned;
+    let leader = stand_in.unwrap_or(replicas[0]);
     PlannedChange { change: AutoChange { expected: Some(old.clone()), replicas, leader, is_urgent }, reason }
-}
-
-fn move_to_front(replicas: &mut [NodeId], node: NodeId) {
-    if let Some(position) = replicas.iter().position(|other| *other == node) {
-        replicas[..=position].rotate_right(1);
-    }
 }

@@ -131,7 +131,7 @@ impl<'a> Board<'a> {
     pub(super) fn can_replace(&self, index: usize, giver: NodeId, taker: NodeId) -> bool {
         let rules = self.topic.rules;
         let set = self.replicas(index);
-        if set.contains(&taker) || !self.is_settled(giver) {
+        if set.contains(&taker) || !self.is_settled(giver) || self.ranges[index].stand_in == Some(giver) {
             return false;
         }
         Kind::of(rules, giver) == Kind::of(rules, taker)

@@ -62,6 +62,8 @@ pub struct Range<'a> {
     pub seq: RangeSeq,
     /// The preferred leader is first.
     pub replicas: &'a [NodeId],
+    /// A follower that leads until an election. It stays among the replicas.
+    pub stand_in: Option<NodeId>,
     pub load: RangeLoad,
     /// It has lately been moved for a reason that [starts a rest](Reason::starts_rest). It then moves only if rule 2
     /// has no other range, or to take a follower from a node that is far overloaded.

@@ -322,6 +322,34 @@ fn only_followers_move_while_returns_are_off() {
 }
 
 #[test]
+fn preferred_leaders_and_their_stand_ins_stay_listed_while_returns_are_off() {
+    let leaders = |cluster: &Cluster| {
+        let ctx = &cluster.nodes[cluster.leader(FIRST_VNODE).unwrap()].node.ctx;
+        let rows = ctx.meta.vnode_state(FIRST_VNODE).auto_assignments_after(None);
+        Vec::from_iter(rows.map(|(_, row)| (row.preferred_leader(), row.leader)))
+    };
+    let mut cluster = settled(3, 1);
+    let off =
+        crate::tests::settings::set(ConfigScope::Cluster, types::settings::AUTO_LEADER_REBALANCE, "false");
+    assert_eq!(cluster.call(0, off), Reply::DONE);
+    assert_eq!(cluster.call(0, create_fixed("t", 12, Vec::new())), Reply::DONE);
+    for node in [1, 2] {
+        cluster.isolate(node);
+        cluster.wait_until("its ranges have stand-ins", |cluster| {
+            cluster.leader(FIRST_VNODE).is_some() && leaders(cluster).iter().all(|(_, it)| *it != id(node))
+        });
+        cluster.restart(node);
+        cluster.advance(2 * DELAY);
+    }
+    let before = leaders(&cluster);
+    let added = [add_node(&mut cluster), add_node(&mut cluster)];
+    cluster.advance(4 * DELAY);
+    assert_eq!(leaders(&cluster), before);
+    let after = lists(&cluster);
+    assert!(added.iter().all(|node| held_by(&after, *node) >= 5), "{after:?}");
+}
+
+#[test]
 fn manual_assignment_counts_but_never_changes() {
     let mut cluster = settled(3, 1);
     let by_hand = vec![id(0), id(1), id(2)];

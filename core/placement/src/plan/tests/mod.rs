@@ -96,6 +96,7 @@ impl World {
             .map(|(seq, Row { replicas, load, is_resting, is_manual })| Range {
                 seq,
                 replicas,
+                stand_in: None,
                 load: *load,
                 is_resting: *is_resting,
                 is_manual: *is_manual,
