@@ -4,13 +4,14 @@ use ::metadata::cluster::{Command as ClusterCommand, RollbackCause, VnodeCount};
 use ::metadata::machine::Version;
 use ::placement::vnodes::{self, Placements};
 use types::keyspace::KeyHash;
-use types::settings::{BALANCE_DELAY_MS, VNODE_REPLICAS};
+use types::settings::{BALANCE_DELAY_MS, REPLICAS, VNODE_REPLICAS};
 use types::{TopicName, VnodeId};
 use wire::request::{AUTOMATIC_VNODES, ConfigScope, NodeChange, SettingChanges};
 
 use super::operator::{as_changed, as_resharding, change_node, reshard};
 use super::*;
 use crate::control::vnode_status::{VnodeBalance, Wait};
+use crate::tests::policies::create_with;
 
 const DELAY: Duration = Duration::from_secs(4);
 
@@ -169,6 +170,40 @@ fn five_nodes_survive_any_two_failures_and_drain_to_three_members() {
     let mut memberships = balanced.memberships();
     memberships.sort_unstable();
     assert_eq!(memberships, [0, 3, 4, 4, 4]);
+}
+
+#[test]
+fn topics_with_factor_five_take_writes_without_any_two_of_five_nodes() {
+    let mut balanced = Balanced::new(5, 5, |config| config.initial_nodes = Some(5));
+    balanced.wait_for_rest();
+    let cluster = &mut balanced.cluster;
+    let mut topics = SortedMap::new();
+    for topic in (0..50).map(|number| &*format!("t{number}").leak()) {
+        let name = TopicName::new(topic.as_bytes()).unwrap();
+        topics.insert(cluster.nodes[0].node.ctx.meta.vnode_for_name(&name), topic);
+    }
+    assert_eq!(topics.len(), 5, "each vnode has a topic");
+    for &topic in topics.values() {
+        assert_eq!(cluster.call(0, create_with(topic, 1, REPLICAS, "5")), Reply::DONE);
+    }
+    for down in (0..5).flat_map(|one| (0..one).map(move |other| [one, other])) {
+        let survivor = (0..5).find(|node| !down.contains(node)).unwrap();
+        for node in down {
+            cluster.isolate(node);
+        }
+        cluster.advance(Duration::from_secs(3));
+        for &topic in topics.values() {
+            assert_eq!(cluster.call(survivor, produce(topic, &["x"])), produced(1), "without {down:?}");
+        }
+        for node in down {
+            cluster.reconnect(node);
+        }
+        // A segment that opened during the outage has three replicas, and tolerates only one failure.
+        cluster.wait_until("every segment has five replicas", |cluster| {
+            let mut segments = topics.values().flat_map(|topic| cluster.segments(survivor, topic));
+            segments.all(|(_, row)| row.replicas.len() == 5)
+        });
+    }
 }
 
 #[test]
