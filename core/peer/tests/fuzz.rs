@@ -380,6 +380,7 @@ fn message() -> impl Strategy<Value = Message> {
             }),
             Kind::FollowDropped => Message::FollowDropped,
             Kind::DiskSpeed => Message::DiskSpeed(DiskSpeed { fsync_ms: variant.into(), is_slow: a < b }),
+            Kind::ReplicasAudited => Message::ReplicasAudited,
             Kind::Expelled => Message::Expelled,
             Kind::Survey => Message::Survey(Survey { groups: [VnodeId(a)].into(), offset: b }),
             Kind::SurveyReply => Message::SurveyReply(match variant {

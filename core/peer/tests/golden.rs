@@ -599,6 +599,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (Message::FollowReply(FollowReply::TooLarge), "02".to_owned()),
         (Message::FollowDropped, String::new()),
         (Message::DiskSpeed(DiskSpeed { fsync_ms: 2, is_slow: true }), "0000000201".to_owned()),
+        (Message::ReplicasAudited, String::new()),
         (Message::Expelled, String::new()),
         (
             Message::Survey(Survey { groups: [VnodeId(1)].into(), offset: 2 }),

@@ -21,8 +21,8 @@ use std::time::Duration;
 use peer::Message;
 use peer::message::{DiskSpeed, Heartbeat};
 use storage::disk::{Completion, ErrorKind};
+use types::NodeId;
 use types::collections::SortedMap;
-use types::{Instant, NodeId};
 
 use self::speed::Speed;
 use self::volumes::Volumes;
@@ -150,6 +150,7 @@ impl Health {
                 self.local.full = true;
                 self.send_heartbeats(ctx);
             }
+            InternalEvent::ReplicasAudited => self.send_heartbeats(ctx),
             _ => {}
         }
     }
@@ -202,7 +203,7 @@ impl Health {
     ) -> [Option<PeerEvent>; 2] {
         if matches!(event, PeerEvent::Up) {
             self.peers.entry(node).or_default().speed = None;
-            ctx.rt.out.extend(self.heartbeat_to(node, ctx.rt.now));
+            self.send_heartbeat(ctx, node);
         }
         let Some(peer) = self.peers.get_mut(&node) else { return [None, Some(event)] };
         let withdrawn = self.local.withdrawn;
@@ -319,15 +320,20 @@ impl Health {
     }
 
     fn send_heartbeats(&self, ctx: &mut Context) {
-        let now = ctx.rt.now;
-        ctx.rt.out.extend(self.connected().flat_map(|(to, _)| self.heartbeat_to(*to, now)));
+        for (node, _) in self.connected() {
+            self.send_heartbeat(ctx, *node);
+        }
     }
 
-    fn heartbeat_to(&self, to: NodeId, sent_at: Instant) -> impl Iterator<Item = Action> {
+    fn send_heartbeat(&self, ctx: &mut Context, to: NodeId) {
         let echo = self.peers.get(&to).map(|peer| peer.heartbeat.sent_at).unwrap_or_default();
-        let heartbeat = Heartbeat { sent_at, echo, ..self.local.clone() };
-        let messages = [Some(Message::Heartbeat(heartbeat)), self.speed.report().map(Message::DiskSpeed)];
-        messages.into_iter().flatten().map(move |message| Action::Send { to, message })
+        let heartbeat = Heartbeat { sent_at: ctx.rt.now, echo, ..self.local.clone() };
+        let messages = [
+            Some(Message::Heartbeat(heartbeat)),
+            self.speed.report().map(Message::DiskSpeed),
+            ctx.rt.liveness.has_audited_replicas.then_some(Message::ReplicasAudited),
+        ];
+        ctx.rt.out.extend(messages.into_iter().flatten().map(|message| Action::Send { to, message }));
     }
 
     fn next_heartbeat(&mut self, ctx: &Context) -> Heartbeat {

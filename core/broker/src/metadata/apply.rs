@@ -457,7 +457,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
             InternalEvent::RangesReplaced(vec![a, b])
         }
         Command::RegisterSegment(register) => InternalEvent::SegmentRegistered(register.segment),
-        Command::SealSegment(seal) => InternalEvent::SegmentSealed(seal.segment),
+        Command::SealSegment(seal) | Command::SealWithLags { seal, .. } => {
+            InternalEvent::SegmentSealed(seal.segment)
+        }
         Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
             InternalEvent::SegmentDeleted(segment)
         }

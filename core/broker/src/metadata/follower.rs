@@ -204,6 +204,7 @@ impl Follower {
             rt.after(STEP_PAUSE, Timer::EvictTopics);
         }
         for key in idle {
+            let is_in_use = |topic| is_in_use(topic) || is_listed(rt, meta, topic);
             let is_used = match &key {
                 TopicKey::Name(name) => {
                     meta.vnodes().flat_map(|it| it.topics_named(name)).any(|(topic, _)| is_in_use(topic))
@@ -320,6 +321,7 @@ impl Follower {
     ) {
         let Some((vnode, tokens)) = self.to_restrict.take() else { return };
         if self.may_restrict(rt, meta, raft, vnode) && is_ring_settled(meta) && !meta.is_removed(vnode) {
+            let is_in_use = |topic| is_in_use(topic) || is_listed(rt, meta, topic);
             let used = meta.vnode_state(vnode).all_topics().filter(|(topic, _)| is_in_use(*topic));
             let names: Vec<_> = used.map(|(_, row)| row.name.clone()).take(Follow::KEYS_MAX).collect();
             names.iter().for_each(|name| self.want_name(meta, name));
@@ -483,6 +485,11 @@ impl Follower {
 
 fn selection_mut(meta: &mut Catalog, vnode: VnodeId) -> &mut Selection {
     meta.selections_mut().get_mut(&vnode).expect("the vnode's state is partial")
+}
+
+/// Whether a segment of the topic lists this node. Its disk may have lost them all, which it must be able to report.
+fn is_listed(rt: &Runtime, meta: &Catalog, topic: TopicId) -> bool {
+    meta.state_for(topic).has_segment_on(topic, rt.config.node)
 }
 
 /// Whether the local states show every ring change as finished.

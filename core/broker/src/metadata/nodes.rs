@@ -1,7 +1,5 @@
 //! Queries that combine the registered nodes with their liveness and free space.
 
-use std::time::Duration;
-
 use metadata::cluster::NodeState;
 use placement::load::DiskUse;
 use placement::plan::{self, Standing};
@@ -17,9 +15,6 @@ use crate::runtime::Runtime;
 
 /// The smallest Raft group that survives a failure.
 pub(crate) const FAULT_TOLERANT_MIN: usize = 3;
-
-/// Longer than a vnode needs to elect a leader, and to record what a node that restarted at once has missed.
-const JUST_RETURNED: Duration = Duration::from_secs(2);
 
 /// The cluster's nodes, classified for placement decisions.
 #[derive(Clone, Debug, Default)]
@@ -98,19 +93,6 @@ pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
         let is_confirmed_full = is_full(rt, id) && load.disk.is_some_and(DiskUse::is_nearly_full);
         (id, plan::Node { load, standing: standing(id), is_full: is_confirmed_full })
     }))
-}
-
-/// Whether `node` has reconnected within `period`, or is this node and has started within it.
-pub(crate) fn has_returned_within(rt: &Runtime, node: NodeId, period: Duration) -> bool {
-    if node == rt.config.node {
-        return rt.serving_since.is_none_or(|since| rt.now.since(since) < period);
-    }
-    rt.liveness.returned_at(node).is_some_and(|at| rt.now.since(at) < period)
-}
-
-/// Whether `node` may lack records although no vnode has recorded that yet.
-pub(crate) fn has_just_returned(rt: &Runtime, node: NodeId) -> bool {
-    has_returned_within(rt, node, JUST_RETURNED)
 }
 
 /// Whether this node, or a connected one, has no disk space for records.

@@ -54,6 +54,10 @@ pub(super) fn on_report_barrier(node: &mut Node, scope: Scope, confirmed: bool) 
         let checked = checked.and(if is_gone && !is_fresh { Err(Reason::NoSuchTopic) } else { Ok(()) });
         let outcome = match checked.and_then(|()| dispatch(node, id, &session, request)) {
             Err(Reason::NoSuchTopic) if !is_fresh => Err(Reason::Unavailable),
+            Ok(Some(mut reply)) if !is_fresh => {
+                admin::kafka::mark_unconfirmed(&mut reply);
+                Ok(Some(reply))
+            }
             outcome => outcome,
         };
         finish(&mut node.ctx, id, outcome);

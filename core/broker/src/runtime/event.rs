@@ -131,6 +131,8 @@ pub(crate) enum InternalEvent {
     RetriesRefused(SegmentId),
     /// The replica of the segment on the given node lags, has failed or is quarantined.
     ReplicaLags(SegmentId, NodeId),
+    /// The vnodes have recorded which records this node lacked when it started.
+    ReplicasAudited,
     /// A read of the local replica failed.
     ReadFailed(SegmentId),
     /// Verifying the local replica found corruption.

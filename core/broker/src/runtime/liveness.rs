@@ -17,6 +17,7 @@
 use std::time::Duration;
 
 use membership::Status;
+use peer::Message;
 use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, Instant, NodeId, limits};
 
@@ -45,6 +46,8 @@ pub(crate) enum Health {
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerState {
     is_up: bool,
+    /// Whether the peer has said so on this connection, which no other process of that node can have used.
+    is_audited: bool,
     disconnected_at: Option<Instant>,
     /// When the peer last connected, unless that was its first connection.
     returned_at: Option<Instant>,
@@ -69,6 +72,8 @@ pub(crate) struct Liveness {
     pub(crate) are_most_disks_slow: bool,
     /// The fsync times that the nodes in service have measured, this one included. Short ones are left out.
     pub(crate) long_fsyncs: SortedMap<NodeId, Duration>,
+    /// This process has compared its replicas with the metadata, and the vnodes have recorded what it lacks.
+    pub(crate) has_audited_replicas: bool,
 }
 
 impl Liveness {
@@ -80,6 +85,7 @@ impl Liveness {
             slow: SortedSet::new(),
             are_most_disks_slow: false,
             long_fsyncs: SortedMap::new(),
+            has_audited_replicas: false,
         }
     }
 
@@ -89,6 +95,7 @@ impl Liveness {
                 if let Some(peer) = self.peer_mut(node) {
                     peer.returned_at = (peer.is_up || peer.disconnected_at.is_some()).then_some(now);
                     peer.is_up = true;
+                    peer.is_audited = false;
                     peer.excluded_at = None;
                     peer.changed_at = now;
                 }
@@ -107,6 +114,11 @@ impl Liveness {
                         peer.changed_at = now;
                     }
                     peer.report = Some((*incarnation, *status, now));
+                }
+            }
+            PeerEvent::Message(Message::ReplicasAudited) => {
+                if let Some(peer) = self.peers.get_mut(&node) {
+                    peer.is_audited = true;
                 }
             }
             PeerEvent::Message(_)
@@ -166,6 +178,14 @@ impl Liveness {
     /// Whether `node` is connected or is this node.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.local || self.peers.get(&node).is_some_and(|peer| peer.is_up)
+    }
+
+    /// Whether `node` is up, and [has audited its replicas](Self::has_audited_replicas).
+    pub(crate) fn is_audited(&self, node: NodeId) -> bool {
+        if node == self.local {
+            return self.has_audited_replicas;
+        }
+        self.peers.get(&node).is_some_and(|peer| peer.is_up && peer.is_audited)
     }
 
     /// When `node` last connected again. `None` for this node, and for a peer on its first connection.

@@ -85,6 +85,8 @@ pub enum Command {
     ReleaseAssignments(super::ReleaseAssignments) = 192,
     /// Records that nodes may lack records of ranges, or have caught up. Refused if it would change nothing.
     ChangeLags { topic: TopicId, changes: Vec<super::LagChange> } = 193,
+    /// Like `SealSegment`, and records that these of its nodes may lack some of its records.
+    SealWithLags { seal: SealSegment, lagging: Vec<types::NodeId> } = 196,
     /// Merges two active buddy ranges into one.
     MergeRanges { a: RangeId, b: RangeId } = 9,
     /// An automatic split. Its children are eligible for `MergeByLoad`.
@@ -228,6 +230,7 @@ impl Command {
             | Self::DeleteGroup { .. }
             | Self::AssignAutomatically { .. }
             | Self::ChangeLags { .. }
+            | Self::SealWithLags { .. }
             | Self::ReleaseAssignments(_) => Version::RELEASE_0_6,
             _ => Version::FIRST,
         }

@@ -13,7 +13,7 @@ use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, TopicId};
 
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
-use super::{Refusal, Reply, Vnode};
+use super::{Command, Refusal, Reply, SealSegment, Segment, Vnode};
 use crate::machine::{self, Version};
 use crate::sections::Error;
 
@@ -33,7 +33,7 @@ pub struct Lag {
     pub reports: u32,
 }
 
-/// One part of [`Command::ChangeLags`](super::Command::ChangeLags).
+/// One part of [`Command::ChangeLags`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct LagChange {
     pub range: RangeSeq,
@@ -139,6 +139,16 @@ impl Tables {
         if has_changed { Ok(Reply::TopicAltered) } else { Err(Refusal::StaleReplicaSet) }
     }
 
+    pub(super) fn seal_with_lags(&mut self, seal: SealSegment, lagging: &[NodeId]) -> Result<Reply, Refusal> {
+        let reply = self.seal_segment(seal)?;
+        for &node in lagging {
+            if let Some(from) = self.segments.get(seal.segment).and_then(|row| row.lag_start(node)) {
+                self.change_lag(RangeReplica { range: seal.segment.range, node }, LagStep::Report(from));
+            }
+        }
+        Ok(reply)
+    }
+
     /// Returns `false` if the step is skipped.
     fn change_lag(&mut self, key: RangeReplica, step: LagStep) -> bool {
         let current = self.lags.rows.get(&key).copied();
@@ -158,7 +168,24 @@ impl Tables {
     }
 }
 
+impl Segment {
+    fn lag_start(&self, node: NodeId) -> Option<Offset> {
+        (self.has_local_records() && self.replicas.len() > 1 && self.replicas.contains(&node))
+            .then_some(self.start)
+    }
+}
+
 impl Vnode {
+    /// The command that seals a segment of which `lagging` are not known to have all records. One entry says both, so
+    /// that no state shows the seal without the lags.
+    #[must_use]
+    pub fn seal_command(&self, seal: SealSegment, lagging: Vec<NodeId>) -> Command {
+        if lagging.is_empty() || self.version < Version::RELEASE_0_6 {
+            return Command::SealSegment(seal);
+        }
+        Command::SealWithLags { seal, lagging }
+    }
+
     #[must_use]
     pub fn lag(&self, key: RangeReplica) -> Option<Lag> {
         self.tables.lags.rows.get(&key).copied()
@@ -182,9 +209,7 @@ impl Vnode {
     /// replica, or before version 6.
     #[must_use]
     pub fn lag_start(&self, segment: SegmentId, node: NodeId) -> Option<Offset> {
-        let row = self.segment(segment).filter(|_| self.version >= Version::RELEASE_0_6)?;
-        (row.has_local_records() && row.replicas.len() > 1 && row.replicas.contains(&node))
-            .then_some(row.start)
+        self.segment(segment).filter(|_| self.version >= Version::RELEASE_0_6)?.lag_start(node)
     }
 
     /// Whether a report that `node` lacks records of `segment` would say something new.

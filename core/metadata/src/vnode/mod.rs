@@ -374,6 +374,9 @@ impl Vnode {
             Command::ChangeLags { topic, changes } => {
                 self.writable_tables(topic)?.change_lags(topic, &changes)
             }
+            Command::SealWithLags { seal, lagging } => {
+                self.writable_tables(seal.segment.range.topic)?.seal_with_lags(seal, &lagging)
+            }
             Command::MergeRanges { a, b } => {
                 self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Manual)
             }

@@ -102,6 +102,12 @@ impl Vnode {
         topics
     }
 
+    /// Whether a registered segment of the topic lists `node`.
+    #[must_use]
+    pub fn has_segment_on(&self, topic: TopicId, node: NodeId) -> bool {
+        self.tables.segments.has_topic_on(topic, node)
+    }
+
     /// The topics that are known to have been deleted after `index`.
     pub fn deleted_after(&self, index: RaftIndex) -> impl Iterator<Item = TopicId> {
         self.tombstones.iter().filter(move |(_, tombstone)| tombstone.index > index).map(|(topic, _)| *topic)

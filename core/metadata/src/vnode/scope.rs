@@ -97,7 +97,9 @@ impl Command {
             Self::RecordDoubt(doubt) => Scope::Upkeep(doubt.segment.range.topic),
             Self::RegisterSegment(register) => Scope::Upkeep(register.segment.range.topic),
             Self::PrepareSegment(prepare) => Scope::Upkeep(prepare.segment.range.topic),
-            Self::SealSegment(seal) => Scope::Upkeep(seal.segment.range.topic),
+            Self::SealSegment(seal) | Self::SealWithLags { seal, .. } => {
+                Scope::Upkeep(seal.segment.range.topic)
+            }
             Self::SetSegmentReplicas(set) => Scope::Upkeep(set.segment.range.topic),
             Self::AttachRemote(attach) => Scope::Upkeep(attach.range.topic),
             Self::AdvanceProducers(advance) => Scope::Upkeep(advance.range.topic),

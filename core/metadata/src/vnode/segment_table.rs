@@ -232,6 +232,10 @@ impl Segments {
         self.by_node.get(&node).into_iter().flat_map(|totals| totals.topics.keys().copied())
     }
 
+    pub(super) fn has_topic_on(&self, topic: TopicId, node: NodeId) -> bool {
+        self.by_node.get(&node).is_some_and(|totals| totals.topics.contains_key(&topic))
+    }
+
     pub(super) fn range_totals(&self, range: RangeId) -> Totals {
         self.by_range.get(&range).map(|segments| segments.totals).unwrap_or_default()
     }

@@ -144,6 +144,9 @@ pub enum Message {
     ClockSample(ClockSample) = 0x1007,
     Heartbeat(Heartbeat) = 0x100c,
     DiskSpeed(DiskSpeed) = 0x1012,
+    /// The sender's process has compared its replicas with the metadata, and the vnodes have recorded what it lacks.
+    /// Follows each [`Heartbeat`] from then on. It belongs to machine version 6.
+    ReplicasAudited = 0x1013,
     TraceParent(primary::TraceParent) = 0x1010,
     /// A packet of the failure detector. Nodes with TLS send it here instead of over UDP.
     Gossip(#[codec(len = ..=limits::MEMBER_PACKET_BYTES_MAX)] Bytes) = 0x1011,
@@ -423,6 +426,7 @@ impl Message {
             | Self::ClockSample(_)
             | Self::Heartbeat(_)
             | Self::DiskSpeed(_)
+            | Self::ReplicasAudited
             | Self::Gossip(_) => StreamId::for_key(Class::Control, 0),
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
             Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),

@@ -44,8 +44,8 @@ impl Cluster {
         cluster
     }
 
-    /// For a moment after a node has connected, a partition with records on it has a short ISR. A consumer in the zone
-    /// of the follower that is left out reads from the leader.
+    /// Until a new node has audited its replicas, a partition with records on it has a short ISR. A consumer in the
+    /// zone of the follower that is left out reads from the leader.
     fn wait_for_full_isrs(&self) {
         self.members[0].node.fixture.run("topic create probe --partitions 1").unwrap();
         self.produce_to("probe");

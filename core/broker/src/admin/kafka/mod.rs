@@ -9,6 +9,7 @@ pub(crate) mod partitions;
 pub(crate) mod reassignments;
 pub(crate) mod topic_ids;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
@@ -29,7 +30,7 @@ use crate::api::kafka::automatic::Copies;
 use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
-use crate::metadata::{Catalog, assignments, brokers, nodes, placement_rules};
+use crate::metadata::{Catalog, assignments, brokers, placement_rules};
 use crate::runtime::tags::admin::Deletion;
 
 /// How long librdkafka caches an unused coordinator by default.
@@ -128,8 +129,8 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
         let is_up = ctx.rt.liveness.is_up(node);
         let is_draining = row.state == NodeState::Draining;
         let can_lead = assignments::can_lead(&ctx.rt, &ctx.meta, node);
-        let has_just_returned = nodes::has_just_returned(&ctx.rt, node);
-        Some((node, Member { id: state.broker_id(node)?, is_up, is_draining, can_lead, has_just_returned }))
+        let is_audited = ctx.rt.liveness.is_audited(node);
+        Some((node, Member { id: state.broker_id(node)?, is_up, is_draining, can_lead, is_audited }))
     });
     let nodes: types::collections::SortedMap<_, _> = members.collect();
     let peers = nodes.iter().filter(|(node, member)| member.is_up && **node != config.node);
@@ -168,13 +169,19 @@ fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
         return Reply::Missing { may_create: ctx.rt.config.settings().auto_create };
     };
     match describe(&ctx.meta, ctx.meta.state_for(id), id, row) {
-        Some(mut topic) => {
-            if ctx.raft.is_topic_in_doubt(&ctx.meta, id) {
-                topic.mark_unconfirmed();
-            }
+        Some(topic) => {
             Reply::Topic(VisibleTopic { topic: topic.into(), allowed: allowed(ctx, session, name.as_str()) })
         }
         None => Reply::Missing { may_create: false },
+    }
+}
+
+/// Amends the reply to a request whose read barrier has failed.
+pub(crate) fn mark_unconfirmed(reply: &mut crate::Reply) {
+    if let crate::Reply::Kafka(reply) = reply
+        && let crate::api::kafka::Reply::Admin(Reply::Topic(visible)) = &mut **reply
+    {
+        Arc::make_mut(&mut visible.topic).mark_unconfirmed();
     }
 }
 

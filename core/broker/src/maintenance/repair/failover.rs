@@ -350,7 +350,7 @@ impl SealJob {
 
     fn commit(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId, decision: SealDecision) {
         let entry = ctx.meta.segment(segment).expect("the caller found the segment");
-        let command = Command::SealSegment(SealSegment {
+        let seal = SealSegment {
             segment,
             length: decision.end.since(entry.start),
             byte_size: decision.bytes,
@@ -360,7 +360,9 @@ impl SealJob {
             // segment must not be sealed earlier than its predecessors.
             sealed_at: ctx.rt.wall.max(self.last_append).max(writer.append_time_floor(ctx, segment.range)),
             activate_prepared: false,
-        });
+        };
+        let lagging = decision.replicas[decision.complete..].to_vec();
+        let command = ctx.meta.state_for(segment.range.topic).seal_command(seal, lagging);
         // Logged before the proposal, whose outcome this node may never learn.
         if !self.sealing.passed_over().is_empty() && self.attempt.logged_end != Some(decision.end) {
             self.attempt.logged_end = Some(decision.end);

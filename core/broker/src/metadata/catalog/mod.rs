@@ -280,7 +280,7 @@ impl Catalog {
     }
 
     /// One single-topic state for each topic in transit.
-    pub(super) fn in_transit(&self) -> impl Iterator<Item = &Vnode> {
+    pub(crate) fn in_transit(&self) -> impl Iterator<Item = &Vnode> {
         self.in_transit.values().map(|in_transit| &in_transit.state)
     }
 
@@ -341,7 +341,7 @@ impl Catalog {
 /// The ring.
 impl Catalog {
     /// The vnodes of the current ring.
-    pub(super) fn ring_vnodes(&self) -> Vec<VnodeId> {
+    pub(crate) fn ring_vnodes(&self) -> Vec<VnodeId> {
         self.cluster()
             .topology()
             .map_or_else(Vec::new, |topology| topology.placements.keys().copied().collect())

@@ -67,6 +67,8 @@ pub(crate) enum RepairTimer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum IsrTimer {
+    /// Compares this node's replicas with the metadata.
+    Audit,
     /// Scans the open segments for nodes that are or were away.
     Suspects,
     /// Scans the lags for nodes that have caught up.

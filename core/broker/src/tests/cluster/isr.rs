@@ -118,11 +118,14 @@ fn assign(cluster: &mut Cluster, replicas: &[usize]) {
     cluster.deliver_all();
 }
 
-/// A cluster in which no node has started recently, and leaders do not move by themselves.
+/// A cluster in which leaders do not move by themselves.
 fn with_topic(nodes: usize, create: impl Into<Request>) -> Cluster {
-    let mut cluster = Cluster::with_nodes(nodes);
+    with_topic_on(InMemory, nodes, create)
+}
+
+fn with_topic_on(backend: Backend, nodes: usize, create: impl Into<Request>) -> Cluster {
+    let mut cluster = Cluster::with_nodes_on(backend, nodes);
     assert_eq!(cluster.call(0, set(ConfigScope::Cluster, AUTO_LEADER_REBALANCE, "false")), Reply::DONE);
-    cluster.advance(Duration::from_secs(3));
     cluster.use_topics(&["t"]);
     assert_eq!(cluster.call(0, create), Reply::DONE);
     cluster
@@ -158,6 +161,32 @@ fn hold_copies_to(cluster: &mut Cluster, node: usize) {
         }
         _ => false,
     });
+}
+
+/// Keeps all replica requests from `node`, so that no leader finds out what it has.
+fn is_for_replica_on(node: usize, from: usize, to: usize, message: &peer::Message) -> bool {
+    matches!(message, peer::Message::Replica(_)) && (to == node || from == node)
+}
+
+fn roll(cluster: &mut Cluster, primary: usize) {
+    let range = cluster.nodes[primary].root_range();
+    let node = &mut cluster.nodes[primary].node;
+    node.writer.roll_active_segment(&mut node.ctx, range, crate::api::action::SealCause::Moved);
+    cluster.with_context(primary, |_| {});
+    cluster.nodes[primary].step(Event::Timer);
+    cluster.deliver_all();
+}
+
+fn is_sealed(cluster: &Cluster, node: usize) -> bool {
+    cluster.segments(node, "t").iter().all(|(_, row)| !row.is_active())
+}
+
+#[track_caller]
+fn move_vnode_leader(cluster: &mut Cluster, to: usize) {
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    cluster.with_context(leader, |ctx| ctx.raft.transfer_leadership(&mut ctx.rt, FIRST_VNODE, Some(id(to))));
+    cluster.deliver_all();
+    assert_eq!(cluster.leader(FIRST_VNODE), Some(to));
 }
 
 #[track_caller]
@@ -198,6 +227,102 @@ fn rolls_and_planned_moves_keep_the_isr_full_and_store_no_lag() {
         }
     }
     assert!(cluster.segments(0, "t").len() > 5);
+}
+
+#[test]
+fn roll_waits_a_moment_for_a_follower_and_so_stores_no_lag() {
+    let mut cluster = with_topic(3, create_fixed(1));
+    let [vnode_leader, primary, slow] = roles(&cluster);
+    let replicas = [primary, slow, vnode_leader];
+    assign(&mut cluster, &replicas);
+    write(&mut cluster, primary);
+    hold_copies_to(&mut cluster, slow);
+    write(&mut cluster, primary);
+    roll(&mut cluster, primary);
+    cluster.advance(TICK / 2);
+    cluster.release();
+    cluster.deliver_all();
+    assert!(is_sealed(&cluster, primary));
+    assert_all_see(&mut cluster, &seen(primary, &replicas, &replicas));
+}
+
+#[test]
+fn follower_that_is_short_at_a_roll_leaves_the_isr_with_the_seal() {
+    let mut cluster = with_topic(3, create_fixed(1));
+    let [vnode_leader, primary, slow] = roles(&cluster);
+    let replicas = [primary, slow, vnode_leader];
+    assign(&mut cluster, &replicas);
+    write(&mut cluster, primary);
+    cluster.hold(move |from, to, message| is_for_replica_on(slow, from, to, message));
+    write(&mut cluster, primary);
+    roll(&mut cluster, primary);
+    cluster.wait_until("the segment is sealed", |cluster| is_sealed(cluster, primary));
+    assert_all_see(&mut cluster, &seen(primary, &replicas, &[primary, vnode_leader]));
+    move_vnode_leader(&mut cluster, primary);
+    write(&mut cluster, primary);
+    roll(&mut cluster, primary);
+    assert!(is_sealed(&cluster, primary), "the next roll does not wait again");
+    assert_never_full(&mut cluster, 3);
+    cluster.release();
+    wait_until_all_see(&mut cluster, &seen(primary, &replicas, &replicas));
+    assert_has_all_records(&cluster, slow);
+}
+
+#[test]
+fn node_that_returns_without_its_files_is_out_of_the_isr_however_late_its_report_is() {
+    for is_vnode_member in [true, false] {
+        let mut cluster = with_topic_on(OnDisk, 4, create_fixed(1));
+        let hosts_vnode = |node: &usize| cluster.nodes[*node].node.ctx.raft.hosts_group(FIRST_VNODE);
+        let (members, others): (Vec<usize>, Vec<usize>) =
+            roles::<4>(&cluster).into_iter().partition(hosts_vnode);
+        let wiped = if is_vnode_member { members[2] } else { others[0] };
+        let replicas @ [primary, follower, _] = [members[0], members[1], wiped];
+        assign(&mut cluster, &replicas);
+        write(&mut cluster, primary);
+        roll(&mut cluster, primary);
+        cluster.advance(Duration::from_secs(20));
+        assert_all_see(&mut cluster, &seen(primary, &replicas, &replicas));
+
+        cluster.nodes[wiped].log.wipe();
+        cluster.hold(move |from, to, message| {
+            let is_proposal = matches!(message, peer::Message::Propose(it) if it.vnode == FIRST_VNODE);
+            is_proposal && from == wiped || is_for_replica_on(wiped, from, to, message)
+        });
+        cluster.restart(wiped);
+        cluster.wait_until("the node is ready", |cluster| cluster.nodes[wiped].ready);
+        assert_never_full(&mut cluster, 4);
+        move_vnode_leader(&mut cluster, follower);
+        assert_never_full(&mut cluster, 2);
+        assert_eq!(lag_count(&cluster), 0);
+
+        cluster.hold(move |from, to, message| is_for_replica_on(wiped, from, to, message));
+        let is_audited =
+            |cluster: &Cluster| cluster.nodes[primary].node.ctx.rt.liveness.is_audited(id(wiped));
+        let (proposals, copies) = std::mem::take(&mut cluster.held).into_iter().partition(|(_, action)| {
+            matches!(action, Action::SendRequest { message: peer::Message::Propose(_), .. })
+        });
+        cluster.held = copies;
+        for (from, action) in proposals {
+            cluster.route(from, action);
+        }
+        cluster.wait_until("the node has reported", is_audited);
+        assert_all_see(&mut cluster, &seen(primary, &replicas, &[primary, follower]));
+        cluster.release();
+        wait_until_all_see(&mut cluster, &seen(primary, &replicas, &replicas));
+        assert_has_all_records(&cluster, wiped);
+    }
+}
+
+#[test]
+fn node_that_cannot_confirm_its_rows_reports_no_full_isr() {
+    let mut cluster = with_topic(3, create_fixed(1));
+    let replicas @ [primary, _, stale] = roles(&cluster);
+    assign(&mut cluster, &replicas);
+    write(&mut cluster, primary);
+    assert_all_see(&mut cluster, &seen(primary, &replicas, &replicas));
+    cluster.hold(move |from, _, message| from == stale && matches!(message, peer::Message::ReadIndex { .. }));
+    let [named, _] = views(&mut cluster, stale);
+    assert_eq!(named.in_sync.len(), 2);
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod prepared_segment;
 mod range;
 mod replication;
 mod sealer;
+mod stragglers;
 mod summary;
 #[cfg(test)]
 mod test_access;

@@ -38,6 +38,8 @@ pub(crate) struct RangeWriter {
     pub(crate) paused_at: Option<Instant>,
     /// When the current roll started. Cleared once the next segment opens.
     pub(super) rolled_at: Option<Instant>,
+    /// When a seal last waited in vain for a follower.
+    pub(super) waited_in_vain_at: Option<Instant>,
     /// Deduplication state for idempotent producers.
     pub(crate) producers: Box<ProducerState>,
     /// Write load, for auto split.
@@ -188,6 +190,7 @@ impl RangeWriter {
             appended_at: append_times::recorded_floor(ctx, id),
             paused_at: None,
             rolled_at: None,
+            waited_in_vain_at: None,
             producers: Box::default(),
             meter: Meter::default(),
         }

@@ -74,6 +74,8 @@ pub(crate) struct Sealer {
     failures: u32,
     /// When the seal was last proposed.
     proposed_at: Instant,
+    /// When the wait for the slowest followers ends, if it has begun.
+    pub(super) followers_due: Option<Instant>,
 }
 
 /// The current step of a [`Sealer`].
@@ -113,6 +115,7 @@ impl Sealer {
             epoch: EPOCH_FIRST.next(),
             failures: 0,
             proposed_at: Instant::default(),
+            followers_due: None,
         }
     }
 
@@ -248,6 +251,9 @@ impl RangeWriter {
         }
         let end = sealer.committed_end.expect("a draining segment was open");
         assert_eq!(Some(end), set.primary.committed(), "a seal covers exactly the committed records");
+        if self.waits_for_followers(env.ctx, end) {
+            return;
+        }
         // A quorum has every record and no more will be sent, so commit the seal first and seal the replicas
         // afterwards. Repair seals any replica that misses the request.
         self.propose_seal(env, end, bytes);
@@ -382,7 +388,9 @@ impl RangeWriter {
         let activate_prepared = sealer.next.as_ref().is_some_and(|next| lost == 0 && next.base == end);
         let seal =
             SealSegment { segment, length, byte_size, lost, sealed_at: self.appended_at, activate_prepared };
-        env.ctx.propose(&Command::SealSegment(seal), WriteProposal::Seal(segment));
+        let lagging = self.replica_set.iter().flat_map(|set| set.nodes_short_of(end)).collect();
+        let command = env.ctx.meta.state_for(self.id.topic).seal_command(seal, lagging);
+        env.ctx.propose(&command, WriteProposal::Seal(segment));
         // After a restart or failure, the end may be beyond the previous high watermark.
         env.ctx.emit(InternalEvent::RangeAdvanced(self.id));
     }
@@ -500,6 +508,7 @@ impl RangeWriter {
     pub(super) fn retry_seal(&mut self, env: &mut Env<'_>) {
         match self.sealer().map(|sealer| sealer.step) {
             Some(SealStep::Backoff | SealStep::Delegated { .. }) if self.finish_if_sealed(env) => {}
+            Some(SealStep::Draining { failed: false }) => self.seal_if_drained(env),
             Some(SealStep::Backoff) => self.fence_local_replica(env),
             Some(SealStep::Delegated { .. }) => {
                 self.delegate_seal(env);

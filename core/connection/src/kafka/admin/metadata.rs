@@ -31,6 +31,7 @@ pub(in crate::kafka) async fn metadata(
     // name no topic.
     let lists_down =
         request.topics.as_ref().is_some_and(|it| !it.is_empty()) && cx.state(|state| state.is_librdkafka);
+    let earlier = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
     let found: Vec<Found> = match request.topics.filter(|topics| cx.version > 0 || !topics.is_empty()) {
         None => ask!(cx, Request::AllTopics, AllTopics)?.into_iter().map(Ok).collect(),
         Some(topics) => find_all(cx, topics, request.allow_auto_topic_creation).await,
@@ -38,7 +39,8 @@ pub(in crate::kafka) async fn metadata(
     let partitions: usize = found.iter().flatten().map(|it| it.topic.partitions.len()).sum();
     let size = (found.len() + partitions) * PARTITION_BYTES;
     cx.reserve(size).await?;
-    let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+    let mut cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+    cluster.ignore_audits_since(&earlier);
     // A client forgets the brokers that are not listed, and would have none left when this node closes its port.
     let lists_down = lists_down || cluster.is_in_minority;
     let brokers =

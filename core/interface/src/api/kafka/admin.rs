@@ -299,8 +299,8 @@ pub struct Member {
     pub is_draining: bool,
     /// Whether it is active, and neither suspected nor slow.
     pub can_lead: bool,
-    /// Whether it has been back so briefly that the vnodes may not have recorded yet what it has missed.
-    pub has_just_returned: bool,
+    /// Whether it is up, and the vnodes have recorded what its present process found missing on its disk.
+    pub is_audited: bool,
 }
 
 /// A topic, with the bit field of the operations that the session may perform on it.

@@ -29,7 +29,7 @@ pub struct Copies {
 }
 
 impl Topic {
-    /// Keeps every ISR from being full. A vnode without a quorum cannot record that a node lags.
+    /// Keeps every ISR from being full. Without a read barrier, the rows may lack a lag, or be unable to get one.
     pub fn mark_unconfirmed(&mut self) {
         for partition in &mut self.partitions {
             partition.copies.is_short |= !partition.copies.holders.is_empty();
@@ -38,6 +38,13 @@ impl Topic {
 }
 
 impl Cluster {
+    /// Topics that were read since the view `earlier` may lack the lags that a later audit has reported.
+    pub fn ignore_audits_since(&mut self, earlier: &Self) {
+        for (node, member) in &mut self.nodes {
+            member.is_audited &= earlier.nodes.get(node).is_some_and(|member| member.is_audited);
+        }
+    }
+
     /// Reports the assignment in its order. A stand-in outside it is listed too while it leads, because clients
     /// expect the leader among the replicas, and an election must see that it is not the preferred one.
     pub(super) fn automatic_replicas(&self, topic: &Topic, partition: &Partition) -> Option<Replicas> {
@@ -110,8 +117,8 @@ impl Cluster {
         }
         // Consumers in its rack lose least by a follower that does not get the newest records.
         let unfitness = |id: &i32| {
-            let has_just_returned = self.member(*id).is_some_and(|member| member.has_just_returned);
-            (has_just_returned, !partition.replicas.contains(&id.cast_unsigned()))
+            let is_audited = self.member(*id).is_some_and(|member| member.is_audited);
+            (!is_audited, !partition.replicas.contains(&id.cast_unsigned()))
         };
         let followers = replicas.in_sync.iter().copied().filter(|id| Some(*id) != leader);
         let left_out = followers.max_by_key(unfitness);
@@ -119,9 +126,7 @@ impl Cluster {
     }
 
     fn has_all_replicas(&self, copies: &Copies) -> bool {
-        let is_present = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|member| member.is_up && !member.has_just_returned)
-        };
+        let is_present = |node: &NodeId| self.nodes.get(node).is_some_and(|member| member.is_audited);
         !copies.is_short && copies.lagging.is_empty() && copies.holders.iter().all(is_present)
     }
 }

@@ -15,7 +15,13 @@ pub(super) fn commands() -> Vec<Command> {
     vec![
         change(2, LagStep::Report(Offset(7))),
         change(2, LagStep::Clear(Lag { from: Offset(7), reports: 1 })),
+        seal_with_lags(5, &[2]),
     ]
+}
+
+fn seal_with_lags(length: u64, lagging: &[u128]) -> Command {
+    let Command::SealSegment(seal) = seal(0, length) else { unreachable!() };
+    Command::SealWithLags { seal, lagging: lagging.iter().copied().map(NodeId).collect() }
 }
 
 fn with_open_segment() -> Vnode {
@@ -56,6 +62,22 @@ fn clearing_is_refused_after_a_further_report() {
     apply(&mut vnode, change(2, LagStep::Report(Offset(0))));
     delete_topic(&mut vnode, TOPIC);
     assert_eq!(vnode.replicas_digest(), 0);
+}
+
+#[test]
+fn seal_records_the_lags_of_its_own_nodes_unless_it_is_empty_or_refused() {
+    let mut vnode = with_open_segment();
+    assert_eq!(run(&mut vnode, &seal_with_lags(5, &[2, 3])), Reply::SegmentSealed);
+    assert_refused(&mut vnode, &seal_with_lags(6, &[1]), Refusal::AlreadySealed);
+    let key = RangeReplica { range: ROOT, node: NodeId(2) };
+    assert_eq!(Vec::from_iter(vnode.lags_after(None)), [(key, Lag { from: Offset(0), reports: 1 })]);
+
+    let mut empty = with_open_segment();
+    apply(&mut empty, seal_with_lags(0, &[2]));
+    assert_eq!(empty.lags_after(None).count(), 0);
+
+    let Command::SealWithLags { seal, lagging } = seal_with_lags(5, &[2]) else { unreachable!() };
+    assert_eq!(topic_at(Version::SHARE_GROUPS, 4).seal_command(seal, lagging), Command::SealSegment(seal));
 }
 
 #[test]

@@ -169,6 +169,7 @@ impl Model {
             | Command::MakeFixed { .. }
             | Command::MakeElastic { .. }
             | Command::ChangeLags { .. }
+            | Command::SealWithLags { .. }
             | Command::FinishImport { .. }
             | Command::GrowImport { .. }
             | Command::ReportImport { .. }

@@ -2,42 +2,41 @@
 //!
 //! | Who reports a node | When |
 //! |---|---|
-//! | The vnode's leader | It is lost or returns, and has a replica of a segment that is open or was sealed just now |
-//! | The vnode's leader | Repair finds its replica of a sealed segment missing, short or damaged |
-//! | A primary | It lags in the open segment, or its replica has failed |
+//! | Whoever seals a segment, in the same entry | It is not known to have all the records |
+//! | The node itself, in `audit` | It has started, and has an open segment or lacks records of a sealed one |
 //! | The node itself | Its store quarantines a replica |
+//! | A primary | It lags in the open segment, or its replica has failed |
+//! | The vnode's leader | It is lost or returns, and has a replica of an open segment |
+//! | The vnode's leader | Repair finds its replica of a sealed segment missing, short or damaged |
 //!
-//! So a quiet range costs a restart nothing, and an ordinary roll stores nothing. Only the vnode's leader clears a lag,
-//! in `rejoin`. A report takes a moment to commit, which [`nodes::has_just_returned`] covers.
+//! The first two need no time to pass and no leader to remember anything. A sealed replica without a lag was complete
+//! at its seal, and a node's replicas count only once its present process has vouched for them.
+//!
+//! A quiet range costs a restart nothing, and an ordinary roll stores nothing. Only the vnode's leader clears a lag, in
+//! `rejoin`.
 
+mod audit;
 mod rejoin;
 mod updates;
 
-use std::time::Duration;
-
 use metadata::vnode::{Segment, Vnode};
 use storage::store::{Error, Reply};
-use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, SegmentId, TopicId, VnodeId};
+use types::collections::SortedSet;
+use types::{NodeId, SegmentId, TopicId, VnodeId};
 
+use self::audit::Audit;
 use self::rejoin::Rejoins;
 use self::updates::Updates;
 use crate::context::Context;
-use crate::metadata::nodes;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::IsrTimer;
 use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
-
-/// How far back a new vnode leader looks for seals and returns. It allows for the election that a node's loss causes.
-const RECENT: Duration = Duration::from_secs(15);
-const RECENT_SEALS_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
 pub(super) struct Isr {
     updates: Updates,
     rejoins: Rejoins,
-    /// A majority completes a seal, so a node that is lost right after it may lack the last records.
-    recent_seals: SortedMap<SegmentId, Instant>,
+    audit: Audit,
     open_segments: Scan<(VnodeId, SegmentId)>,
     /// The nodes that the running scan of the open segments reports.
     suspects: SortedSet<NodeId>,
@@ -46,17 +45,17 @@ pub(super) struct Isr {
 
 impl Isr {
     pub(super) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        self.audit.on_event(ctx, event);
         match *event {
             InternalEvent::PeerConnection { node, .. } => self.suspect(ctx, [node]),
             InternalEvent::Serving | InternalEvent::BecameLeader | InternalEvent::TopicMigrated(_) => {
-                let was_away = |node: &NodeId| {
-                    !ctx.rt.liveness.is_up(*node) || nodes::has_returned_within(&ctx.rt, *node, RECENT)
-                };
-                let all = ctx.meta.cluster().nodes().map(|(node, _)| node);
-                let away: Vec<NodeId> = all.filter(was_away).collect();
-                self.suspect(ctx, away);
+                self.on_pass(ctx);
             }
-            InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, segment),
+            InternalEvent::SegmentSealed(segment) => {
+                if ctx.meta.state_for(segment.range.topic).lagging_nodes(segment.range).next().is_some() {
+                    rejoin::schedule(ctx);
+                }
+            }
             InternalEvent::ReplicaLags(segment, node) => self.updates.report(ctx, segment, node),
             _ => {}
         }
@@ -64,8 +63,6 @@ impl Isr {
 
     /// Finds the segments that have opened on an absent node, and the lags that other nodes have reported.
     pub(super) fn on_pass(&mut self, ctx: &mut Context) {
-        let now = ctx.rt.now;
-        self.recent_seals.retain(|_, sealed_at| now.since(*sealed_at) < RECENT);
         let all = ctx.meta.cluster().nodes().map(|(node, _)| node);
         let down: Vec<NodeId> = all.filter(|node| !ctx.rt.liveness.is_up(*node)).collect();
         self.suspect(ctx, down);
@@ -74,7 +71,8 @@ impl Isr {
     pub(super) fn on_timer(&mut self, ctx: &mut Context, timer: IsrTimer) {
         match timer {
             // `Serving` starts the scans again.
-            IsrTimer::Suspects | IsrTimer::Rejoin if !ctx.rt.is_serving() => {}
+            IsrTimer::Audit | IsrTimer::Suspects | IsrTimer::Rejoin if !ctx.rt.is_serving() => {}
+            IsrTimer::Audit => self.audit.step(ctx, &mut self.updates),
             IsrTimer::Suspects => self.step_suspects(ctx),
             IsrTimer::Rejoin => self.rejoins.step(ctx, &mut self.updates),
             IsrTimer::Propose => self.updates.propose_next(ctx),
@@ -108,33 +106,14 @@ impl Isr {
     ) {
         let ReplicaResponse::Store(reply) = reply else { return };
         let Some(row) = ctx.meta.segment(segment) else { return };
-        // After an ordinary roll, the last appends may still be in flight to a follower.
-        let is_overdue = row.sealed_at().is_some_and(|at| {
-            Duration::from_millis(ctx.rt.wall.0.saturating_sub(at.0)) >= ctx.rt.config.follower_lag_max
-        });
         let lacks_records = match reply {
-            Reply::Inspected(extent) if rejoin::is_complete(row, extent) => false,
-            Reply::Inspected(extent) => is_overdue || !rejoin::is_sound(extent),
-            Reply::Failed(Error::NoSuchSegment) => is_overdue,
-            Reply::Failed(Error::Damaged(_) | Error::Quarantined(_)) => true,
+            Reply::Inspected(extent) => !rejoin::is_complete(row, extent),
+            Reply::Failed(Error::NoSuchSegment | Error::Damaged(_) | Error::Quarantined(_)) => true,
             _ => false,
         };
         if lacks_records {
             self.updates.report_if_new(ctx, segment, node);
         }
-    }
-
-    fn on_sealed(&mut self, ctx: &mut Context, segment: SegmentId) {
-        let is_member =
-            ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.raft.group(vnode).is_some());
-        if is_member && self.recent_seals.len() < RECENT_SEALS_MAX {
-            self.recent_seals.insert(segment, ctx.rt.now);
-        }
-        let is_away =
-            |node: &NodeId| !ctx.rt.liveness.is_up(*node) || nodes::has_just_returned(&ctx.rt, *node);
-        let listed = ctx.meta.segment(segment).into_iter().flat_map(|row| row.replicas.iter().copied());
-        let away: SortedSet<NodeId> = listed.filter(is_away).collect();
-        self.updates.report_as_leader(ctx, segment, &away);
     }
 
     fn suspect(&mut self, ctx: &mut Context, nodes: impl IntoIterator<Item = NodeId>) {
@@ -148,9 +127,6 @@ impl Isr {
     fn step_suspects(&mut self, ctx: &mut Context) {
         if self.suspects.is_empty() {
             self.suspects = std::mem::take(&mut self.next_suspects);
-            for segment in self.recent_seals.keys() {
-                self.updates.report_as_leader(ctx, *segment, &self.suspects);
-            }
         }
         let mut budget = ctx.rt.config.scan_batch_max;
         let mut found = Vec::new();

@@ -16,7 +16,6 @@ use types::{Instant, NodeId, Offset, SegmentId, Term, VnodeId};
 use super::updates::Updates;
 use crate::context::Context;
 use crate::maintenance::repair::failover::replica_status;
-use crate::metadata::nodes;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::{IsrTimer, RepairIo};
@@ -68,9 +67,9 @@ struct Goal {
 }
 
 impl Basis {
-    /// `None` if no check is needed or possible. A node that has just returned may not have sealed its old segments.
+    /// `None` if no check is needed or possible. A node that has just started may have more to report.
     fn of(ctx: &Context, key: RangeReplica) -> Option<Self> {
-        if !ctx.rt.liveness.is_up(key.node) || nodes::has_just_returned(&ctx.rt, key.node) {
+        if !ctx.rt.liveness.is_audited(key.node) {
             return None;
         }
         Some(Self {
@@ -220,6 +219,6 @@ pub(super) fn is_complete(row: &Segment, extent: &Extent) -> bool {
 }
 
 /// Whether a replica is neither out of service nor being rebuilt.
-pub(super) fn is_sound(extent: &Extent) -> bool {
+fn is_sound(extent: &Extent) -> bool {
     matches!(replica_status(extent).health, Health::Open | Health::Sealed)
 }

@@ -63,6 +63,12 @@ impl Updates {
         ctx.rt.timers.set_earliest(IsrTimer::Propose, ctx.rt.now);
     }
 
+    /// Whether a report of `node` has yet to commit.
+    pub(super) fn is_reporting(&self, node: NodeId) -> bool {
+        let mut steps = self.pending.values().chain(self.in_flight.values()).flatten().chain(&self.failed);
+        steps.any(|(key, step)| key.node == node && matches!(step, LagStep::Report(_)))
+    }
+
     pub(super) fn propose_next(&mut self, ctx: &mut Context) {
         let free = PROPOSALS_MAX - self.in_flight.len();
         let (topics, _) =
