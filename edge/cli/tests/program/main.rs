@@ -14,6 +14,8 @@ mod addresses;
 mod admin;
 mod admin_order;
 #[cfg(feature = "server")]
+mod assignments;
+#[cfg(feature = "server")]
 mod backup;
 #[cfg(feature = "server")]
 mod broker;
