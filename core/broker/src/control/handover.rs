@@ -11,7 +11,7 @@ use types::{Instant, VnodeId};
 
 use super::vnode_placer::is_finalized;
 use crate::context::Context;
-use crate::metadata::token_of;
+use crate::metadata::{Catalog, token_of};
 use crate::runtime::InternalEvent;
 
 /// A move that fails is repeated without a wait for this long, because each wait holds up new transactions.
@@ -38,7 +38,7 @@ impl Handovers {
         if let Some(wait) = self.find(vnode, kept) {
             return wait.ended_at.is_some();
         }
-        if !is_finalized(&ctx.meta) || !moves_transactions(ctx, vnode, kept) {
+        if !is_finalized(&ctx.meta) || !moves_transactions(&ctx.meta, vnode, kept) {
             return true;
         }
         self.waits.push(Wait { vnode, kept, ended_at: None });
@@ -57,8 +57,8 @@ impl Handovers {
     }
 }
 
-fn moves_transactions(ctx: &Context, vnode: VnodeId, kept: Ownership) -> bool {
-    let state = ctx.meta.vnode_state(vnode);
+fn moves_transactions(meta: &Catalog, vnode: VnodeId, kept: Ownership) -> bool {
+    let state = meta.vnode_state(vnode);
     state.coordinators().any(|(name, rows)| {
         let leaves = state.owns(name) && !kept.covers(token_of(name));
         leaves && name.stores_transactions() && rows.groups().next().is_some()
