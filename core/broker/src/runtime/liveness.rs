@@ -210,6 +210,12 @@ impl Liveness {
             && self.peers.values().any(|peer| peer.is_up)
     }
 
+    /// Whether `node` is disconnected, and has been for less than `period`.
+    pub(crate) fn went_down_within(&self, node: NodeId, now: Instant, period: Duration) -> bool {
+        let peer = self.peers.get(&node).filter(|peer| !peer.is_up);
+        peer.and_then(|peer| peer.disconnected_at).is_some_and(|at| now.since(at) < period)
+    }
+
     /// Whether `node` is disconnected and its current incarnation was declared down.
     pub(crate) fn is_dead(&self, node: NodeId) -> bool {
         self.health(node) == Health::Dead

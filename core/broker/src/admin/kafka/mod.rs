@@ -17,6 +17,7 @@ use metadata::machine::Version;
 use metadata::vnode::{self, Vnode};
 use storage::store::Status;
 use types::collections::SortedSet;
+use types::settings::AUTO_LEADER_REBALANCE;
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
 
@@ -35,6 +36,9 @@ use crate::runtime::tags::admin::Deletion;
 
 /// How long librdkafka caches an unused coordinator by default.
 const COORDINATOR_CACHE_AGE: Duration = Duration::from_secs(15 * 60);
+/// How long Metadata waits for a vnode to store a stand-in, which may take an election of its own. After that, this
+/// node may be the only one that misses the leader.
+const STAND_IN_WAIT: Duration = Duration::from_secs(5);
 
 impl Admin {
     pub(crate) fn dispatch_kafka(
@@ -124,13 +128,17 @@ impl Admin {
 fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Cluster, Reason> {
     let state = ctx.meta.cluster();
     let config = &ctx.rt.config;
+    let are_returns_on = ctx.meta.defaults().is_on(AUTO_LEADER_REBALANCE);
     let members = state.nodes().filter(|(node, row)| row.state != NodeState::Joining || *node == config.node);
     let members = members.filter_map(|(node, row)| {
         let is_up = ctx.rt.liveness.is_up(node);
         let is_draining = row.state == NodeState::Draining;
         let can_lead = assignments::can_lead(&ctx.rt, &ctx.meta, node);
         let is_audited = ctx.rt.liveness.is_audited(node);
-        Some((node, Member { id: state.broker_id(node)?, is_up, is_draining, can_lead, is_audited }))
+        let awaits_stand_ins =
+            !are_returns_on && ctx.rt.liveness.went_down_within(node, ctx.rt.now, STAND_IN_WAIT);
+        let id = state.broker_id(node)?;
+        Some((node, Member { id, is_up, is_draining, can_lead, awaits_stand_ins, is_audited }))
     });
     let nodes: types::collections::SortedMap<_, _> = members.collect();
     let peers = nodes.iter().filter(|(node, member)| member.is_up && **node != config.node);

@@ -40,16 +40,22 @@ fn ask(cluster: &mut Cluster, node: usize, request: Ask) -> Answer {
     Ask::reply(reply.clone()).unwrap_or_else(|| panic!("{reply:?}"))
 }
 
-/// The answers of `node` to a request for the topic, and to one for all topics.
-fn views(cluster: &mut Cluster, node: usize) -> [Seen; 2] {
-    let Answer::Topic(named) = ask(cluster, node, Ask::Topic(topic())) else { panic!("no topic") };
-    let Answer::AllTopics(mut listed) = ask(cluster, node, Ask::AllTopics) else { panic!("no list") };
+/// These nodes have no Kafka addresses, so it makes one up for each that is up.
+fn cluster_view(cluster: &mut Cluster, node: usize) -> admin::Cluster {
     let Answer::Cluster(mut view) = ask(cluster, node, Ask::Cluster(Listener::Main)) else {
         panic!("no view")
     };
     let broker = |id| (id, admin::Broker { id, host: String::new(), port: 0, rack: None });
     view.brokers =
         view.nodes.values().filter(|member| member.is_up).map(|member| broker(member.id)).collect();
+    view
+}
+
+/// The answers of `node` to a request for the topic, and to one for all topics.
+fn views(cluster: &mut Cluster, node: usize) -> [Seen; 2] {
+    let Answer::Topic(named) = ask(cluster, node, Ask::Topic(topic())) else { panic!("no topic") };
+    let Answer::AllTopics(mut listed) = ask(cluster, node, Ask::AllTopics) else { panic!("no list") };
+    let view = cluster_view(cluster, node);
     let index = |broker: i32| node_index(view.node_of(broker).unwrap());
     [named.topic, listed.remove(0).topic].map(|topic| {
         let replicas = view.replicas(&topic, &topic.partitions[0]);
@@ -438,6 +444,39 @@ fn without_automatic_returns_only_an_election_brings_the_leader_back() {
     cluster.advance(TICK);
     write(&mut cluster, 0);
     assert_eq!(cluster.segments(0, "t").pop().unwrap().1.replicas[0], id(2));
+}
+
+#[test]
+fn without_automatic_returns_metadata_names_a_stand_in_only_once_it_is_stored() {
+    for is_manual in [false, true] {
+        let mut cluster = with_topic(3, create_fixed(1));
+        let [vnode_leader, stand_in, preferred] = roles(&cluster);
+        let all = [preferred, stand_in, vnode_leader];
+        assign(&mut cluster, &all);
+        if is_manual {
+            let target = all.map(id).to_vec();
+            assert_eq!(place(&mut cluster, Change::Reassign { reported: target.clone(), target }), None);
+            cluster.advance(Duration::from_secs(5));
+        }
+
+        // An outage that ends before the failover.
+        cluster.isolate(preferred);
+        cluster.deliver_all();
+        let Answer::Topic(named) = ask(&mut cluster, vnode_leader, Ask::Topic(topic())) else {
+            panic!("no topic")
+        };
+        let replicas =
+            cluster_view(&mut cluster, vnode_leader).replicas(&named.topic, &named.topic.partitions[0]);
+        assert_eq!(replicas.leader, None, "manual: {is_manual}");
+        cluster.reconnect(preferred);
+        wait_until_all_see(&mut cluster, &seen(preferred, &all, &all));
+
+        cluster.isolate(preferred);
+        wait_until_all_see(&mut cluster, &seen(stand_in, &all, &all[1..]));
+        cluster.reconnect(preferred);
+        wait_until_all_see(&mut cluster, &seen(stand_in, &all, &all));
+        assert_eq!(place(&mut cluster, Change::ElectPreferred), None);
+    }
 }
 
 #[test]

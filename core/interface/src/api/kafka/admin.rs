@@ -299,6 +299,9 @@ pub struct Member {
     pub is_draining: bool,
     /// Whether it is active, and neither suspected nor slow.
     pub can_lead: bool,
+    /// Whether it has just gone down while only elections return leaders. Its partitions then have no leader until
+    /// their vnodes have stored one. A guess would not hold if the node came back first.
+    pub awaits_stand_ins: bool,
     /// Whether it is up, and the vnodes have recorded what its present process found missing on its disk.
     pub is_audited: bool,
 }

@@ -68,7 +68,7 @@ impl Cluster {
         let (up, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_up);
         let is_stuck = partition.is_active && !stored.is_empty() && !stored.iter().any(is_up);
         let candidates = [self.broker_ids(&[assigned.leader]), all.clone(), stored.clone()].concat();
-        if is_stuck || !candidates.iter().any(is_up) {
+        if is_stuck || self.awaits_stand_in(assigned.leader) || !candidates.iter().any(is_up) {
             return Some(Replicas { leader: None, all, in_sync: Vec::new(), offline });
         }
         let leader = candidates.into_iter().find(|id| self.brokers.contains_key(id)).unwrap_or(self.local);

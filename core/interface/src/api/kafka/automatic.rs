@@ -80,7 +80,11 @@ impl Cluster {
         self.nodes.values().find(|member| member.id == broker)
     }
 
-    /// `None` while the open segment waits for replicas that are all down.
+    pub(super) fn awaits_stand_in(&self, leader: NodeId) -> bool {
+        self.nodes.get(&leader).is_some_and(|member| member.awaits_stand_ins)
+    }
+
+    /// `None` while the open segment waits for replicas that are all down, or a stand-in has yet to be stored.
     fn automatic_leader(&self, topic: &Topic, partition: &Partition, automatic: &Automatic) -> Option<i32> {
         let stored = || partition.replicas.iter().map(|id| id.cast_signed());
         if partition.is_active && !partition.replicas.is_empty() && !stored().any(|id| self.is_up(id)) {
@@ -93,6 +97,9 @@ impl Cluster {
         let gives_way = automatic.is_moving && able(&automatic.leader).is_some();
         if partition.is_active && primary.is_some() && !gives_way {
             return primary;
+        }
+        if self.awaits_stand_in(automatic.leader) {
+            return None;
         }
         let assigned = || std::iter::once(&automatic.leader).chain(&automatic.replicas);
         if let Some(member) = assigned().find_map(able).or_else(|| assigned().find_map(reachable)) {
