@@ -57,7 +57,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=tier      tiered storage, with MinIO: SCALE=divisor ONLY=rows BINARY=path
                       NAME=costs     the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
                       NAME=elastic   grow, lose and drain nodes under Kafka's clients (needs Maven, a JDK and Python 3):
-                                     ONLY=timeline,moves,repair,copies DELAY_SECONDS=n SCALE=divisor BINARY=path
+                                     ONLY=parts DELAY_SECONDS=n SCALE=divisor BINARY=path
 endef
 
 CARGO ?= cargo

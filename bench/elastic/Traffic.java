@@ -14,7 +14,8 @@ import org.apache.kafka.common.serialization.*;
  * Idempotent producers and a consumer group, which checks every record. Prints a line of JSON twice a second.
  *
  * <p>The arguments are the brokers, the topic, its partitions, the records per second, the exponent of the keys'
- * Zipf distribution, and a file whose creation ends the run. Each key has one producer, which numbers its records.
+ * Zipf distribution, and a file whose creation ends the run. Any further ones are the only partitions to write to. Each
+ * key has one producer, which numbers its records.
  */
 public class Traffic {
     static final int PRODUCERS = 2;
@@ -27,6 +28,7 @@ public class Traffic {
 
     static String bootstrap;
     static String topic;
+    static List<Integer> chosenPartitions;
     static volatile boolean isProducing = true;
 
     static final AtomicLongArray sent = new AtomicLongArray(KEYS);
@@ -107,6 +109,7 @@ public class Traffic {
         double rate = Double.parseDouble(arguments[3]);
         double skew = Double.parseDouble(arguments[4]);
         Path stop = Path.of(arguments[5]);
+        chosenPartitions = Arrays.stream(arguments).skip(6).map(Integer::valueOf).toList();
         partitionBytes = new AtomicLongArray(partitions);
         checker = new Checker(partitions);
 
@@ -163,7 +166,8 @@ public class Traffic {
 
     static void send(Producer<Integer, byte[]> producer, int key, long dueNanos) {
         byte[] value = ByteBuffer.allocate(VALUE_BYTES).putLong(sent.getAndIncrement(key)).putLong(dueNanos).array();
-        producer.send(new ProducerRecord<>(topic, key, value), (stored, error) -> {
+        Integer partition = chosenPartitions.isEmpty() ? null : chosenPartitions.get(key % chosenPartitions.size());
+        producer.send(new ProducerRecord<>(topic, partition, key, value), (stored, error) -> {
             if (error != null) {
                 failed.incrementAndGet();
                 System.err.println("a send failed: " + error);

@@ -3,6 +3,7 @@
 import contextlib
 import time
 from collections import Counter, defaultdict
+from itertools import chain
 
 import rig
 import samples
@@ -16,8 +17,11 @@ REPAIR_PARTITIONS = 48
 REPAIR_BYTES_PER_SECOND = (512 << 10) // SCALE
 REPAIR_TOPIC_BYTES = (320 << 20) // SCALE
 REPLACE_AFTER_SECONDS = 5
+REPLACEMENT_PARTITIONS = 8
+REPLACEMENT_TOPIC_BYTES = (100 << 20) // SCALE
 HOT_NODES = 9
 HOT_DELAYS = 12
+LISTINGS_MAX = 120 * DELAY_SECONDS
 
 
 def repair() -> bool:
@@ -30,7 +34,7 @@ def repair() -> bool:
     with rig.start("repair", REPAIR_NODES, settings) as nodes:
         nodes.create_topic(REPAIR_PARTITIONS)
         traffic = rig.Traffic(nodes, REPAIR_PARTITIONS, 8000 // SCALE, skew=0)
-        wait_for("the topic to fill", lambda: sum(traffic.ticks()[-1]["bytes"]) >= REPAIR_TOPIC_BYTES)
+        traffic.wait_for_bytes(REPAIR_TOPIC_BYTES)
         is_intact = traffic.finish()
 
         nodes.services[-1].kill()
@@ -67,30 +71,66 @@ def missing_bytes(nodes: rig.Nodes) -> int | None:
     return total
 
 
+def replacement() -> bool:
+    """A node of four is lost and stays listed. Once its copies are rebuilt, another joins."""
+    settings = {"REPLACE_AFTER_MS": REPLACE_AFTER_SECONDS * 1000, "SEGMENT_MAX_BYTES": (1 << 20) // SCALE}
+    with rig.start("replacement", 4, settings) as nodes:
+        nodes.create_topic(REPLACEMENT_PARTITIONS)
+        traffic = rig.Traffic(nodes, REPLACEMENT_PARTITIONS, 8000 // SCALE, skew=0)
+        traffic.wait_for_bytes(REPLACEMENT_TOPIC_BYTES)
+        is_intact = traffic.finish()
+
+        nodes.services[3].kill()
+        wait_for("the loss to show", lambda: missing_bytes(nodes), 120)
+        wait_for("the repair", lambda: missing_bytes(nodes) == 0)
+        nodes.add(1)
+        stored = samples.stored_bytes(follow_segments(nodes, time.monotonic() + 3 * DELAY_SECONDS)[-1])
+        require("n3" in samples.reported_loads(nodes), "the dead node is not listed any more")
+    print_stored(stored)
+    share = stored["n4"] / (stored.total() / 4)
+    return judge("the new node's bytes over the mean", share, low=0.8) and is_intact
+
+
 def copies() -> bool:
     """One hot partition on nine nodes."""
     # A segment stays open for several looks, so its first nodes are known.
-    with rig.start("copies", HOT_NODES, {"SEGMENT_MAX_BYTES": (8 << 20) // SCALE}) as nodes:
+    with rig.start("copies", HOT_NODES, {"SEGMENT_MAX_BYTES": (6 << 20) // SCALE}) as nodes:
         nodes.create_topic(1)
+        nodes.wait_until_balanced()
         traffic = rig.Traffic(nodes, 1, 3000 // SCALE, skew=0)
-        ever_held = defaultdict(set)
-        end = time.monotonic() + HOT_DELAYS * DELAY_SECONDS
-        while time.monotonic() < end:
-            # The listing fails while the topic's vnode moves.
-            with contextlib.suppress(RuntimeError):
-                segments = nodes.segments("--metadata-only")
-                for segment in segments:
-                    ever_held[segment["segment"]].update(samples.holders(segment))
-            time.sleep(0.5)
+        busy = follow_segments(nodes, time.monotonic() + HOT_DELAYS * DELAY_SECONDS)
         is_intact = traffic.finish()
+        # Most copies wait until no new segments can even out the disks.
+        quiet = follow_segments(nodes, time.monotonic() + 3 * DELAY_SECONDS)
 
-    stored = Counter()
-    copied = 0
-    for segment in segments:
-        copied += segment["bytes"] * max(0, len(ever_held[segment["segment"]]) - FACTOR)
-        for node in samples.holders(segment):
-            stored[node] += segment["bytes"]
-    print("stored, MB: " + ", ".join(f"{node} {stored[node] / 1e6:,.0f}" for node in sorted(stored)))
+    ever_held = defaultdict(set)
+    for segment in chain(*busy, *quiet):
+        ever_held[segment["segment"]].update(samples.holders(segment))
+    copied = sum(it["bytes"] * max(0, len(ever_held[it["segment"]]) - FACTOR) for it in quiet[-1])
+    stored = samples.stored_bytes(quiet[-1])
+    print_stored(stored)
     # Copying nothing is easy for a cluster that leaves the partition where it began.
-    is_spread = judge("nodes that store a part", len(+stored), low=HOT_NODES)
+    spread = len(+samples.stored_bytes(busy[-1]))
+    is_spread = judge("nodes that had a part when the writes ended", spread, low=HOT_NODES)
     return judge("copied over stored bytes", copied / stored.total(), high=1 / 3) and is_spread and is_intact
+
+
+def follow_segments(nodes: rig.Nodes, end: float) -> list[list[dict]]:
+    """Lists the segments again and again, until `end` and until none has moved for a delay."""
+    listings = []
+    sealed = {}
+    while time.monotonic() < end:
+        # The listing fails while the topic's vnode moves.
+        with contextlib.suppress(RuntimeError):
+            listings.append(nodes.segments("--metadata-only"))
+            now = {it["segment"]: set(samples.holders(it)) for it in listings[-1] if it["state"] == "sealed"}
+            if any(now.get(segment, holders) != holders for segment, holders in sealed.items()):
+                end = max(end, time.monotonic() + DELAY_SECONDS)
+            sealed = now
+        require(len(listings) < LISTINGS_MAX, "the segments do not stop moving")
+        time.sleep(0.5)
+    return listings
+
+
+def print_stored(stored: Counter[str]) -> None:
+    print("stored, MB: " + ", ".join(f"{node} {stored[node] / 1e6:,.0f}" for node in sorted(stored)))

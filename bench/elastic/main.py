@@ -1,6 +1,6 @@
 """Shows a cluster that balances itself: `make bench NAME=elastic`. See docs/performance/elastic.md.
 
-ONLY selects among timeline (the default), moves, repair and copies. BINARY names an optimized build.
+ONLY selects among the parts, by default the timeline. BINARY names an optimized build.
 DELAY_SECONDS (10) is the balance delay, and SCALE divides the loads. It exits with 1 if a target is missed.
 """
 
@@ -14,16 +14,26 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "compat"))
 
 import copying
+import disks
+import hot
 import moves
 import timeline
 
-PARTS = {"timeline": timeline.run, "moves": moves.run, "repair": copying.repair, "copies": copying.copies}
+PARTS = {
+    "timeline": timeline.run,
+    "moves": moves.run,
+    "repair": copying.repair,
+    "copies": copying.copies,
+    "replacement": copying.replacement,
+    "hot": hot.run,
+    "disks": disks.run,
+}
 
 
 def main() -> int:
     chosen = (os.environ.get("ONLY") or "timeline").split(",")
     if not os.environ.get("BINARY") or not set(chosen) <= set(PARTS):
-        sys.exit(__doc__)
+        sys.exit(f"{__doc__}The parts are {', '.join(PARTS)}.")
     results = []
     for name in chosen:
         print(f"== {name}")

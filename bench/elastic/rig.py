@@ -7,7 +7,7 @@ import re
 import shutil
 import tempfile
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import brokers
@@ -38,12 +38,18 @@ class Nodes:
     def bootstrap(self) -> str:
         return brokers.addresses(self.ports[:FACTOR], 0)
 
-    def add(self, count: int) -> None:
-        """Starts nodes without data, and waits until they have joined."""
+    def add(self, count: int, volume_bytes: Sequence[int] = ()) -> None:
+        """Starts nodes without data, and waits until they have joined.
+
+        Without `volume_bytes`, which is by the nodes' numbers, they share a file system.
+        """
         self.ports += brokers.ports_by_node(count, 4)
         seeds = ",".join(f"n{node}@127.0.0.1:{own[1]}" for node, own in enumerate(self.ports[:FACTOR]))
         for node in range(len(self.services), len(self.ports)):
             data = self.stack.enter_context(tempfile.TemporaryDirectory(dir=WORK))
+            if volume_bytes:
+                call(["mount", "-t", "tmpfs", "-o", f"size={volume_bytes[node]}", "tmpfs", data])
+                self.stack.callback(call, ["umount", data])
             env = brokers.node_env(node, self.ports, self.settings | {"SEED_NODES": seeds})
             service = Service([brokers.malachi_binary(), "server"], self.logs / f"n{node}.log", data, env)
             self.services.append(self.stack.enter_context(service))
@@ -53,9 +59,18 @@ class Nodes:
         def is_ready() -> bool:
             self.check()
             addresses = brokers.addresses(self.ports, 0).split(",")
-            return all(brokers.broker_count(address) == len(addresses) for address in addresses)
+            running = [address for address, it in zip(addresses, self.services, strict=True) if it.process]
+            return all(brokers.broker_count(address) == len(running) for address in running)
 
         wait_for("the nodes to list each other", is_ready, brokers.START_SECONDS)
+
+    def explain_balance(self) -> dict:
+        return json.loads(self.cli("explain", "balance", "--json"))
+
+    def wait_until_balanced(self) -> None:
+        wait_for(
+            "the cluster to be balanced", lambda: self.explain_balance()["cause"] == "balanced", interval=1
+        )
 
     def check(self) -> None:
         for service in self.services:
@@ -85,9 +100,11 @@ class Nodes:
         return {name: float(value) for name, value in re.findall(r"^(malachi_\S+) (\S+)$", text, re.M)}
 
     def disk_bytes(self, node: int) -> int:
-        """The nodes share a file system, so its used fraction says nothing about one of them."""
+        """Without the journal, whose size is fixed. The nodes may share their file system."""
         total = 0
         for directory, _, names in os.walk(Path(self.services[node].cwd, "data/log")):
+            if Path(directory).name == "journal":
+                continue
             for name in names:
                 with contextlib.suppress(FileNotFoundError):
                     total += Path(directory, name).stat().st_blocks * 512
@@ -95,15 +112,14 @@ class Nodes:
 
 
 @contextlib.contextmanager
-def start(part: str, count: int, settings: dict) -> Iterator[Nodes]:
+def start(part: str, count: int, settings: dict, volume_bytes: Sequence[int] = ()) -> Iterator[Nodes]:
     logs = LOGS / part
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
-    # The delay's old name, which earlier releases know too.
-    common = {"PRIMARY_BALANCE_DELAY_MS": DELAY_SECONDS * 1000, "DASHBOARD_AUTH_ENABLED": "false"}
+    common = {"BALANCE_DELAY_MS": DELAY_SECONDS * 1000, "DASHBOARD_AUTH_ENABLED": "false"}
     with contextlib.ExitStack() as stack:
         nodes = Nodes(stack, logs, common | settings)
-        nodes.add(count)
+        nodes.add(count, volume_bytes)
         yield nodes
         nodes.check()
 
@@ -111,11 +127,13 @@ def start(part: str, count: int, settings: dict) -> Iterator[Nodes]:
 class Traffic:
     """Runs `Traffic.java` until `finish`, or until the nodes stop."""
 
-    def __init__(self, nodes: Nodes, partitions: int, records_per_second: int, skew: float):
+    def __init__(
+        self, nodes: Nodes, partitions: int, records_per_second: int, skew: float, only: Sequence[int] = ()
+    ):
         CLASSES.mkdir(parents=True, exist_ok=True)
         jvm.build(HERE / "Traffic.java", CLASSES, [brokers.kafka_jars()])
         self.stop_file = nodes.logs / "stop"
-        arguments = [nodes.bootstrap, TOPIC, partitions, records_per_second, skew, self.stop_file]
+        arguments = [nodes.bootstrap, TOPIC, partitions, records_per_second, skew, self.stop_file, *only]
         command = [*jvm.command([CLASSES, brokers.kafka_jars()]), "Traffic", *map(str, arguments)]
         self.service = nodes.stack.enter_context(Service(command, nodes.logs / "clients.log"))
         self.service.wait_for_output(r'"delivered":\{')
@@ -126,6 +144,9 @@ class Traffic:
 
     def ticks(self) -> list[dict]:
         return self.lines("at")
+
+    def wait_for_bytes(self, count: int) -> None:
+        wait_for("the topic to fill", lambda: sum(self.ticks()[-1]["bytes"]) >= count)
 
     def finish(self) -> bool:
         """Lets the group catch up. Returns whether it has read every record once, in its key's order."""

@@ -16,6 +16,7 @@ from rig import Nodes
 INTERVAL_SECONDS = 1
 SERVED = "malachi_bytes_consumed_total"
 MOVES = re.compile(r'malachi_balance_moves_total\{reason="(.+)"\}')
+COPIES = re.compile(r'malachi_segment_moves_total\{reason="(.+)"\}')
 
 
 @dataclass(frozen=True)
@@ -36,6 +37,8 @@ class Interval:
     load_bytes: Counter[str]
     """What each node appended and served. Its counter of flushed bytes would include copied segments."""
     moves: Counter[str]
+    copies: Counter[str]
+    """The moves of sealed segments."""
 
 
 @contextlib.contextmanager
@@ -73,6 +76,14 @@ def holders(segment: dict) -> list[str]:
     return [short_name(replica) for replica in segment["replicas"]]
 
 
+def stored_bytes(segments: list[dict]) -> Counter[str]:
+    stored = Counter()
+    for segment in segments:
+        for node in holders(segment):
+            stored[node] += segment["bytes"]
+    return stored
+
+
 def short_name(node: dict) -> str:
     return node["name"].partition("@")[0]
 
@@ -90,6 +101,7 @@ def intervals(samples: list[Sample], ticks: list[dict]) -> list[Interval]:
 def between(before: Sample, after: Sample, ticks: list[dict]) -> Interval:
     load_bytes = Counter()
     moves = Counter()
+    copies = Counter()
     for partition, writers in after.writers.items():
         written = acknowledged(ticks, partition, after.at) - acknowledged(ticks, partition, before.at)
         for node in writers:
@@ -105,7 +117,9 @@ def between(before: Sample, after: Sample, ticks: list[dict]) -> Interval:
                 load_bytes[node] += growth
             elif reason := MOVES.fullmatch(name):
                 moves[reason[1]] += int(growth)
-    return Interval(before.at, after.at, load_bytes, moves)
+            elif reason := COPIES.fullmatch(name):
+                copies[reason[1]] += int(growth)
+    return Interval(before.at, after.at, load_bytes, moves, copies)
 
 
 def acknowledged(ticks: list[dict], partition: int, at: float) -> float:

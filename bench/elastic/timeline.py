@@ -21,6 +21,8 @@ LOAD_LOW = 0.8
 # The balancer also counts requests, and may stop right at its limits.
 MEASURED_TOLERANCE = 0.1
 PAUSE_MS_MAX = 500
+CAUSES = dict.fromkeys(("stand_in", "return", "lost_node"), "for the failure") | {"drain": "for a drain"}
+CAUSE_COLOURS = ("#332288", "#cc3311", "#999")
 
 
 @dataclass(frozen=True)
@@ -32,10 +34,12 @@ class Phase:
 
 
 def run() -> bool:
-    settings = {"REPLACE_AFTER_MS": DELAY_SECONDS * 1000, "SEGMENT_MAX_BYTES": (8 << 20) // rig.SCALE}
+    settings = {"REPLACE_AFTER_MS": DELAY_SECONDS * 1000, "SEGMENT_MAX_BYTES": (4 << 20) // rig.SCALE}
     with rig.start("timeline", 3, settings) as nodes:
         nodes.create_topic(PARTITIONS)
         traffic = rig.Traffic(nodes, PARTITIONS, RECORDS_PER_SECOND, SKEW)
+        # The JVM warms up.
+        time.sleep(DELAY_SECONDS)
         with samples.sampling(nodes) as taken:
             time.sleep(2 * DELAY_SECONDS)
 
@@ -81,14 +85,15 @@ def judge_clients(phase: Phase, ticks: list[dict], history: list[samples.Interva
     before = [tick for tick in ticks if tick["at"] <= phase.start][-1]
     during = [tick for tick in ticks if phase.start < tick["at"] <= phase.end]
     growth = {name: int(during[-1][name] - before[name]) for name in ("failed", "retried", "rebalances")}
-    moves = sum(
-        (interval.moves for interval in history if phase.start < interval.end <= phase.end), Counter()
-    )
+    intervals = [interval for interval in history if phase.start < interval.end <= phase.end]
+    moves = sum((interval.moves for interval in intervals), Counter())
+    copies = sum((interval.copies for interval in intervals), Counter())
 
     def longest(kind: str) -> float:
         return max((tick[kind]["max"] for tick in during if tick[kind]), default=float("inf"))
 
-    print(f"{phase.name}: moves: {dict(moves) or 'none counted'}")
+    print(f"{phase.name}: moves of partitions: {moves.total()} {dict(moves)}")
+    print(f"{phase.name}: copies of sealed segments: {copies.total()} {dict(copies)}")
     print(f"{phase.name}: records that failed: {growth['failed']}, that were retried: {growth['retried']}")
     print(f"{phase.name}: longest time until a consumer had a record, ms: {longest('delivered'):,.0f}")
     pause = f"{phase.name}: longest wait for an acknowledgement, ms"
@@ -133,22 +138,33 @@ def draw(
             disks[name].append(chart.Point(sample.at, stored / 1e6))
 
     latencies = {}
-    for kind in ("acknowledged", "delivered"):
-        reports = [tick for tick in ticks if tick[kind] and tick["at"] >= taken[0].at + DELAY_SECONDS]
+    for kind in ("delivered", "acknowledged"):
+        reports = [tick for tick in ticks if tick[kind] and taken[0].at <= tick["at"] <= taken[-1].at]
         latencies[kind] = [chart.Point(tick["at"], tick[kind]["p99"]) for tick in reports]
 
-    total = sum((interval.moves for interval in history), Counter())
-    moves = {reason: [] for reason in sorted(total)}
-    so_far = Counter()
-    for interval in history:
-        so_far += interval.moves
-        for reason, points in moves.items():
-            points.append(chart.Point(interval.end, so_far[reason]))
-
+    moves = by_cause({interval.end: interval.moves for interval in history})
+    copies = by_cause({interval.end: interval.copies for interval in history})
     panels = [
-        chart.Panel("Load: appended and served, MB/s", loads),
-        chart.Panel("Disk use, MB", disks),
-        chart.Panel("Clients' latency: 99th percentile, ms", latencies, is_logarithmic=True),
-        chart.Panel("Moves so far, by reason", moves),
+        chart.Lines("Load of each node: MB/s appended and served", loads, 160),
+        chart.Lines("Disk use of each node: MB of segments", disks, 125),
+        chart.Lines(
+            "Clients' latency: 99th percentile in ms, twice a second", latencies, 100, ("#aaa", "#222")
+        ),
+        chart.Bars("Partitions moved, which copies nothing", moves, 75, CAUSE_COLOURS),
+        chart.Bars("Sealed segments copied", copies, 75, CAUSE_COLOURS),
     ]
-    return chart.draw(panels, {phase.name: phase.start for phase in phases}, taken[0].at, ticks[-1]["at"])
+    heading = (
+        f"From three nodes to six and back: {RECORDS_PER_SECOND / 1000:g} MB/s with skewed keys,"
+        f" {PARTITIONS} partitions, a balance delay of {DELAY_SECONDS} s"
+    )
+    events = {phase.name: phase.start for phase in phases}
+    return chart.draw(heading, panels, events, taken[0].at, taken[-1].at)
+
+
+def by_cause(counts: dict[float, Counter[str]]) -> dict[str, list[chart.Point]]:
+    """The reasons are too many to tell apart by colour."""
+    series = {"for balance": [], "for the failure": [], "for a drain": []}
+    for at, reasons in counts.items():
+        for reason, count in reasons.items():
+            series[CAUSES.get(reason, "for balance")].append(chart.Point(at, count))
+    return series
