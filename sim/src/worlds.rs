@@ -87,6 +87,7 @@ pub const SCENARIOS: &[World] = &[
     World("kafka-lagging-follower", records::kafka::scenarios::lagging_follower),
     World("reassign-during-outage", records::kafka::operator::scenarios::reassign_during_outage),
     World("drain-during-outage", records::kafka::operator::scenarios::drain_during_outage),
+    World("restarts-during-outage", records::kafka::operator::scenarios::restarts_during_outage),
     World("retry-after-expiry", records::kafka::operator::scenarios::retry_after_expiry),
     World("expiry-by-size", records::kafka::operator::scenarios::expiry_by_size),
     World("stuck-beside-healthy", records::kafka::operator::scenarios::stuck_beside_healthy),

@@ -17,6 +17,7 @@ fn every_scenario_passes() {
             "every-tier-state" | "rival-after-fold" => run(name, 0..2),
             "drain-during-outage"
             | "reassign-during-outage"
+            | "restarts-during-outage"
             | "retry-after-expiry"
             | "expiry-by-size"
             | "abandoned-writes"

@@ -35,7 +35,7 @@ use wire::Reason;
 use crate::api::action::Action;
 use crate::api::config::Config;
 use crate::context::Context;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, nodes};
 use crate::runtime::tags::Timer;
 use crate::runtime::tags::control::{ControlClusterProposal, ControlProposal};
 use crate::runtime::{ClusterResult, InternalEvent, VnodeResult};
@@ -169,6 +169,8 @@ impl Control {
                 return;
             }
         }
+        let is_in_touch = nodes::is_in_touch(&ctx.rt, &ctx.meta, &ctx.raft);
+        ctx.rt.liveness.judge_unheard(ctx.rt.now, is_in_touch);
         // A node that will refuse the cluster must not register: its entry would block finalizing.
         if !ctx.meta.is_cluster_recovered() && ctx.meta.cluster().version() < ctx.rt.config.build.version_min
         {

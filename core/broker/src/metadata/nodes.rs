@@ -63,6 +63,14 @@ pub(crate) fn node_view(rt: &Runtime, meta: &Catalog) -> NodeView {
     view
 }
 
+/// Whether this node serves, and reaches the leader of the cluster Raft group or most nodes. Otherwise, a peer's
+/// silence says nothing about that peer.
+pub(crate) fn is_in_touch(rt: &Runtime, meta: &Catalog, raft: &RaftGroups) -> bool {
+    let reaches_leader = raft.leader(CLUSTER).is_some_and(|leader| rt.liveness.is_up(leader));
+    let reached = meta.cluster().nodes().filter(|(node, _)| rt.liveness.is_up(*node)).count();
+    rt.is_serving() && (reaches_leader || 2 * reached > meta.cluster().nodes().count())
+}
+
 /// Whether `node` is active, and has been healthy for the balance delay. Only such a node gets work back, or more of it.
 pub(crate) fn is_settled(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
     let delay = rt.config.balance_delay().unwrap_or_default();

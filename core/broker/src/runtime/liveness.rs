@@ -7,11 +7,13 @@
 //! | alive | alive | alive |
 //! | suspect | suspect | suspect |
 //! | down | suspect | dead |
-//! | no report | alive | suspect, or unknown if never seen |
+//! | no report | alive | suspect, or unknown if never seen; then dead |
 //!
 //! - A connected peer can be suspect, because a connection is slow to notice a dead peer. It is never dead.
 //! - A peer that has withdrawn or fallen silent (`health`) counts as disconnected and dead.
 //! - Suspect and unknown peers are not treated as dead.
+//! - The failure detector knows only the peers that have answered this process, and so never reports one that died
+//!   earlier. [`Liveness::judge_unheard`] declares those dead.
 //! - Reports about an older incarnation do not apply to the current one.
 
 use std::time::Duration;
@@ -29,6 +31,8 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 const ABSENT_AFTER: Duration = Duration::from_secs(1);
 /// How long a node must have been healthy before a vote moves to it, so that one that flaps attracts none.
 const STEADY_AFTER: Duration = Duration::from_secs(10);
+/// Longer than a running node needs to connect or to answer the failure detector.
+const UNHEARD_DEAD_AFTER: Duration = Duration::from_secs(10);
 
 /// A peer's health as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +41,9 @@ pub(crate) enum Health {
     Alive,
     /// Seen, but unresponsive to at least one node.
     Suspect,
-    /// Disconnected and declared down by the failure detector.
+    /// Disconnected, and declared down by the failure detector or unheard for too long.
     Dead,
-    /// Not seen since this process started.
+    /// Not seen since this process started, and not awaited for long enough to be dead.
     Unknown,
 }
 
@@ -57,6 +61,15 @@ struct PeerState {
     excluded_at: Option<Instant>,
     /// The failure detector's latest report and when it arrived.
     report: Option<(Incarnation, Status, Instant)>,
+    unheard: Option<Unheard>,
+}
+
+/// A registered peer without a connection, and without a report about its current incarnation.
+#[derive(Clone, Copy, Debug)]
+enum Unheard {
+    /// Since when this node could have heard from it.
+    Awaited(Instant),
+    DeadSince(Instant),
 }
 
 /// Liveness of all peers, bounded by the maximum cluster size.
@@ -97,6 +110,7 @@ impl Liveness {
                     peer.is_up = true;
                     peer.is_audited = false;
                     peer.excluded_at = None;
+                    peer.unheard = None;
                     peer.changed_at = now;
                 }
             }
@@ -168,6 +182,29 @@ impl Liveness {
         }
     }
 
+    /// Declares the registered peers dead of which nothing has been heard for [`UNHEARD_DEAD_AFTER`]. The wait starts
+    /// over unless this node `is_in_touch` with the cluster, so after a power cut it begins with the quorum.
+    pub(crate) fn judge_unheard(&mut self, now: Instant, is_in_touch: bool) {
+        for node in Vec::from_iter(self.registered.keys().copied()) {
+            let has_report =
+                self.peers.get(&node).is_some_and(|peer| self.current_status(node, peer).is_some());
+            if has_report || self.is_up(node) {
+                if let Some(peer) = self.peers.get_mut(&node) {
+                    peer.unheard = None;
+                }
+                continue;
+            }
+            let Some(peer) = self.peer_mut(node) else { continue };
+            peer.unheard = match peer.unheard {
+                Some(Unheard::DeadSince(_)) => continue,
+                _ if !is_in_touch => None,
+                None => Some(Unheard::Awaited(now)),
+                Some(Unheard::Awaited(since)) if now.since(since) < UNHEARD_DEAD_AFTER => continue,
+                Some(Unheard::Awaited(_)) => Some(Unheard::DeadSince(now)),
+            };
+        }
+    }
+
     /// Connected peers that are not registered: new nodes, removed nodes, or nodes whose name is taken.
     pub(crate) fn unregistered(&self) -> impl Iterator<Item = NodeId> {
         let peers =
@@ -227,6 +264,9 @@ impl Liveness {
         if peer.excluded_at.is_some() {
             return peer.excluded_at;
         }
+        if let Some(Unheard::DeadSince(since)) = peer.unheard {
+            return Some(since);
+        }
         let (.., reported_at) = peer.report?;
         Some(peer.disconnected_at.map_or(reported_at, |at| at.max(reported_at)))
     }
@@ -276,6 +316,7 @@ impl Liveness {
             Some(Status::Down) if !peer.is_up => Health::Dead,
             Some(Status::Suspect | Status::Down) => Health::Suspect,
             None if peer.is_up => Health::Alive,
+            None if matches!(peer.unheard, Some(Unheard::DeadSince(_))) => Health::Dead,
             None if peer.disconnected_at.is_some() || peer.report.is_some() => Health::Suspect,
             None => Health::Unknown,
         }
@@ -360,6 +401,29 @@ mod tests {
         assert_eq!(liveness.health(OTHER), Health::Suspect);
         liveness.on_event(OTHER, &report(6, Status::Down), Instant(9));
         assert_eq!(liveness.dead_since(OTHER), Some(Instant(9)));
+    }
+
+    #[test]
+    fn unheard_node_is_dead_once_it_could_have_been_heard_for_long_enough() {
+        use PeerEvent::{Down, Up};
+        let second = |at: u64| Instant(at * 1_000_000);
+        // Never seen, gone before its first probe, and reported only in an earlier incarnation.
+        for events in [&[][..], &[Up, Down], &[report(1, Status::Alive)]] {
+            let mut liveness = after_events(events);
+            liveness.set_registered([(LOCAL, Incarnation(2)), (OTHER, Incarnation(2))].into_iter());
+            for (at, is_in_touch) in [(5, true), (14, false), (100, false), (101, true), (110, true)] {
+                liveness.judge_unheard(second(at), is_in_touch);
+                assert!(!liveness.is_dead(OTHER), "{events:?} at {at} s");
+            }
+            for (at, is_in_touch) in [(111, true), (112, false), (130, true)] {
+                liveness.judge_unheard(second(at), is_in_touch);
+                assert_eq!(liveness.unreachable_since(OTHER), Some(second(111)), "{events:?} at {at} s");
+            }
+            liveness.on_event(OTHER, &Up, second(131));
+            assert!(liveness.is_usable(OTHER) && liveness.is_usable(LOCAL));
+            liveness.on_event(OTHER, &Down, second(131));
+            assert_eq!(liveness.health(OTHER), Health::Suspect);
+        }
     }
 
     #[test]

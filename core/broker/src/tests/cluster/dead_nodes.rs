@@ -40,9 +40,8 @@ fn dead_member_is_replaced_after_a_timeout() {
     cluster.wait_until("another node leads", |cluster| {
         cluster.leader(FIRST_VNODE).is_some_and(|leader| leader != dead)
     });
-    cluster.advance(Duration::from_secs(25));
     gossip_status(&mut cluster, dead, Status::Suspect);
-    cluster.advance(Duration::from_secs(25));
+    cluster.advance(Duration::from_secs(35));
     let is_member = |cluster: &Cluster, group| {
         let others = cluster.nodes.iter().enumerate().filter(|(node, _)| *node != dead);
         let led = others.filter(|(_, node)| node.node.ctx.raft.leads(group));
@@ -66,6 +65,59 @@ fn dead_member_is_replaced_after_a_timeout() {
     cluster.use_topics(&["t"]);
     cluster.wait_until("it observes the vnode", |cluster| cluster.has_topic(dead, "t"));
     assert_eq!(cluster.call(dead, create("u")), Reply::DONE);
+}
+
+/// The failure detector of a new process never reports a node that died before it started.
+#[test]
+fn node_that_stays_down_after_a_power_cut_is_replaced_once_the_others_have_waited_for_it() {
+    const REPLACE_AFTER: Duration = Duration::from_secs(15);
+    let mut cluster = Cluster::with_configured_nodes(InMemory, 4, |config| {
+        config.replace_after = REPLACE_AFTER;
+        config.set_balance_delay(Duration::ZERO);
+        config.segment_bytes = 150;
+    });
+    cluster.use_topics(&["t"]);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    for _ in 0..4 {
+        assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    }
+    let places = |cluster: &Cluster, node: usize| {
+        let Some(leader) = cluster.leader(FIRST_VNODE) else { return [true; 4] };
+        let vnode = cluster.nodes[leader].node.ctx.meta.vnode_state(FIRST_VNODE);
+        let is_member =
+            |group| cluster.leader(group).is_none() || members(cluster, group).contains(&id(node));
+        [
+            is_member(CLUSTER),
+            is_member(FIRST_VNODE),
+            vnode.assigned_counts().any(|(assigned, _)| assigned == id(node)),
+            vnode.replica_sets().any(|(_, replicas)| replicas.contains(&id(node))),
+        ]
+    };
+    let dead = (0..4).find(|node| places(&cluster, *node) == [true; 4]).unwrap();
+    let others = Vec::from_iter((0..4).filter(|node| *node != dead));
+    for node in 0..4 {
+        cluster.isolate(node);
+    }
+    cluster.deliver_all();
+    for node in &others {
+        let node = &mut cluster.nodes[*node];
+        node.outgoing.clear();
+        node.config.identity.incarnation.0 += 1;
+        node.restart_and_run_jobs(0);
+    }
+    // The time without a quorum does not count.
+    cluster.advance(2 * REPLACE_AFTER);
+    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+        cluster.connect(others[one], others[other]);
+    }
+    let is_dead = |cluster: &Cluster, at: usize| cluster.nodes[at].node.counts_as_dead(id(dead));
+    cluster.wait_until("the others serve", |it| others.iter().all(|node| it.nodes[*node].ready));
+    assert!(!others.iter().any(|node| is_dead(&cluster, *node)));
+    cluster.wait_until("one sees it as dead", |it| others.iter().any(|node| is_dead(it, *node)));
+    cluster.advance(REPLACE_AFTER / 2);
+    assert_eq!(places(&cluster, dead), [true; 4], "it may be a slow starter");
+    cluster.wait_until("it is replaced everywhere", |it| places(it, dead) == [false; 4]);
+    assert_eq!(cluster.read_all(others[0], "t"), ["a"; 4]);
 }
 
 #[test]

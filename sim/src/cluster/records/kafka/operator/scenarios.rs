@@ -145,6 +145,37 @@ pub fn zone_returns(seed: u64, options: Options) -> Outcome {
     })
 }
 
+/// One of four nodes dies, and then the others restart, in even seeds all at once. They must still replace it.
+pub fn restarts_during_outage(seed: u64, options: Options) -> Outcome {
+    let mut world = scripted_world(seed, options);
+    for _ in 0..4 {
+        world.add_node();
+    }
+    world.setup.vnode_replicas = 3;
+    world.setup.replace_after = Duration::from_secs(10);
+    run_scripted(world, |world| {
+        world.create_scripted_topic(Some(4), &Changes::new())?;
+        world.run_clients(2 * SECOND)?;
+        let mut others = world.ids();
+        let dead = others.remove((seed / 2 % 4) as usize);
+        world.stop_process(dead, false);
+        let at_once = if seed.is_multiple_of(2) { others.len() } else { 1 };
+        for nodes in others.chunks(at_once) {
+            for id in nodes {
+                world.stop_process(*id, false);
+            }
+            for id in nodes {
+                world.boot(*id)?;
+            }
+            world.run_clients(3 * SECOND)?;
+        }
+        world.wait(|world| {
+            let has_remains = !world.is_drained(dead);
+            has_remains.then(|| format!("node {dead} is not replaced: {}", world.describe_replicas(dead)))
+        })
+    })
+}
+
 fn run(seed: u64, options: Options, nodes: usize, script: impl FnOnce(&mut World) -> Checked) -> Outcome {
     let mut world = scripted_world(seed, options);
     for _ in 0..nodes {
