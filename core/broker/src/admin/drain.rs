@@ -117,8 +117,15 @@ impl Demands {
         let meta = &ctx.meta;
         let rules = placement_rules::segment_rules(meta, range.topic);
         let hosts = remaining_nodes(meta, node).filter(|other| rules.allows(*other)).count();
-        // The obstacle then names a successor that is down.
-        self.replicas.raise(replicas.len().min(hosts), &meta.topic_display_name(range.topic));
+        // The list narrows no further than this.
+        let width = replicas.len().min(meta.cluster().size());
+        let is_constrained = hosts < width.min(remaining_nodes(meta, node).count());
+        let topic = meta.topic_display_name(range.topic);
+        // The obstacle then names a successor that is down, or says that there is none.
+        self.replicas.raise(if is_constrained { hosts } else { width }, &topic);
+        if is_constrained && hosts > 0 {
+            self.constrained.raise(width, &topic);
+        }
         if (1..replicas.len()).contains(&hosts) {
             // The list does not narrow while a joining node may become the successor.
             let joining = meta.cluster().nodes().filter(|(_, row)| row.state == NodeState::Joining);

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use metadata::cluster::NodeState;
 use metadata::vnode::{Assignment, AutoAssignment, Vnode};
 use placement::plan;
 use placement::rules::Rules;
@@ -56,6 +57,33 @@ pub(crate) fn stand_in_factor(meta: &Catalog, range: RangeId) -> usize {
     }
 }
 
+/// The replicas of a new segment that no drain may lower: the factor, or the smaller cluster to which an operator has
+/// agreed.
+pub(crate) fn width_min(meta: &Catalog, range: RangeId) -> usize {
+    placement_rules::replication_factor(meta, range).min(meta.cluster().size())
+}
+
+/// The draining nodes that the range cannot do without yet, and that stay followers of its new segments.
+///
+/// None of their drains can have been reported as finished, after which the node may be destroyed. A drain waits for
+/// the automatic assignments that name its node. For a manual one, it waits only for the segments.
+pub(crate) fn needed_draining_nodes(meta: &Catalog, range: RangeId) -> Vec<NodeId> {
+    let is = |node: NodeId, state| meta.cluster().node(node).is_some_and(|row| row.state == state);
+    let (listed, awaited) = if let Some(assignment) = automatic(meta, range) {
+        (&assignment.replicas[..], &assignment.replicas[..])
+    } else if let Some(assignment) = of(meta, range)
+        && let Some((_, newest)) = meta.state_for(range.topic).segments_of(range).next_back()
+    {
+        (&assignment.replicas[..], &newest.replicas[..])
+    } else {
+        return Vec::new();
+    };
+    if listed.iter().filter(|node| is(**node, NodeState::Active)).count() >= width_min(meta, range) {
+        return Vec::new();
+    }
+    listed.iter().copied().filter(|node| is(*node, NodeState::Draining) && awaited.contains(node)).collect()
+}
+
 /// Refuses the sets that a topic with `config` could not follow.
 pub(crate) fn check(meta: &Catalog, config: &TopicConfig, sets: &[Vec<NodeId>]) -> Result<(), Reason> {
     let rules = placement_rules::rules_of(meta, config);
@@ -90,7 +118,8 @@ pub(crate) fn plan_topic<'a>(
 ) -> plan::Topic<'a> {
     let may_move_leaders = meta.defaults().is_on(AUTO_LEADER_REBALANCE);
     let segment_bytes = meta.config(topic).segment_bytes.unwrap_or(u64::MAX).min(rt.config.segment_bytes);
-    plan::Topic { rules, factor, segment_bytes, seed: topic.0 as u64, may_move_leaders }
+    let width_min = factor.min(meta.cluster().size());
+    plan::Topic { rules, factor, width_min, segment_bytes, seed: topic.0 as u64, may_move_leaders }
 }
 
 /// How many of the topic's ranges each node has, by assignments of both kinds.

@@ -103,6 +103,10 @@ impl Cluster {
         self.nodes.get(&id).copied().unwrap_or(removed)
     }
 
+    pub(super) fn is_registered(&self, id: NodeId) -> bool {
+        self.nodes.contains_key(&id)
+    }
+
     /// Books a range's change from the replicas `old` to `new`. Either may be empty.
     pub fn shift(&mut self, old: &[NodeId], new: &[NodeId], load: RangeLoad) {
         self.book(old, load, u64::saturating_sub);

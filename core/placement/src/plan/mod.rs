@@ -48,6 +48,8 @@ use crate::rules::Rules;
 pub struct Topic<'a> {
     pub rules: &'a Rules,
     pub factor: usize,
+    /// A draining node without a successor keeps its place if the list would have fewer nodes than this.
+    pub width_min: usize,
     /// The size at which its segments are sealed.
     pub segment_bytes: u64,
     /// Breaks ties. It should differ between topics, and stay the same for each.

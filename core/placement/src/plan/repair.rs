@@ -169,7 +169,10 @@ impl Draft<'_> {
         // The list narrows only if the cluster does. A successor that is down is waited for.
         let rest = without(&self.set, node);
         let has_successor = self.succeeded(node, |_| true).is_some();
-        if !has_successor && rest.iter().any(|other| self.eviction(*other).is_none()) {
+        let can_store = |id: NodeId| self.cluster.is_registered(id) && self.topic.rules.allows(id);
+        let width = rest.iter().filter(|other| can_store(**other)).count();
+        let is_needed = can_store(node) && width < self.topic.width_min;
+        if !has_successor && !is_needed && rest.iter().any(|other| self.eviction(*other).is_none()) {
             self.change(rest, reason);
         }
     }

@@ -9,6 +9,7 @@ use wire::Payload;
 use wire::response::Explanation;
 
 use super::cause::{Cause, Facts, join_names};
+use super::drains::with_drains;
 use super::raft_group_names;
 use crate::admin::job::{Job, NODE_TIMEOUT};
 use crate::admin::{Admin, Outcome, ready};
@@ -29,6 +30,7 @@ const NO_ACTION: &str = "no action needed";
 
 pub(crate) fn serve(admin: &mut Admin, id: RequestId, session: &Session) -> Outcome {
     let request = ExplainBalance { session: session.clone() };
+    let caller = session.clone();
     admin.serve_in_share(id, session, move |job| async move {
         // A node of release 0.5 does not know the call.
         let reply = match job.with(|ctx| balancer::is_supported(&ctx.meta)).await {
@@ -36,7 +38,7 @@ pub(crate) fn serve(admin: &mut Admin, id: RequestId, session: &Session) -> Outc
             false => None,
         };
         let explanation = match reply {
-            Some((_, explanation)) => explanation,
+            Some((_, explanation)) => with_drains(&job, &caller, explanation).await,
             None => job.with(|ctx| without_coordinator(ctx)).await,
         };
         ready(Payload::Explanation(Box::new(explanation)))

@@ -15,6 +15,7 @@ mod cause;
 mod clock;
 mod closing;
 mod compaction;
+mod drains;
 mod faults;
 mod gaps;
 mod group;

@@ -50,7 +50,7 @@ use super::scrub::Scrubber;
 use crate::api::action::{LogEvent, SealCause};
 use crate::api::event::CallId;
 use crate::context::Context;
-use crate::metadata::{Catalog, forced, nodes, placement_rules};
+use crate::metadata::{Catalog, assignments, forced, nodes, placement_rules};
 use crate::replica::Source;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
@@ -478,8 +478,8 @@ fn can_take_from_slow_primary(ctx: &Context, id: SegmentId, segment: &Segment) -
 }
 
 /// Seals this primary's segments that have a replica on a draining or removed node, so that their
-/// successors are placed elsewhere. The same goes for segments with too few replicas for a cluster that has
-/// grown: their acknowledgements would keep depending on one disk.
+/// successors are placed elsewhere, unless those would need that follower too. The same goes for segments with too
+/// few replicas for a cluster that has grown: their acknowledgements would keep depending on one disk.
 fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: &[RangeId]) {
     let local = ctx.rt.config.node;
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
@@ -499,10 +499,13 @@ fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: 
         // happen on an idle range.
         let next =
             ctx.meta.state_for(id.range.topic).prepared_segment(id.range).map_or(&[][..], |(_, next)| next);
+        let must_leave = |node: &NodeId| {
+            !view.members.contains(node)
+                && (*node == local || !assignments::needed_draining_nodes(&ctx.meta, id.range).contains(node))
+        };
         segment.is_active()
             && segment.replicas.first() == Some(&local)
-            && (is_too_small(id, segment)
-                || segment.replicas.iter().chain(next).any(|node| !view.members.contains(node)))
+            && (is_too_small(id, segment) || segment.replicas.iter().chain(next).any(must_leave))
     };
     let active = ids.iter().filter_map(|&range| ctx.meta.state_for(range.topic).active_segment(range));
     let to_roll: Vec<SegmentId> =

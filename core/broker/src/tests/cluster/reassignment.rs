@@ -408,3 +408,14 @@ fn elected_leader_that_has_yet_to_see_the_seal_is_not_avoided() {
     let (_, newest) = cluster.segments(0, "t").pop().unwrap();
     assert_eq!((newest.replicas[0], newest.replicas.len()), (id(new), 3));
 }
+
+#[test]
+fn assigned_node_gets_new_segments_while_its_drain_is_blocked() {
+    let mut cluster = assigned(3, &[2, 1, 0], 4);
+    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 1, 2]);
+    as_changed(cluster.call(0, change_node(2, NodeChange::Shrink, false)));
+    cluster.wait_until("the segments have left", |cluster| is_only_on(cluster, &[0, 1]));
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 1]);
+}

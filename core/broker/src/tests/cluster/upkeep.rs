@@ -256,6 +256,57 @@ fn drain_waits_for_the_assignments_of_ranges_without_segments() {
 }
 
 #[test]
+fn blocked_drain_lowers_no_copy_count_until_the_operator_agrees() {
+    let mut cluster = with_topic(4, 4);
+    configure(&mut cluster, |config| config.segment_bytes = 200);
+    assert_eq!(cluster.call(0, alter("t", REPLICAS, "4")), Reply::DONE);
+    cluster.wait_until("the lists have grown", |it| have_width(it, 4));
+    let write_all = |cluster: &mut Cluster| {
+        for partition in 0..4 {
+            write(cluster, 0, partition);
+        }
+    };
+    write_all(&mut cluster);
+    as_changed(cluster.call(0, change_node(3, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    let written_before = state(&cluster).segments().count();
+    for _ in 0..6 {
+        write_all(&mut cluster);
+    }
+    assert!(have_width(&cluster, 4) && !leaders(&cluster).contains(&3), "{:?}", lists(&cluster));
+    assert!(state(&cluster).segments().count() > written_before);
+    assert!(state(&cluster).replica_sets().all(|(_, replicas)| replicas.len() == 4));
+    let open = open_segments(&cluster);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert!(!open.is_empty() && open_segments(&cluster) == open, "no segment rolls in vain");
+    let explanation = cluster.explain(1, wire::Request::Explain(wire::request::Subject::Balance).into());
+    let text = super::explain::text(&explanation.text);
+    assert_eq!(explanation.cause, "drain_blocked");
+    assert!(text.starts_with("n3 ") && text.contains("topic t needs 4 replicas"), "{text}");
+
+    as_changed(cluster.call(0, change_node(3, NodeChange::Shrink, false)));
+    cluster.wait_until("the node has nothing left", |it| {
+        !names(it, 3) && !state(it).replica_sets().any(|(_, replicas)| replicas.contains(&id(3)))
+    });
+    write_all(&mut cluster);
+    assert!(open_segments(&cluster).iter().all(|replicas| replicas.len() == 3));
+}
+
+#[test]
+fn drain_that_would_narrow_an_empty_topic_says_what_it_waits_for() {
+    let mut cluster = with_topic(4, 1);
+    assert_eq!(cluster.call(0, alter("t", REPLICAS, "4")), Reply::DONE);
+    cluster.wait_until("the list has grown", |it| have_width(it, 4));
+    as_changed(cluster.call(0, change_node(3, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    let status = as_changed(cluster.call(0, change_node(3, NodeChange::Drain, true)));
+    assert!(super::explain::text(&status.obstacle.unwrap()).contains("topic t needs 4 replicas"));
+    cluster.join_with(|config| config.set_balance_delay(Duration::ZERO));
+    cluster.wait_until("the new node takes the place", |it| !names(it, 3));
+    assert!(have_width(&cluster, 4));
+}
+
+#[test]
 fn dead_node_is_replaced_only_after_the_timeout_and_once_there_is_a_successor() {
     let mut cluster = with_topic(3, 3);
     configure(&mut cluster, |config| config.replace_after = Duration::from_secs(6));

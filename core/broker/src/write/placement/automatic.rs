@@ -11,10 +11,10 @@ use placement::rules::{Cost, Rules};
 use types::collections::SharedSort;
 use types::{NodeId, RangeId, SegmentId, TopicId, quorum};
 
-use super::{able_primaries, acceptable_set, eligible_nodes, fallback_nodes, range_item};
+use super::{able_primaries, acceptable_set, draining_followers, eligible_nodes, fallback_nodes, range_item};
 use crate::api::event::VolumeSpace;
 use crate::context::Context;
-use crate::metadata::{nodes, placement_rules, redundancy};
+use crate::metadata::{assignments, nodes, placement_rules, redundancy};
 
 /// From this many thousandths of a volume on, its measurement confirms that it is full.
 const CONFIRMED_FULL: u64 = 990;
@@ -140,6 +140,9 @@ pub(crate) fn choose_replicas(
     }
     let mut choice = Choice { ctx, assignment, rules: &rules, set };
     choice.fill(factor, &roomy);
+    let mut draining = draining_followers(ctx, range);
+    draining.retain(is_follower);
+    choice.fill(assignments::width_min(&ctx.meta, range), &draining);
 
     // A node that failed recently, or is said to be full, is better than too few replicas.
     let majority = quorum::ack_count(factor);
@@ -213,7 +216,8 @@ pub(in crate::write) fn should_roll(ctx: &Context, placed: &Placed<'_>, assignme
 /// Whether a follower may take its place back. Without a balance delay, one that flaps would be settled each time.
 fn is_back(ctx: &Context, node: NodeId) -> bool {
     match ctx.rt.config.balance_delay() {
-        Some(_) => nodes::is_settled(&ctx.rt, &ctx.meta, node),
+        // A draining node is never settled, but may be needed.
+        Some(delay) => ctx.rt.liveness.is_healthy_for(node, ctx.rt.now, delay),
         None => ctx.rt.liveness.is_steady(node, ctx.rt.now),
     }
 }

@@ -139,6 +139,18 @@ fn fallback_nodes(ctx: &Context) -> Vec<NodeId> {
     avoided
 }
 
+/// The healthy ones among the range's [needed draining nodes](assignments::needed_draining_nodes), without this node.
+pub(super) fn draining_followers(ctx: &Context, range: RangeId) -> Vec<NodeId> {
+    let mut nodes = assignments::needed_draining_nodes(&ctx.meta, range);
+    nodes.retain(|node| {
+        *node != ctx.rt.config.node
+            && ctx.rt.liveness.is_usable(*node)
+            && ctx.replicas.avoided_until(ctx.rt.now, *node).is_none()
+            && !automatic::lacks_space(ctx, *node)
+    });
+    nodes
+}
+
 /// Whether this node is draining or removed, and so may be shut down at any moment.
 pub(crate) fn is_decommissioning(ctx: &Context) -> bool {
     let cluster = ctx.meta.cluster();
@@ -180,6 +192,8 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     // A slow follower is the last choice, but better than a missing one.
     nodes.shared_sort_by_key(|node| ctx.rt.liveness.is_slow(*node));
     nodes.insert(0, local);
+    let unfilled = assignments::width_min(&ctx.meta, segment.range).saturating_sub(nodes.len());
+    nodes.extend(draining_followers(ctx, segment.range).into_iter().filter(is_follower).take(unfilled));
     // A reassignment must not leave records with fewer replicas than before on nodes that nobody has chosen for that.
     let uses_stand_ins =
         assignment.is_some_and(|assignment| !starts_with_assigned(&nodes, assignment, factor));

@@ -78,7 +78,7 @@ impl PreparedSegment {
         let pacer = &mut env.shared.pacer;
         let (segment, replicas) = ctx.meta.state_for(id.topic).prepared_segment(id)?;
         let replicas = replicas.to_vec();
-        let eligible = placement::eligible_nodes(ctx);
+        let eligible = [placement::eligible_nodes(ctx), placement::draining_followers(ctx, id)].concat();
         let factor = placement_rules::replication_factor(&ctx.meta, id);
         let is_usable = ctx.meta.is_range_active(id)
             && pacer.has_free_slot()

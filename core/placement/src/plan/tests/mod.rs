@@ -28,6 +28,7 @@ struct World {
     disks: SortedMap<NodeId, DiskUse>,
     rules: Rules,
     factor: usize,
+    width_min: usize,
     may_move_leaders: bool,
     moves_max: usize,
     /// The number of a topic's ranges that are planned together.
@@ -68,6 +69,7 @@ impl World {
             disks: SortedMap::new(),
             rules: Rules::default(),
             factor: 3,
+            width_min: 0,
             may_move_leaders: true,
             moves_max: usize::MAX,
             part_size: usize::MAX,
@@ -84,6 +86,7 @@ impl World {
         Topic {
             rules: &self.rules,
             factor: self.factor,
+            width_min: self.width_min,
             segment_bytes: SEGMENT_BYTES,
             seed,
             may_move_leaders: self.may_move_leaders,

@@ -90,6 +90,23 @@ fn drain_waits_for_a_successor_that_is_down_and_narrows_without_one() {
 }
 
 #[test]
+fn drain_without_a_successor_narrows_only_as_far_as_agreed() {
+    let mut world = World::new(3);
+    world.standings[0] = Standing::Leaving;
+    world.width_min = 3;
+    assert_eq!(repaired(&world, &[1, 0, 2]), None);
+    let (replicas, _) = repaired(&world, &[0, 1, 2]).unwrap();
+    assert!(replicas.len() == 3 && replicas[0] != NodeId(0), "only the lead leaves: {replicas:?}");
+
+    world.standings[2] = Standing::Leaving;
+    world.width_min = 2;
+    assert_eq!(repaired(&world, &[1, 0, 2]), Some((ids(&[1, 2]), Reason::Drain)));
+    // A removed node is no copy.
+    world.standings.pop();
+    assert_eq!(repaired(&world, &[1, 0, 2]), Some((ids(&[1, 0]), Reason::Drain)));
+}
+
+#[test]
 fn lost_node_needs_a_successor_and_another_copy() {
     let mut world = World::new(4);
     world.standings[1] = Standing::Down;

@@ -35,6 +35,8 @@ type Attributes = SortedMap<Arc<str>, Arc<str>>;
 struct RuleSources {
     /// The active nodes, with their attributes.
     active: Vec<(NodeId, Attributes)>,
+    /// An operator's consent to a drain lowers it.
+    cluster_size: usize,
     defaults: Defaults,
     policies: Vec<(PolicyName, Policy)>,
     are_returns_on: bool,
@@ -82,6 +84,7 @@ impl Inputs {
         let active = cluster.nodes().filter(|(_, node)| node.state == NodeState::Active);
         let rules = RuleSources {
             active: active.map(|(id, node)| (id, node.attributes.clone())).collect(),
+            cluster_size: cluster.size(),
             defaults: ctx.meta.defaults().clone(),
             policies: cluster.policies().map(|(name, policy)| (name.clone(), policy.clone())).collect(),
             are_returns_on: assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some(),
