@@ -8,7 +8,8 @@
 //! - `BALANCE-MANUAL`: the balancer changes no manual assignment.
 //! - `BALANCE-RESTART`: a node that flaps gets no work, and a rolling restart changes no replica list, except by
 //!   a move that evens out the true loads.
-//! - `BALANCE-ISR`: a full ISR means that every segment has its copies, and a healthy cluster's ISRs become full.
+//! - `BALANCE-ISR`: a full ISR means that every segment has its copies. A healthy cluster's ISRs become full, and
+//!   planned moves keep them so.
 //!
 //! The checks count for themselves, and use nothing of the planner.
 

@@ -1,5 +1,6 @@
 //! What happens to the cluster. Each episode begins and ends with every node up, and with full ISRs.
 
+use broker::Volume;
 use rand::Rng;
 use types::NodeId;
 use wire::Request;
@@ -26,14 +27,29 @@ enum Episode {
     Flap,
     /// The empty node is the best target that there could be.
     JoinAndFlap,
+    LoseFiles,
+    StallDisk,
 }
 
 impl World {
     pub(super) fn run_episodes(&mut self) -> Checked {
-        use Episode::{Drain, FillDisk, Flap, Join, JoinAndFlap, LoseNode, LoseZone, ShiftLoad};
+        use Episode::{
+            Drain, FillDisk, Flap, Join, JoinAndFlap, LoseFiles, LoseNode, LoseZone, ShiftLoad, StallDisk,
+        };
         for _ in 0..EPISODES {
-            let episode =
-                self.pick(&[Join, Drain, Drain, ShiftLoad, FillDisk, LoseNode, LoseZone, Flap, JoinAndFlap]);
+            let episode = self.pick(&[
+                Join,
+                Drain,
+                Drain,
+                ShiftLoad,
+                FillDisk,
+                LoseNode,
+                LoseZone,
+                Flap,
+                JoinAndFlap,
+                LoseFiles,
+                StallDisk,
+            ]);
             let victim = self.pick(&self.ids());
             let scope = self.options.scope;
             if scope.until.is_some_and(|until| until <= self.clock.now) {
@@ -66,6 +82,8 @@ impl World {
                     let id = self.add_node_in_any_zone();
                     self.flap_node(id)?;
                 }
+                LoseFiles if may_crash => self.lose_files(victim)?,
+                StallDisk if may_crash => self.stall_log_disk(victim)?,
                 _ => self.run_calmly()?,
             }
         }
@@ -133,6 +151,31 @@ impl World {
         self.recover()
     }
 
+    /// The node returns at once, without its sealed segments. Half of the time, nothing can commit for a while.
+    fn lose_files(&mut self, id: NodeId) -> Checked {
+        self.take_down(id, false);
+        self.pass(SECOND / 2)?;
+        self.delete_sealed_replicas(id)?;
+        if self.chance(0.5) {
+            let until = self.clock.now + 3 * SECOND;
+            for other in self.ids().into_iter().filter(|other| *other != id) {
+                self.node(other).hung_until[Volume::Raft as usize] = until;
+            }
+        }
+        self.bring_back(id)?;
+        self.pass(3 * SECOND)?;
+        self.recover()
+    }
+
+    /// Segments roll without the node's last records. The stall is too short for it to count as lagging or failed.
+    fn stall_log_disk(&mut self, id: NodeId) -> Checked {
+        let micros = self.records.rng.random_range(SECOND / 2..3 * SECOND);
+        self.node(id).hung_until[Volume::Log as usize] = self.clock.now + micros;
+        self.pass(micros)?;
+        self.balance().isr.failed_at = Some(self.clock.now);
+        self.recover()
+    }
+
     /// The node is never up for as long as the delay. It is killed, so its peers notice at once.
     fn flap_node(&mut self, id: NodeId) -> Checked {
         self.take_down(id, false);
@@ -191,6 +234,7 @@ impl World {
             balance.watch.end_excuse(id, now);
         }
         balance.isr.stopped_at.remove(&id);
+        balance.isr.failed_at = Some(now);
         self.boot(id)
     }
 

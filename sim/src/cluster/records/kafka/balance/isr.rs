@@ -1,29 +1,37 @@
 //! Asks random nodes for Kafka's Metadata, as a restart script does, and compares each full ISR with the disks.
 
+use broker::Volume;
 use kafka::messages::metadata_request::MetadataRequestTopic;
 use kafka::messages::{MetadataRequest, MetadataResponse};
+use storage::segment::layout;
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId};
 
 use super::super::{Client, name_of};
 use super::watch::Partition;
-use super::{Checked, PARTITIONS, SECOND, state};
+use super::{Checked, MANUAL_TOPIC, PARTITIONS, SECOND, state};
 use crate::cluster::records::durable_image;
 use crate::cluster::world::World;
 use crate::invariants::balance::{FACTOR, ISR};
 use crate::invariants::{Violation, ensure};
 
 const TICKS_PER_REQUEST: u64 = 6;
-/// A majority completes a seal, and the last follower needs a moment more.
-const SEAL_GRACE: u64 = SECOND;
 /// The peers of a node that has lost power keep their connections for up to three seconds.
 pub(super) const DETECTION: u64 = 3 * SECOND + SECOND / 2;
+/// New segments avoid a node for a minute after its failure, even if that leaves them with two replicas.
+const AVOIDANCE: u64 = 70 * SECOND;
 const FULL_TIMEOUT: u64 = 90 * SECOND;
 
 #[derive(Default)]
 pub(super) struct Observations {
     /// The nodes that the episodes have stopped, and when.
     pub(super) stopped_at: SortedMap<NodeId, u64>,
+    /// When each node last came back without its files.
+    emptied_at: SortedMap<NodeId, u64>,
+    /// When a node's last outage or stall ended.
+    pub(super) failed_at: Option<u64>,
+    /// When the running calm began.
+    pub(super) calm_since: u64,
     /// The listed copies that were found complete. Reading one again would be slow.
     complete: SortedSet<(SegmentId, NodeId)>,
     /// When the last request was sent whose response had only full ISRs.
@@ -60,6 +68,9 @@ impl World {
                 if reported.error_code != 0 || reported.isr_nodes.len() < reported.replica_nodes.len() {
                     self.balance().isr.last_shrunk =
                         format!("node {node} reports {partition:?} as {reported:?}");
+                    ensure(!self.must_stay_full(partition), ISR, || {
+                        format!("only planned moves happen, but {}", state(self).isr.last_shrunk)
+                    })?;
                     self.summary.shrunk_isrs += 1;
                     continue;
                 }
@@ -81,7 +92,35 @@ impl World {
         Ok(())
     }
 
-    /// Considers what the cluster must have known at `asked_at`.
+    /// Whether only planned moves happen, and all ISRs have been full since that began. A drain reassigns a manual
+    /// partition, whose new node is out of the ISR until it has caught up.
+    fn must_stay_full(&self, partition: Partition) -> bool {
+        let balance = state(self);
+        let Observations { all_full_at, calm_since, failed_at, .. } = balance.isr;
+        let may_avoid_a_node = failed_at.is_some_and(|at| self.clock.now < at + AVOIDANCE);
+        balance.is_calm() && all_full_at > calm_since && !may_avoid_a_node && partition.topic != MANUAL_TOPIC
+    }
+
+    /// Deletes a stopped node's replicas of the sealed segments that are complete on all their nodes.
+    pub(super) fn delete_sealed_replicas(&mut self, id: NodeId) -> Checked {
+        for (segment, sealed) in state(self).watch.sealed.clone() {
+            let mut is_dispensable = sealed.replicas.contains(&id) && sealed.replicas.len() >= FACTOR;
+            for holder in &sealed.replicas {
+                is_dispensable = is_dispensable && self.has_complete_copy(*holder, segment)?;
+            }
+            if is_dispensable {
+                self.node(id).disks[Volume::Log as usize].remove_all(layout::dir(segment).as_str());
+                self.records.damaged.insert((id, segment));
+                self.balance().isr.complete.remove(&(segment, id));
+                self.summary.damaged += 1;
+            }
+        }
+        let now = self.clock.now;
+        self.balance().isr.emptied_at.insert(id, now);
+        Ok(())
+    }
+
+    /// Considers what the cluster must have known at `asked_at`. A seal counts from the moment of its commit.
     fn find_missing_copy(
         &mut self,
         partition: Partition,
@@ -89,10 +128,7 @@ impl World {
     ) -> Result<Option<String>, Violation> {
         let watch = &state(self).watch;
         let range = watch.lists[&partition].range;
-        let due = watch
-            .sealed
-            .iter()
-            .filter(|(id, sealed)| id.range == range && sealed.seen_at + SEAL_GRACE < asked_at);
+        let due = watch.sealed.iter().filter(|(id, sealed)| id.range == range && sealed.seen_at < asked_at);
         for (segment, replicas) in Vec::from_iter(due.map(|(id, sealed)| (*id, sealed.replicas.clone()))) {
             if replicas.len() < FACTOR {
                 return Ok(Some(format!("{segment} is only on {replicas:?}")));
@@ -102,7 +138,9 @@ impl World {
                     if stopped_at + DETECTION < asked_at {
                         return Ok(Some(format!("{segment} has a copy on node {id}, which is down")));
                     }
-                } else if !self.has_complete_copy(id, segment)? {
+                } else if state(self).isr.emptied_at.get(&id) < Some(&asked_at)
+                    && !self.has_complete_copy(id, segment)?
+                {
                     return Ok(Some(format!("the copy of {segment} on node {id} is incomplete")));
                 }
             }

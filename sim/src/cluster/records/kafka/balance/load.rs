@@ -182,6 +182,7 @@ impl World {
     /// From now on, no new write or fetch may fail.
     pub(super) fn begin_calm(&mut self) {
         self.clock.log(|| "balance: calm begins".to_owned());
+        self.balance().isr.calm_since = self.clock.now;
         self.balance().calm_from = Some(self.next_number());
         self.balance().calm_since = self.clock.now;
     }
