@@ -111,3 +111,11 @@ pub(crate) fn vnode_size(nodes: &[NodeId]) -> usize {
     let holds_five = nodes.len() >= 5 && (zones.can_spread(5) || !zones.can_spread(3));
     if holds_five { 5 } else { nodes.len().min(3) }
 }
+
+/// Whether three `members` survive the loss of the larger of two zones, which no five of `nodes` would.
+pub(crate) fn would_lose_its_zone_tolerance(members: &[NodeId], nodes: &[NodeId]) -> bool {
+    let count = |set: &[NodeId], zone: u128| set.iter().filter(|node| rack(**node) == zone).count();
+    let keeps_its_majority_in = |zone: u128| count(members, zone) == 2 && count(nodes, zone) == 2;
+    let has_two_zones = (0..3).filter(|zone| count(nodes, *zone) > 0).count() == 2;
+    members.len() == 3 && has_two_zones && (0..3).any(keeps_its_majority_in)
+}

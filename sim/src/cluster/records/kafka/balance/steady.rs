@@ -179,7 +179,10 @@ impl World {
             return Some(format!("{} nodes have {} vnodes", nodes.len(), vnodes.len()));
         }
         let size = if self.has_automatic_vnode_size() { balance::vnode_size(&nodes) } else { FACTOR };
-        if let Some((vnode, members)) = vnodes.iter().find(|(_, members)| members.len() != size) {
+        let has_its_size = |members: &[NodeId]| {
+            members.len() == size || size == 5 && balance::would_lose_its_zone_tolerance(members, &nodes)
+        };
+        if let Some((vnode, members)) = vnodes.iter().find(|(_, members)| !has_its_size(members)) {
             return Some(format!("{vnode} is on {members:?}, and not on {size} of {nodes:?}"));
         }
         let members = Vec::from_iter(vnodes.values().flatten().copied());
