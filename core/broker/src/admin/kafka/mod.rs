@@ -185,8 +185,8 @@ fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
 }
 
 /// Amends the reply to a request whose read barrier has failed.
-pub(crate) fn mark_unconfirmed(reply: &mut crate::Reply) {
-    if let crate::Reply::Kafka(reply) = reply
+pub(crate) fn mark_unconfirmed(reply: &mut crate::api::reply::Reply) {
+    if let crate::api::reply::Reply::Kafka(reply) = reply
         && let crate::api::kafka::Reply::Admin(Reply::Topic(visible)) = &mut **reply
     {
         Arc::make_mut(&mut visible.topic).mark_unconfirmed();

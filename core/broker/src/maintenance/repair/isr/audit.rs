@@ -16,6 +16,7 @@ use types::{SegmentId, VnodeId};
 use super::rejoin::is_complete;
 use super::updates::Updates;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::IsrTimer;
@@ -45,7 +46,7 @@ impl Audit {
     }
 
     pub(super) fn step(&mut self, ctx: &mut Context, updates: &mut Updates) {
-        if !self.is_scanned && can_record_lags(ctx) {
+        if !self.is_scanned && can_record_lags(&ctx.meta) {
             self.is_scanned = self.scan_next(ctx, updates);
             if !self.is_scanned {
                 return ctx.rt.after(STEP_PAUSE, IsrTimer::Audit);
@@ -81,7 +82,7 @@ impl Audit {
     }
 }
 
-fn can_record_lags(ctx: &Context) -> bool {
-    let has_lags = |vnode: VnodeId| ctx.meta.vnode_state(vnode).version() >= Version::RELEASE_0_6;
-    ctx.meta.is_fully_loaded() && ctx.meta.ring_vnodes().into_iter().all(has_lags)
+fn can_record_lags(meta: &Catalog) -> bool {
+    let has_lags = |vnode: VnodeId| meta.vnode_state(vnode).version() >= Version::RELEASE_0_6;
+    meta.is_fully_loaded() && meta.ring_vnodes().into_iter().all(has_lags)
 }

@@ -2,7 +2,7 @@
 //!
 //! | Who reports a node | When |
 //! |---|---|
-//! | Whoever seals a segment, in the same entry | It is not known to have all the records |
+//! | The node that seals a segment, in the same entry | It is not known to have all the records |
 //! | The node itself, in `audit` | It has started, and has an open segment or lacks records of a sealed one |
 //! | The node itself | Its store quarantines a replica |
 //! | A primary | It lags in the open segment, or its replica has failed |
