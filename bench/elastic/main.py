@@ -18,6 +18,7 @@ import disks
 import hot
 import moves
 import timeline
+import vnodes
 
 PARTS = {
     "timeline": timeline.run,
@@ -27,6 +28,7 @@ PARTS = {
     "replacement": copying.replacement,
     "hot": hot.run,
     "disks": disks.run,
+    "vnodes": vnodes.run,
 }
 
 
