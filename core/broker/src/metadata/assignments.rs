@@ -119,7 +119,8 @@ pub(crate) fn plan_topic<'a>(
     let may_move_leaders = meta.defaults().is_on(AUTO_LEADER_REBALANCE);
     let segment_bytes = meta.config(topic).segment_bytes.unwrap_or(u64::MAX).min(rt.config.segment_bytes);
     let width_min = factor.min(meta.cluster().size());
-    plan::Topic { rules, factor, width_min, segment_bytes, seed: topic.0 as u64, may_move_leaders }
+    let tolerance = rt.config.load_tolerance;
+    plan::Topic { rules, factor, width_min, segment_bytes, seed: topic.0 as u64, may_move_leaders, tolerance }
 }
 
 /// How many of the topic's ranges each node has, by assignments of both kinds.

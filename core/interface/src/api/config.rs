@@ -75,6 +75,8 @@ pub struct Config {
     pub rebalance: Option<Rebalance>,
     /// The ring grows by itself to at most this many vnodes. Only tests change it.
     pub automatic_vnodes_max: usize,
+    /// Which differences of load the balancer ignores. Only tests change it.
+    pub load_tolerance: placement::plan::Tolerance,
     /// How long a write waits for a quorum. On timeout its outcome is unknown and the segment is sealed.
     pub replication_timeout: Duration,
     /// How long a follower may lag or be unreachable before the segment is rolled to a healthier replica set.
@@ -234,6 +236,7 @@ impl Config {
             auto_rebalance: None,
             rebalance: None,
             automatic_vnodes_max: placement::vnodes::AUTOMATIC_MAX,
+            load_tolerance: placement::plan::Tolerance::default(),
             replication_timeout: REPLICATION_TIMEOUT,
             follower_lag_max: FOLLOWER_LAG_MAX,
             follower_lag_bytes_max: FOLLOWER_LAG_BYTES_MAX,

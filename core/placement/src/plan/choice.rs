@@ -5,7 +5,7 @@ use types::collections::SortedMap;
 use xxhash_rust::xxh64::xxh64;
 
 use super::cluster::{Cluster, Counts, Fitness, Node};
-use super::effect::exceeds;
+use super::{Tolerance, Topic};
 use crate::domains::Domain;
 use crate::load::NodeLoad;
 use crate::rules::{Cost, Rules};
@@ -59,8 +59,8 @@ pub(super) fn best_addition<K: Ord>(
 }
 
 /// Whether a node carries so much more than another that it should get no range only to even out their numbers.
-pub(super) fn outweighs(node: NodeLoad, other: NodeLoad) -> bool {
-    exceeds(node.load, other.load) && exceeds(weight(node), weight(other))
+pub(super) fn outweighs(tolerance: Tolerance, node: NodeLoad, other: NodeLoad) -> bool {
+    tolerance.exceeds(node.load, other.load) && tolerance.exceeds(weight(node), weight(other))
 }
 
 fn weight(node: NodeLoad) -> u64 {
@@ -91,15 +91,17 @@ impl Claim {
 pub(super) struct Claims<'a> {
     cluster: &'a Cluster,
     lightest: NodeLoad,
+    tolerance: Tolerance,
     seed: u64,
 }
 
 impl<'a> Claims<'a> {
-    pub(super) fn new(cluster: &'a Cluster, rules: &Rules, seed: u64) -> Self {
+    pub(super) fn new(cluster: &'a Cluster, topic: Topic<'_>) -> Self {
+        let Topic { rules, seed, tolerance, .. } = topic;
         let healthy =
             cluster.nodes().filter(|(id, node)| rules.allows(*id) && node.fitness() == Fitness::Healthy);
         let lightest = healthy.map(|(_, node)| node.load).min_by_key(|load| weight(*load));
-        Self { cluster, lightest: lightest.unwrap_or_default(), seed }
+        Self { cluster, lightest: lightest.unwrap_or_default(), tolerance, seed }
     }
 
     /// The same claims, with other lots for the ties.
@@ -110,7 +112,7 @@ impl<'a> Claims<'a> {
     pub(super) fn of(self, counts: &Counts, role: Role, node: NodeId) -> Claim {
         let load = self.cluster.node(node).load;
         let claim = Claim {
-            excess_weight: if outweighs(load, self.lightest) { weight(load) } else { 0 },
+            excess_weight: if outweighs(self.tolerance, load, self.lightest) { weight(load) } else { 0 },
             weight: weight(load),
             lot: xxh64(&node.0.to_be_bytes(), self.seed),
             ..Claim::default()

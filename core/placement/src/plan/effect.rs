@@ -4,41 +4,17 @@
 //!
 //! - *Unevenness* is the sum of the squares of the loads. Moving `d` across a gap `g` changes it by `2d(d - g)`. It
 //!   says which of several changes is best.
-//! - *Excess* is the sum of the amounts by which one node's load [exceeds] another's. Each move for the load lowers it,
+//! - *Excess* is the sum of the amounts by which one node's load exceeds another's. Each move for the load lowers it,
 //!   and later rules do not raise it. That is why moves end.
 
 use types::NodeId;
 
-use super::RangeLoad;
 use super::board::{Board, Change};
+use super::{RangeLoad, Tolerance};
 use crate::load::NodeLoad;
-
-/// So many bytes per second are never worth a move.
-const LOAD_SLACK: u64 = 4096;
 
 /// Larger figures are not real, and their squares could overflow.
 const FIGURE_MAX: u64 = 1 << 52;
-
-/// Whether the load `high` is more than 1.25 times `low`, and the slack. If that holds for no two nodes, none is above
-/// 1.25 times the mean or below 0.8 times.
-pub(super) fn exceeds(high: u64, low: u64) -> bool {
-    excess(high, low) > 0
-}
-
-/// In quarters, because rounding would make a harmless change look harmful.
-fn excess(high: u64, low: u64) -> i128 {
-    (4 * i128::from(high) - 5 * i128::from(low) - 4 * i128::from(LOAD_SLACK)).max(0)
-}
-
-/// Whether `high` and `low` are further apart than 1.25 and 0.8 times any mean.
-pub(super) fn far_exceeds(high: u64, low: u64) -> bool {
-    exceeds(high, low.saturating_add(low / 4))
-}
-
-/// Whether `high` is far enough from exceeding `low` that noise will not make it.
-fn is_near(high: u64, low: u64) -> bool {
-    high.saturating_sub(low) <= (low / 6).max(LOAD_SLACK / 2)
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Measure {
@@ -54,6 +30,20 @@ impl Measure {
             Self::LeaderLoad => node.leader_load,
         };
         figure.min(FIGURE_MAX)
+    }
+
+    /// Whether a node with the figure `high` should give to one with `low`. A node works for its followers too, so its
+    /// leaders alone must differ by more.
+    pub(super) fn exceeds(self, tolerance: Tolerance, high: u64, low: u64) -> bool {
+        match self {
+            Self::Load => tolerance.exceeds(high, low),
+            Self::LeaderLoad => tolerance.far_exceeds(high, low),
+        }
+    }
+
+    /// Whether it helps a `giver` to lose `moved`. Only a hot range moves for the leaders' load.
+    pub(super) fn matters(self, tolerance: Tolerance, moved: u64, giver: NodeLoad, gap: u64) -> bool {
+        tolerance.matters(moved, giver, gap) && (self == Self::Load || moved > tolerance.slack)
     }
 
     /// The part of the replica at `position`.
@@ -131,9 +121,11 @@ impl Effect {
     /// Whether `taker` gets load from a node that exceeds it, and the gap clearly narrows.
     pub(super) fn is_worthwhile(&self, board: &Board<'_>, taker: NodeId) -> bool {
         let Some(gain) = self.gains().find(|gain| gain.node == taker) else { return false };
+        let tolerance = board.topic.tolerance;
         let is_relief = |loss: Shift| {
-            exceeds(loss.before, gain.before)
-                && matters(loss.before - loss.after(), board.load(loss.node), loss.before - gain.before)
+            let moved = loss.before - loss.after();
+            self.measure.exceeds(tolerance, loss.before, gain.before)
+                && self.measure.matters(tolerance, moved, board.load(loss.node), loss.before - gain.before)
         };
         // At most three quarters of the gap move, so the two nodes do not just trade places.
         let is_clear = self.losses().any(is_relief) && 3 * self.unevenness() + self.size() <= 0;
@@ -142,9 +134,17 @@ impl Effect {
 
     /// Whether a later rule may make this change, because it gives rule 3 no reason to move anything.
     pub(super) fn is_harmless(&self, board: &Board<'_>) -> bool {
-        let stay_near =
-            self.gains().all(|gain| self.losses().all(|loss| is_near(gain.after(), loss.after())));
+        let is_near = |gain: Shift, loss: Shift| board.topic.tolerance.is_near(gain.after(), loss.after());
+        let stay_near = self.gains().all(|gain| self.losses().all(|loss| is_near(gain, loss)));
         (stay_near || self.unevenness() <= 0) && self.excess(board) <= 0
+    }
+
+    /// Whether the figures become no less even, as far as they can be measured. A change that noise forbids would
+    /// only come later, when the noise allows it.
+    pub(super) fn is_even(&self, tolerance: Tolerance) -> bool {
+        let is_level =
+            |gain: Shift, loss: Shift| gain.after().saturating_sub(loss.after()) <= tolerance.slack / 2;
+        self.unevenness() <= 0 || self.gains().all(|gain| self.losses().all(|loss| is_level(gain, loss)))
     }
 
     /// Whether most of one node's load goes to a nearly idle one. The two just trade places, so a little noise in their
@@ -155,7 +155,7 @@ impl Effect {
 
     /// The change of the excess.
     fn excess(&self, board: &Board<'_>) -> i128 {
-        let between = |one: u64, other: u64| excess(one.max(other), one.min(other));
+        let between = |one: u64, other: u64| board.topic.tolerance.excess(one.max(other), one.min(other));
         let mut change = 0;
         for (position, shift) in self.shifts.iter().enumerate() {
             for other in &self.shifts[..position] {
@@ -170,10 +170,4 @@ impl Effect {
         }
         change
     }
-}
-
-/// Whether moves of this size could close a good part of the gap, if all the giver's ranges made one. The small
-/// neighbours of a hot range would otherwise flee from it, wherever it goes.
-pub(super) fn matters(moved: u64, giver: NodeLoad, gap: u64) -> bool {
-    moved.saturating_mul(giver.replicas.max(1)) >= gap / 8
 }

@@ -21,7 +21,7 @@ pub fn layout(
     count: usize,
     sets_max: usize,
 ) -> Vec<Vec<NodeId>> {
-    let claims = Claims::new(cluster, topic.rules, topic.seed);
+    let claims = Claims::new(cluster, topic);
     let mut draft = Draft { cluster, topic, claims, counts: existing.clone(), sets: Vec::new() };
     if count <= sets_max {
         draft.choose_leaders(count);

@@ -14,8 +14,8 @@
 //! Invariants:
 //! - A later rule never undoes an earlier one, so moves end under a steady load.
 //! - `balance` never raises a set's [`Cost`](crate::rules::Cost) or changes its width.
-//! - `balance` compares two settled nodes at a time, and only if one can take the other's place. It uses no mean, so
-//!   a node that comes and goes changes nothing for the others.
+//! - `balance` compares two settled nodes at a time, and only if one can take the other's place. Its mean includes
+//!   the nodes that are away, so one that comes and goes changes nothing for the others.
 
 mod balance;
 mod board;
@@ -31,6 +31,7 @@ mod reason;
 mod repair;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 mod traffic;
 
 use types::{NodeId, RangeSeq};
@@ -41,6 +42,7 @@ pub use self::layout::layout;
 pub use self::obstacles::{Obstacle, obstacles};
 pub use self::reason::Reason;
 pub use self::repair::{Repaired, extend, repair};
+pub use self::tolerance::Tolerance;
 use crate::rules::Rules;
 
 /// What is the same for all ranges of a topic.
@@ -56,6 +58,7 @@ pub struct Topic<'a> {
     pub seed: u64,
     /// False with `auto.leader.rebalance.enable=false`. A leader then changes only if its node must give the range up.
     pub may_move_leaders: bool,
+    pub tolerance: Tolerance,
 }
 
 /// One range of a topic.

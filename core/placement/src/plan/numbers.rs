@@ -1,7 +1,7 @@
 //! Evens out numbers of ranges: each topic's followers, and the leaders and replicas of all topics together.
 //!
 //! Numbers have no noise, so their tolerance is small. Quiet ranges move first. A busy one moves only if no load
-//! becomes less even, and no disk.
+//! becomes measurably less even, and no disk.
 
 use std::slice;
 
@@ -47,7 +47,7 @@ fn short_of_leaders(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
     let is_short = |node: NodeId| {
         outnumbers(total.leaders, board.load(node).leaders)
             && board.counts.leaders(giver) > board.counts.leaders(node)
-            && !outweighs(board.load(node), total)
+            && !outweighs(board.topic.tolerance, board.load(node), total)
     };
     ranked(&board.leaders, is_short, |node| board.load(node).leaders)
 }
@@ -57,7 +57,7 @@ fn short_of_replicas(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
     let is_short = |node: NodeId| {
         outnumbers(total.replicas, board.load(node).replicas)
             && board.counts.replicas(giver) > board.counts.replicas(node)
-            && !outweighs(board.load(node), total)
+            && !outweighs(board.topic.tolerance, board.load(node), total)
     };
     ranked(&board.takers, is_short, |node| board.load(node).replicas)
 }
@@ -70,8 +70,9 @@ fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
     let effect = |measure: Measure| Effect::of(board, measure, slice::from_ref(change));
     let load = effect(Measure::Load);
     let leaver = board.replicas(change.index).iter().find(|node| !change.replicas.contains(node));
-    load.unevenness() <= 0
+    let tolerance = board.topic.tolerance;
+    load.is_even(tolerance)
         && load.is_harmless(board)
-        && effect(Measure::LeaderLoad).unevenness() <= 0
+        && effect(Measure::LeaderLoad).is_even(tolerance)
         && leaver.is_none_or(|leaver| disks::is_no_fuller(board, handover.taker, *leaver))
 }

@@ -7,7 +7,6 @@ use types::{Codec, NodeId, RangeSeq};
 
 use super::board::Board;
 use super::cluster::{Cluster, Counts, Standing};
-use super::effect::{exceeds, matters};
 use super::{Range, Topic, balance};
 
 /// Something that the balancer cannot improve, or waits for. A range or node is an example: there may be more.
@@ -98,7 +97,7 @@ pub fn obstacles(
     found
 }
 
-/// A range that will move when its rest ends. The planner evens out smaller gaps than make a node overloaded.
+/// A range that will move for its load when its rest ends, although its own nodes may not be overloaded.
 fn due_after_rest(
     mut cluster: Cluster,
     topic: Topic<'_>,
@@ -112,7 +111,8 @@ fn due_after_rest(
     let awake = Vec::from_iter(ranges.iter().map(|range| Range { is_resting: false, ..*range }));
     // An exchange takes two moves.
     let moves = balance(&mut cluster, topic, &mut counts, &awake, 2);
-    let due = moves.iter().find(|planned| resting.contains(&planned.range))?;
+    let due =
+        moves.iter().find(|planned| planned.reason.starts_rest() && resting.contains(&planned.range))?;
     Some(Obstacle::Resting { range: due.range })
 }
 
@@ -152,20 +152,22 @@ impl<'a> Survey<'a> {
         let part = if is_leader { range.load.of_leader() } else { range.load.appended };
         let load = board.load(node).load;
         let least = board.load(self.lightest).load;
-        let is_overloaded =
-            exceeds(load, self.mean_load) || load > self.mean_load && exceeds(self.mean_load, least);
+        let tolerance = board.topic.tolerance;
+        let is_overloaded = tolerance.exceeds(load, self.mean_load)
+            || load > self.mean_load && tolerance.exceeds(self.mean_load, least);
         let gap = load.saturating_sub(least);
-        if !is_overloaded || !matters(part, board.load(node), gap) {
+        if !is_overloaded || !tolerance.matters(part, board.load(node), gap) {
             return None;
         }
-        if exceeds(range.load.of_leader(), self.mean_load) {
+        if tolerance.exceeds(range.load.of_leader(), self.mean_load) {
             return Some(Obstacle::HotRange { range: range.seq });
         }
         if let Some(obstacle) = fixture(range) {
             return Some(obstacle);
         }
-        let is_relief =
-            |taker: &NodeId| exceeds(load, board.load(*taker).load) && board.can_replace(index, node, *taker);
+        let is_relief = |taker: &NodeId| {
+            tolerance.exceeds(load, board.load(*taker).load) && board.can_replace(index, node, *taker)
+        };
         if !board.takers.iter().any(is_relief) && !range.replicas.contains(&self.lightest) {
             return Some(Obstacle::UnequalZones { node });
         }

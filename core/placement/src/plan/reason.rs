@@ -60,6 +60,6 @@ impl Reason {
     /// Whether the range rests after such a move. These follow measurements, which may swing back.
     #[must_use]
     pub fn starts_rest(self) -> bool {
-        matches!(self, Self::Load | Self::LeaderLoad)
+        matches!(self, Self::Load | Self::LeaderLoad | Self::Exchange)
     }
 }

@@ -107,7 +107,7 @@ impl Draft<'_> {
     }
 
     fn addition(&self, set: &[NodeId], role: Role, admits: impl Fn(&Node) -> bool) -> Option<NodeId> {
-        let claims = Claims::new(self.cluster, self.topic.rules, self.topic.seed);
+        let claims = Claims::new(self.cluster, self.topic);
         best_addition(self.cluster, self.topic.rules, set, admits, |id| claims.of(self.counts, role, id))
     }
 
@@ -212,7 +212,7 @@ impl Draft<'_> {
         if self.set.contains(&self.leader) && eviction.is_none() {
             return;
         }
-        let claims = Claims::new(self.cluster, self.topic.rules, self.topic.seed);
+        let claims = Claims::new(self.cluster, self.topic);
         let rank = |node: &NodeId| {
             let fitness = self.cluster.node(*node).fitness();
             (fitness, self.topic.rules.penalty(*node), claims.of(self.counts, Role::Leader, *node))

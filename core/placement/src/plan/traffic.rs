@@ -1,5 +1,8 @@
 //! Rule 3 for busy ranges: no node carries much more than another that could take its place.
 //!
+//! Nothing moves for the load between nodes that are within the *band* of 0.8 to 1.25 times the mean. A node outside it
+//! is brought well inside, so that noise does not take it out again.
+//!
 //! A range rests after its move, so it makes all its steps at once. The nodes' whole load comes first, and then that
 //! of their leaders.
 //!
@@ -14,7 +17,7 @@ use types::collections::SortedMap;
 use super::Reason;
 use super::board::{Board, Change, Handover, Sweep, ranked};
 use super::choice::{Role, led_by, replaced};
-use super::effect::{Effect, Measure, exceeds, far_exceeds, matters};
+use super::effect::{Effect, Measure};
 
 /// A range's best place depends on where the later ones have gone.
 const PASSES_MAX: usize = 3;
@@ -40,7 +43,7 @@ pub(super) fn even_out(board: &mut Board<'_>) {
 
 fn far_lighter(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
     let load = |node: NodeId| board.load(node).load;
-    ranked(&board.takers, |node| far_exceeds(load(giver), load(node)), load)
+    ranked(&board.takers, |node| board.topic.tolerance.far_exceeds(load(giver), load(node)), load)
 }
 
 fn is_worthwhile(board: &Board<'_>, handover: &Handover) -> bool {
@@ -50,6 +53,8 @@ fn is_worthwhile(board: &Board<'_>, handover: &Handover) -> bool {
 struct Search {
     /// The ranges that each node led at the start, the quietest last.
     led: SortedMap<NodeId, Vec<usize>>,
+    /// The nodes that were outside the band at the start. Sorted.
+    outliers: Vec<NodeId>,
     failures: usize,
 }
 
@@ -59,7 +64,7 @@ impl Search {
         for index in board.awake() {
             led.entry(board.replicas(index)[0]).or_default().push(index);
         }
-        Self { led, failures: 0 }
+        Self { led, outliers: outliers(board), failures: 0 }
     }
 
     /// Returns whether any range has moved.
@@ -82,7 +87,7 @@ impl Search {
 
     /// Makes the range's best change in favour of the neediest node that can profit. Returns whether there was one.
     fn step(&mut self, board: &mut Board<'_>, index: usize, measure: Measure) -> bool {
-        for taker in takers(board, index, measure) {
+        for taker in self.takers(board, index, measure) {
             let Some(changes) = self.best_changes(board, index, measure, taker) else {
                 self.failures += 1;
                 continue;
@@ -145,36 +150,56 @@ impl Search {
                 board.peers().all(|other| board.is_penalized(other) || leads(other) >= leads(new));
             return if has_fewest { vec![vec![change]] } else { Vec::new() };
         }
-        let exchanges = self.exchanges(board, new, old).into_iter();
+        let exchanges = self.exchanges(board, change.index, new).into_iter();
         exchanges.map(|exchange| vec![change.clone(), exchange]).collect()
     }
 
-    /// Changes that give one of the quietest leaders of `giver` to `taker`.
-    fn exchanges(&self, board: &Board<'_>, giver: NodeId, taker: NodeId) -> Vec<Change> {
+    /// Changes that give one of the quietest leaders of `giver` to the leader of the range at `busy`.
+    fn exchanges(&self, board: &Board<'_>, busy: usize, giver: NodeId) -> Vec<Change> {
+        let taker = board.replicas(busy)[0];
+        let is_quieter = |index: &usize| {
+            board.topic.tolerance.is_busier(board.ranges[busy].load, board.ranges[*index].load)
+        };
         let led = self.led.get(&giver).into_iter().flatten().rev().copied();
-        let partners = led.filter(|index| board.replicas(*index)[0] == giver).take(PARTNERS_MAX);
+        let partners =
+            led.filter(|index| board.replicas(*index)[0] == giver).take(PARTNERS_MAX).filter(is_quieter);
         partners.flat_map(|index| board.ways_to_lead(index, taker)).collect()
+    }
+
+    /// The nodes that one of the range's replicas exceeds, the neediest first.
+    fn takers(&self, board: &Board<'_>, index: usize, measure: Measure) -> Vec<NodeId> {
+        let set = board.replicas(index);
+        let (givers, nodes) = match measure {
+            Measure::Load => (set, &board.takers),
+            Measure::LeaderLoad if board.topic.may_move_leaders => (&set[..1], &board.leaders),
+            Measure::LeaderLoad => return Vec::new(),
+        };
+        let settled = givers.iter().filter(|node| board.is_settled(**node));
+        let is_outlier =
+            |node: NodeId| measure == Measure::LeaderLoad || self.outliers.binary_search(&node).is_ok();
+        let givers: Vec<_> = settled.map(|node| (board.load(*node), is_outlier(*node))).collect();
+        let tolerance = board.topic.tolerance;
+        let moved_max = board.ranges[index].load.of_leader();
+        let is_exceeded = |node: NodeId| {
+            let low = measure.of(board.load(node));
+            givers.iter().any(|&(giver, is_giver_outlier)| {
+                let high = measure.of(giver);
+                (is_giver_outlier || is_outlier(node))
+                    && measure.exceeds(tolerance, high, low)
+                    && measure.matters(tolerance, moved_max, giver, high - low)
+            })
+        };
+        ranked(nodes, is_exceeded, |node| (measure.of(board.load(node)), board.load(node).leader_load))
     }
 }
 
-/// The nodes that one of the range's replicas exceeds, the neediest first.
-fn takers(board: &Board<'_>, index: usize, measure: Measure) -> Vec<NodeId> {
-    let set = board.replicas(index);
-    let (givers, nodes) = match measure {
-        Measure::Load => (set, &board.takers),
-        Measure::LeaderLoad if board.topic.may_move_leaders => (&set[..1], &board.leaders),
-        Measure::LeaderLoad => return Vec::new(),
-    };
-    let settled = givers.iter().filter(|node| board.is_settled(**node));
-    let givers: Vec<_> = settled.map(|node| board.load(*node)).collect();
-    let moved_max = board.ranges[index].load.of_leader();
-    let is_exceeded = |node: NodeId| {
-        let low = measure.of(board.load(node));
-        givers.iter().any(|giver| {
-            exceeds(measure.of(*giver), low) && matters(moved_max, *giver, measure.of(*giver) - low)
-        })
-    };
-    ranked(nodes, is_exceeded, |node| (measure.of(board.load(node)), board.load(node).leader_load))
+/// The nodes outside the band. Sorted.
+fn outliers(board: &Board<'_>) -> Vec<NodeId> {
+    let load = |node: NodeId| u128::from(board.load(node).load);
+    let count = board.peers().count() as u128;
+    let total: u128 = board.peers().map(load).sum();
+    let is_inside = |node: NodeId| 5 * count * load(node) >= 4 * total && 4 * count * load(node) <= 5 * total;
+    board.peers().filter(|node| !is_inside(*node)).collect()
 }
 
 /// The lists that include `taker`, differ from the range's in at most one node, and have any permitted leader.

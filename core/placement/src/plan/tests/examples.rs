@@ -245,21 +245,41 @@ fn obstacles_are_named() {
 }
 
 #[test]
-fn resting_range_with_a_move_due_is_named_although_no_node_is_overloaded() {
+fn load_moves_nothing_within_the_band_around_the_mean() {
+    let moves_with = |shared: u64| {
+        let mut world = World::new(4);
+        world.factor = 2;
+        let rows = [([0, 1], 5000), ([1, 0], 5000), ([2, 3], 4250), ([3, 2], 4250), ([2, 0], shared)];
+        world.topics.push(rows.map(|(nodes, appended)| row(&nodes, appended * KB, 0)).to_vec());
+        world.settle().len()
+    };
+    assert_eq!(moves_with(1500), 0, "the highest load is 1.35 times the lowest");
+    assert_ne!(moves_with(3500), 0);
+}
+
+#[test]
+fn hot_ranges_part_after_their_rest_although_every_node_replicates_them() {
     let mut world = World::new(4);
-    world.factor = 2;
-    let resting = |nodes: &[u128], appended: u64| Row { is_resting: true, ..row(nodes, appended * KB, 0) };
-    world.topics.push(vec![
-        resting(&[0, 1], 500),
-        resting(&[1, 0], 500),
-        resting(&[2, 3], 425),
-        resting(&[3, 2], 425),
-        resting(&[2, 0], 150),
-    ]);
+    world.factor = 4;
+    world.create(1, 16);
+    for row in world.topics[0].iter_mut().filter(|row| row.replicas[0] == NodeId(0)) {
+        row.load.appended = 240 * KB;
+        row.is_resting = true;
+    }
     assert_eq!(world.round(), []);
     assert_eq!(world.obstacles(), ["resting_range"]);
-    assert_ne!(world.settle(), []);
+    assert_eq!(world.settle().len(), 6);
+    assert_eq!(world.figures(|node| node.leader_load), [240 * KB; 4]);
     assert_eq!(world.obstacles(), [""; 0]);
+}
+
+#[test]
+fn both_ranges_of_an_exchange_rest() {
+    let mut world = World::new(2);
+    world.factor = 2;
+    world.topics.push([vec![row(&[0, 1], 0, 200 * KB); 2], vec![row(&[1, 0], 0, 0); 2]].concat());
+    assert_eq!(world.round().len(), 2);
+    assert_eq!(world.topics[0].iter().filter(|row| row.is_resting).count(), 2);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A model of a cluster, on which the planner's moves are carried out.
 
 mod examples;
+mod noise;
 mod placing;
 mod properties;
 
@@ -90,6 +91,7 @@ impl World {
             segment_bytes: SEGMENT_BYTES,
             seed,
             may_move_leaders: self.may_move_leaders,
+            tolerance: Tolerance::default(),
         }
     }
 

@@ -144,6 +144,8 @@ impl Balance {
     pub(super) fn configure(&self, config: &mut Config) {
         config.set(SPREAD_BY, RACK);
         config.automatic_vnodes_max = self.vnodes_max;
+        // The streams are thin, and regular.
+        config.load_tolerance.slack = 4096;
         // No replica decays here.
         config.scrub.interval = None;
     }
