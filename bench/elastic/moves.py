@@ -28,7 +28,8 @@ PRODUCERS = {"default": {}, "refreshing": {"topic.metadata.refresh.interval.ms":
 
 def run() -> bool:
     python = confluent.interpreter()
-    with rig.start("moves", 3, {}) as nodes, contextlib.ExitStack() as stack:
+    # The balancer would change the leaders that a round waits for.
+    with rig.start("moves", 3, {"PRIMARY_BALANCE_DELAY_MS": 0}) as nodes, contextlib.ExitStack() as stack:
         nodes.create_topic(PARTITIONS)
         stop_file = nodes.logs / "stop"
         clients = {}
@@ -76,7 +77,7 @@ def hand_back(nodes: rig.Nodes) -> bool:
 
 
 def move_leaders(nodes: rig.Nodes, admin: Connection, is_manual: bool) -> None:
-    """Hands each partition to the replica that follows its leader, and waits until that has opened a segment."""
+    """Hands each partition to the replica that follows its leader, and waits for its first segment."""
     targets = {}
     for partition in describe(admin):
         replicas = partition["ReplicaNodes"]

@@ -1,7 +1,7 @@
 """Sends numbered records with librdkafka until a file exists, reads them back, and prints JSON.
 
-The arguments are the brokers, the topic, its partitions, that file, the key of the records, and the settings that
-differ from the defaults, as JSON.
+The arguments are the brokers, the topic, its partitions, that file, the key of the records, and the
+settings that differ from the defaults, as JSON.
 """
 
 import json
@@ -69,7 +69,9 @@ def produce(settings: dict, topic: str, partitions: int, key: bytes, stop_file: 
     return outcomes
 
 
-def read_back(bootstrap: str, topic: str, partitions: int, key: bytes, acknowledged: set[int]) -> dict[str, int]:
+def read_back(
+    bootstrap: str, topic: str, partitions: int, key: bytes, acknowledged: set[int]
+) -> dict[str, int]:
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "check", "enable.partition.eof": True})
     consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(partitions)])
     counts = {"duplicated": 0, "reordered": 0}
