@@ -235,6 +235,8 @@ impl NodeWithLoad {
     fn new(node: &ClusterNode, status: &ClusterStatus, ring: &RingPage, loads: &[NodeLoadInfo]) -> Self {
         let load = loads.iter().find(|load| load.node == node.node);
         let disk_thousandths = load.and_then(|load| load.disk_thousandths);
+        // The balancer counts what its stand-ins carry as its load.
+        let is_dead = node.health == response::NodeHealth::Dead;
         let members = &status.group.members;
         let is_in_cluster_group = members.iter().any(|member| member.node == node.node);
         let raft_groups = node.vnodes.saturating_add(is_in_cluster_group.into());
@@ -242,7 +244,7 @@ impl NodeWithLoad {
         Self {
             node: node.into(),
             leaders: load.map(|load| load.leaders),
-            load_bytes_per_s: load.map(|load| load.load),
+            load_bytes_per_s: load.map(|load| if is_dead { 0 } else { load.load }),
             disk_used_fraction: disk_thousandths.map(|thousandths| f64::from(thousandths) / 1000.0),
             raft_groups: (!members.is_empty()).then_some(raft_groups),
             raft_groups_led: raft_leaders.filter(|leader| *leader == Some(node.node)).count(),

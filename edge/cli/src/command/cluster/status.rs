@@ -61,7 +61,9 @@ const UNKNOWN: &str = "unknown";
 fn print_nodes(nodes: &[NodeWithLoad]) -> anyhow::Result<()> {
     let is_terminal = std::io::stdout().is_terminal();
     let mut table = Table::new(&COLUMNS);
-    for node in nodes {
+    let mut by_name = Vec::from_iter(nodes);
+    by_name.sort_by_key(|view| &view.node.name);
+    for node in by_name {
         table.row(row(node, is_terminal));
     }
     if !is_terminal || nodes.is_empty() {
