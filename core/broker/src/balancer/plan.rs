@@ -141,7 +141,13 @@ fn take_stock(env: &mut Env<'_>, planned: Vec<TopicMoves>) -> Planned {
             if stored.is_none_or(|stored| stored.replicas != planned.change.replicas) {
                 continue;
             }
-            assignments::report_move(&mut env.ctx.rt, &env.ctx.meta, range, planned.reason);
+            assignments::report_move(
+                &mut env.ctx.rt,
+                &env.ctx.meta,
+                range,
+                planned.change.expected.as_ref(),
+                planned.reason,
+            );
             *reply.outcome.moved.entry(planned.reason).or_default() += 1;
             if planned.reason.starts_rest() {
                 env.balancer.moved.note(range, env.ctx.rt.wall);

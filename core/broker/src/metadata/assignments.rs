@@ -132,11 +132,18 @@ pub(crate) fn counts_of(state: &Vnode, topic: TopicId) -> plan::Counts {
 }
 
 /// Logs and counts a move, once it is stored in the range's automatic assignment. The logger limits the lines.
-pub(crate) fn report_move(rt: &mut Runtime, meta: &Catalog, range: RangeId, reason: plan::Reason) {
+pub(crate) fn report_move(
+    rt: &mut Runtime,
+    meta: &Catalog,
+    range: RangeId,
+    old: Option<&AutoAssignment>,
+    reason: plan::Reason,
+) {
     let Some(row) = automatic(meta, range) else { return };
     rt.log_maintenance(LogEvent::RangeMoved {
         range,
         reason,
+        old_replicas: old.map(|old| old.replicas.clone()).unwrap_or_default(),
         replicas: row.replicas.clone(),
         leader: row.leader,
     });

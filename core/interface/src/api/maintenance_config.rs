@@ -239,7 +239,13 @@ pub enum LogEvent {
     /// Two small, quiet ranges were merged automatically.
     RangesMerged { topic: String, ranges: [RangeId; 2] },
     /// The cluster has changed a range's automatic assignment. The preferred leader is the first of `replicas`.
-    RangeMoved { range: RangeId, reason: MoveReason, replicas: Vec<NodeId>, leader: NodeId },
+    RangeMoved {
+        range: RangeId,
+        reason: MoveReason,
+        old_replicas: Vec<NodeId>,
+        replicas: Vec<NodeId>,
+        leader: NodeId,
+    },
     /// A range exceeds a threshold but cannot be split. Logged when the condition starts.
     RangeLimited { topic: String, range: RangeId, limit: SplitLimit },
     /// The metadata refused an automatic split or merge. The range will be evaluated again.

@@ -73,11 +73,12 @@ pub(super) fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::RangesMerged { topic, ranges: [low, high] } => {
             tracing::info!(topic, range = %low, other = %high, "ranges merged by load");
         }
-        LogEvent::RangeMoved { range, reason, replicas, leader } => {
+        LogEvent::RangeMoved { range, reason, old_replicas, replicas, leader } => {
             let nodes = join(replicas.iter().map(|node| Some(node.to_string())));
             let node_names = join(replicas.iter().map(|node| names.node(*node)));
+            let old_node_names = join(old_replicas.iter().map(|node| names.node(*node)));
             tracing::info!(
-                topic = names.topic(*range), %range, reason = reason.name(), nodes, node_names,
+                topic = names.topic(*range), %range, reason = reason.name(), nodes, node_names, old_node_names,
                 %leader, leader_name = names.node(*leader), "range moved"
             );
         }

@@ -215,7 +215,13 @@ impl Upkeep {
             match result {
                 _ if is_stored => {
                     if let Some(reason) = planned.reason {
-                        assignments::report_move(&mut ctx.rt, &ctx.meta, range, reason);
+                        assignments::report_move(
+                            &mut ctx.rt,
+                            &ctx.meta,
+                            range,
+                            planned.change.expected.as_ref(),
+                            reason,
+                        );
                     }
                 }
                 // Another change came first, and this node has applied it by now.
