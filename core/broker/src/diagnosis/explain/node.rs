@@ -205,7 +205,7 @@ fn cause_of_node(
     if let unavailable @ 1.. = view.maintenance.repair().unavailable() {
         let text =
             format!("{unavailable} segments could not be failed over, so their ranges accept no writes");
-        let next = "the node keeps trying; `malachi explain topic` shows what the ranges wait for";
+        let next = "the node keeps trying; `malachi explain range TOPIC RANGE` shows what a range waits for";
         return Cause::waiting("segments_unavailable", text, next);
     }
     if state == NodeState::Joining {
