@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use placement::load::{DiskUse, NodeLoad};
-use placement::plan::{Cluster, Node, RangeLoad, Standing};
+use placement::plan::{Cluster, Node, Standing, Tolerance};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, VnodeId};
 
@@ -29,7 +29,7 @@ pub(crate) struct LastRound {
     pub(crate) cluster: Cluster,
     /// Empty if balancing is off, or there is only one node.
     pub(crate) vnodes: SortedMap<VnodeId, Progress>,
-    /// The nodes on which much of the load has not lasted a delay yet.
+    /// The settled nodes on which much of the load has not lasted a delay yet.
     pub(crate) newly_loaded: Vec<NodeId>,
     /// The nodes that have lately stopped or restarted, and taken their measurements with them.
     pub(crate) unmeasured: SortedSet<NodeId>,
@@ -190,8 +190,9 @@ impl Coordinator {
         balancer.publish_held_nodes(ctx);
 
         let lasting = self.lasting_loads();
-        let newly_loaded = newly_loaded(&self.measured_loads(), &lasting);
         let cluster = cluster_to_plan(ctx, &lasting, &answered);
+        let mut newly_loaded = newly_loaded(&self.measured_loads(), &lasting, ctx.rt.config.load_tolerance);
+        newly_loaded.retain(|node| cluster.node(*node).standing == Standing::Settled);
         if ctx.rt.config.balance_delay().is_none() || cluster.nodes().count() < 2 {
             planners.clear();
             vnodes.clear();
@@ -283,9 +284,9 @@ fn cluster_to_plan(ctx: &Context, loads: &Loads, answered: &SortedSet<NodeId>) -
 }
 
 /// The nodes whose load will rise by more than a quarter of the mean, if it stays as it is.
-fn newly_loaded(measured: &Loads, lasting: &Loads) -> Vec<NodeId> {
+fn newly_loaded(measured: &Loads, lasting: &Loads, tolerance: Tolerance) -> Vec<NodeId> {
     let total = measured.values().map(|node| node.load).fold(0, u64::saturating_add);
-    let rise_max = (total / measured.len().max(1) as u64 / 4).max(RangeLoad::BUSY_MIN);
+    let rise_max = (total / measured.len().max(1) as u64 / 4).max(tolerance.slack / 2);
     let pairs = measured.iter().zip(lasting.values());
     let risen =
         pairs.filter(|((_, measured), lasting)| measured.load.saturating_sub(lasting.load) > rise_max);

@@ -26,7 +26,7 @@ pub(crate) fn cluster_gauges(rt: &Runtime, meta: &Catalog, raft: &RaftGroups) ->
         unspread: super::placement_rules::unspread_groups(meta, raft),
         ..ClusterGauges::default()
     };
-    for (_, group) in raft.host.groups() {
+    for (id, group) in raft.host.groups() {
         gauges.groups += 1;
         gauges.applied_lag += group.commit().0.saturating_sub(group.applied().0);
         gauges.failed += usize::from(group.role() == Role::Stopped);
@@ -38,7 +38,8 @@ pub(crate) fn cluster_gauges(rt: &Runtime, meta: &Catalog, raft: &RaftGroups) ->
             }
             gauges.learners +=
                 group.members().iter().filter(|(_, kind)| *kind == MemberRole::Learner).count();
-        } else if group.leader().is_none() {
+        } else if group.leader().is_none() && meta.joining_vnode() != Some(id) {
+            // A split's new vnode begins without a leader, and the split is rolled back if it gets none.
             gauges.leaderless += 1;
         }
     }

@@ -27,10 +27,8 @@ pub enum Obstacle {
     Manual { range: RangeSeq } = 5,
     /// The range has moved lately.
     Resting { range: RangeSeq } = 6,
-    /// The node carries more, because the zones or a soft rule let no lighter one take its place.
-    UnequalZones { node: NodeId } = 7,
     /// Leaders may not move by themselves.
-    LeadersFixed = 8,
+    LeadersFixed = 7,
 }
 
 impl Obstacle {
@@ -45,7 +43,6 @@ impl Obstacle {
             Self::OneReplica { .. } => "one_replica",
             Self::Manual { .. } => "manual_assignment",
             Self::Resting { .. } => "resting_range",
-            Self::UnequalZones { .. } => "unequal_zones",
             Self::LeadersFixed => "leaders_fixed",
         }
     }
@@ -169,7 +166,8 @@ impl<'a> Survey<'a> {
             tolerance.exceeds(load, board.load(*taker).load) && board.can_replace(index, node, *taker)
         };
         if !board.takers.iter().any(is_relief) && !range.replicas.contains(&self.lightest) {
-            return Some(Obstacle::UnequalZones { node });
+            // No lighter node could take its place, and that is balanced.
+            return None;
         }
         if range.is_resting && part <= gap / 4 * 3 {
             return Some(Obstacle::Resting { range: range.seq });

@@ -2,7 +2,7 @@
 //!
 //! The leader of the cluster Raft group answers from its latest round, which is at most a few seconds old.
 
-use placement::plan::{Obstacle, Reason as MoveReason, Standing};
+use placement::plan::{Node, Obstacle, Reason as MoveReason, Standing};
 use types::collections::SortedMap;
 use types::{Codec, NodeId, VnodeId};
 use wire::Payload;
@@ -98,6 +98,15 @@ pub(crate) fn explain(
     let obstacles = report.obstacles();
     let cause = if !moves.is_empty() {
         Cause::progressing("moving", moves.join("; "), NO_ACTION)
+    } else if let Some(replaced) =
+        report.replaced_nodes().filter(|_| waits.len() == 1 && obstacles.is_empty())
+    {
+        let text = format!("the other nodes are balanced, and no range is assigned to {replaced} any more");
+        Cause::waiting(
+            "node_down",
+            text,
+            "start it, or see what `malachi cluster remove NODE --force --dry-run` says",
+        )
     } else if let Some(first) = waits.first() {
         first.clone()
     } else if let Some(first) = obstacles.first() {
@@ -146,8 +155,24 @@ impl Report<'_> {
         Some(self.names(nodes.map(|(id, _)| id))).filter(|names| !names.is_empty())
     }
 
+    /// The names of the nodes that are down, if all of them have been replaced in every assignment.
+    fn replaced_nodes(&self) -> Option<String> {
+        let is_still_assigned = |node: &Node| {
+            node.standing == Standing::Down || node.standing == Standing::Lost && node.load.replicas > 0
+        };
+        let is_complete = self.ctx.rt.config.balance_delay().is_some()
+            && !self.round.cluster.nodes().any(|(_, node)| is_still_assigned(node));
+        self.nodes_that_are(&[Standing::Lost]).filter(|_| is_complete)
+    }
+
     fn vnodes_that(&self, matches: fn(&Progress) -> bool) -> Option<String> {
-        let vnodes = self.round.vnodes.iter().filter(|(_, progress)| matches(progress));
+        // It has no leader at first, and its split is reported as a move.
+        let joining = self.ctx.meta.joining_vnode();
+        let vnodes = self
+            .round
+            .vnodes
+            .iter()
+            .filter(|(vnode, progress)| matches(progress) && Some(**vnode) != joining);
         let vnodes: Vec<VnodeId> = vnodes.map(|(vnode, _)| *vnode).collect();
         (!vnodes.is_empty()).then(|| raft_group_names(vnodes.into_iter()))
     }
@@ -330,9 +355,6 @@ impl Report<'_> {
             }
             Obstacle::Resting { range } => {
                 of_range(range, "has lately moved for its load, and rests for ten delays")
-            }
-            Obstacle::UnequalZones { node } => {
-                format!("the zones or the rules of topic {topic} let no other node relieve {}", name(node))
             }
             Obstacle::LeadersFixed => {
                 "no leader moves while `auto.leader.rebalance.enable` is false".to_owned()

@@ -347,10 +347,15 @@ impl Catalog {
             .map_or_else(Vec::new, |topology| topology.placements.keys().copied().collect())
     }
 
+    /// The vnode that a split is adding.
+    pub(crate) fn joining_vnode(&self) -> Option<VnodeId> {
+        self.cluster().topology()?.joining_vnode().map(|(vnode, _)| vnode)
+    }
+
     /// The vnodes on the ring, plus the joining vnode if there is one.
     pub(crate) fn all_vnodes(&self) -> Vec<VnodeId> {
         let Some(topology) = self.cluster().topology() else { return Vec::new() };
-        topology.placements.keys().copied().chain(topology.joining_vnode().map(|(vnode, _)| vnode)).collect()
+        topology.placements.keys().copied().chain(self.joining_vnode()).collect()
     }
 
     /// Whether `vnode` has left the ring. This is permanent, because ids are never reused.

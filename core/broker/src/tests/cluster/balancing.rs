@@ -292,6 +292,20 @@ fn node_that_is_down_keeps_its_assignments() {
 }
 
 #[test]
+fn replaced_node_is_said_to_have_no_range() {
+    let mut cluster = settled(4, 1);
+    assert_eq!(cluster.call(0, create_fixed("t", 8, Vec::new())), Reply::DONE);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.replace_after = DELAY;
+    }
+    cluster.isolate(3);
+    cluster.advance(10 * DELAY);
+    assert_eq!(held_by(&lists(&cluster), 3), 0);
+    let explanation = verdict(&cluster).unwrap();
+    assert!(text(&explanation.text).contains("no range is assigned to n3"), "{explanation:?}");
+}
+
+#[test]
 fn delay_of_zero_moves_nothing_but_loads_are_still_known() {
     let mut cluster = settled(3, 1);
     assert_eq!(cluster.call(0, create_fixed("t", 12, Vec::new())), Reply::DONE);

@@ -220,7 +220,7 @@ fn lone_node_of_a_zone_stores_more_and_that_is_balanced() {
     }
     assert_eq!(world.round(), []);
     assert_eq!(world.figures(|node| node.replicas), [6, 6, 12]);
-    assert_eq!(world.obstacles(), ["unequal_zones"]);
+    assert_eq!(world.obstacles(), [""; 0]);
 }
 
 #[test]
@@ -337,5 +337,5 @@ fn encodings_match_golden_values() {
     Reason::Disk.encode_to(&mut bytes);
     Obstacle::HotRange { range: RangeSeq(7) }.encode_to(&mut bytes);
     Obstacle::LeadersFixed.encode_to(&mut bytes);
-    assert_eq!(bytes[..], [12, 2, 0, 0, 0, 0, 0, 0, 0, 7, 8]);
+    assert_eq!(bytes[..], [12, 2, 0, 0, 0, 0, 0, 0, 0, 7, 7]);
 }
