@@ -156,7 +156,7 @@ impl<'a> Survey<'a> {
         if !is_overloaded || !tolerance.matters(part, board.load(node), gap) {
             return None;
         }
-        if tolerance.exceeds(range.load.of_leader(), self.mean_load) {
+        if range.load.of_leader() > self.mean_load.saturating_add(self.mean_load / 4) {
             return Some(Obstacle::HotRange { range: range.seq });
         }
         if let Some(obstacle) = fixture(range) {
