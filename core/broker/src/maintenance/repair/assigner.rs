@@ -152,7 +152,8 @@ impl Assigner {
         }
         let age = self.displaced.note(ctx.rt.now, range, &assignment.replicas);
         let is_due = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some_and(|delay| age >= delay);
-        if is_due { preferred } else { current }
+        // The scans miss a restart between two of them.
+        if is_due && nodes::is_settled(&ctx.rt, &ctx.meta, preferred) { preferred } else { current }
     }
 }
 
