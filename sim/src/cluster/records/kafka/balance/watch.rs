@@ -5,6 +5,7 @@
 
 use std::fmt::Debug;
 
+use broker::test_hooks::CLUSTER_GROUP;
 use metadata::vnode::Vnode;
 use types::collections::SortedMap;
 use types::{NodeId, RangeId, SegmentId, TopicName, VnodeId};
@@ -18,6 +19,8 @@ use crate::invariants::{Violation, ensure};
 
 /// A repair that began during a node's absence may end this long after it.
 const AFTERMATH: u64 = 10 * SECOND;
+/// A vnode's preferred leader may connect for two seconds after it is named, and still take over at once.
+const TAKEOVER: u64 = 3 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Partition {
@@ -48,6 +51,8 @@ pub(super) struct Watch {
     pub(super) vnodes: SortedMap<VnodeId, Vec<NodeId>>,
     /// The node that was last seen to lead each Raft group.
     pub(super) raft_leaders: SortedMap<VnodeId, NodeId>,
+    /// When each vnode last got another preferred leader.
+    named_at: SortedMap<VnodeId, u64>,
     ring_version: u64,
     /// When an assignment or a vnode last moved, and when a sealed segment did.
     pub(super) moved_at: u64,
@@ -268,6 +273,9 @@ impl World {
             if before == after {
                 continue;
             }
+            if before.first() != after.first() {
+                watch.named_at.insert(vnode, now);
+            }
             let change = Change { before: &before, after: &after };
             // A new vnode's members were chosen when its split began.
             if !before.is_empty() {
@@ -281,10 +289,16 @@ impl World {
     }
 
     fn watch_raft_leaders(&mut self) -> Checked {
+        let now = self.clock.now;
         for group in self.groups() {
             let Some((leader, _)) = self.leader(group) else { continue };
             let watch = &mut self.balance().watch;
-            if let Some(before) = watch.raft_leaders.insert(group, leader) {
+            // That leader was chosen before it began to flap, as when the vnode's split began.
+            let is_planned =
+                group != CLUSTER_GROUP && watch.named_at.get(&group).is_none_or(|at| now < at + TAKEOVER);
+            if let Some(before) = watch.raft_leaders.insert(group, leader)
+                && !is_planned
+            {
                 watch.on_leader(group, before, leader)?;
             }
         }
