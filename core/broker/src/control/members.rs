@@ -171,7 +171,13 @@ fn step_raft_membership(
         }
         MembershipStep::Remove(node) if node == local => {
             let is_ready = |node: &NodeId| *node != local && can_take_leadership(ctx, group, *node);
-            return desired.iter().copied().find(is_ready);
+            // A node that flaps is the last choice, even as the preferred leader.
+            let is_doubtful = |node: &NodeId| {
+                is_finalized(&ctx.meta)
+                    && Some(*node) != next_leader
+                    && !nodes::is_settled(&ctx.rt, &ctx.meta, *node)
+            };
+            return desired.iter().copied().filter(is_ready).min_by_key(is_doubtful);
         }
         MembershipStep::Remove(node) => Change::Remove(node),
         MembershipStep::Wait(_) | MembershipStep::Blocked => return None,
