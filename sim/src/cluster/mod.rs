@@ -208,7 +208,7 @@ summary! {
     shrunk_isrs,
     flapping_nodes,
     rolling_restarts,
-    /// The times that ranges moved during one, and evened out the true loads.
+    /// Those during which a move became due that evened out the true loads.
     restart_moves,
     /// Runs that settled with an obstacle.
     limited_balances,

@@ -248,7 +248,8 @@ impl World {
         }
         // A move whose gain lies at the planner's threshold becomes due whenever a measurement is a request off. A move
         // that the restart has caused rests on wrong loads, and does not even out the true ones.
-        if let Some(before) = loads_before.filter(|_| has_moved) {
+        // After the first kind, quiet ranges may follow to even out the numbers again.
+        if let Some(before) = loads_before.filter(|_| has_moved && self.summary.restart_moves == 0) {
             let is_gain = unevenness(&self.loads_of(&self.ids())) < unevenness(&before);
             self.summary.restart_moves += 1;
             ensure(is_gain, RESTART, || format!("a rolling restart moves {}", state(self).watch.last_move))?;
