@@ -51,10 +51,10 @@ impl Isr {
             InternalEvent::Serving | InternalEvent::BecameLeader | InternalEvent::TopicMigrated(_) => {
                 self.on_pass(ctx);
             }
-            InternalEvent::SegmentSealed(segment) => {
-                if ctx.meta.state_for(segment.range.topic).lagging_nodes(segment.range).next().is_some() {
-                    rejoin::schedule(ctx);
-                }
+            InternalEvent::SegmentSealed(SegmentId { range, .. })
+                if ctx.meta.state_for(range.topic).lagging_nodes(range).next().is_some() =>
+            {
+                rejoin::schedule(ctx);
             }
             InternalEvent::ReplicaLags(segment, node) => self.updates.report(ctx, segment, node),
             _ => {}
