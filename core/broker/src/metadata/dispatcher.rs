@@ -163,7 +163,7 @@ impl Dispatcher<'_> {
             MetadataTimer::Tick => {
                 self.rt.after(TICK, timer);
                 self.raft.tick(self.meta);
-                self.service.tick(self.rt, self.meta);
+                self.service.tick(self.rt, self.meta, self.raft);
                 self.follower.tick(self.rt, self.meta, self.raft);
                 self.proposals.tick(env_of!(self), self.calls, self.barriers, self.summaries);
                 self.startup.report_late_vnodes(self.rt, self.meta, self.raft);

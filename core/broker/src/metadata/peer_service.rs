@@ -10,7 +10,7 @@ use types::{NodeId, RaftIndex, VnodeId};
 use super::CLUSTER;
 use super::catalog::Catalog;
 use super::feed::Feeds;
-use super::raft_groups::{BULK_ENVELOPE_BYTES_MAX, Env};
+use super::raft_groups::{BULK_ENVELOPE_BYTES_MAX, Env, RaftGroups};
 use super::rpc_handlers::{Caller, ENTRIES_BYTES_MAX, InboundRpcs, SNAPSHOT_CHUNK_BYTES};
 use super::snapshots::{encode_snapshot, saved_state};
 use crate::api::event::CallId;
@@ -223,8 +223,11 @@ impl PeerService {
         self.replies.drain(..).for_each(|((to, call), message)| rt.respond(to, call, message));
     }
 
-    /// Times out long polls.
-    pub(super) fn tick(&mut self, rt: &Runtime, meta: &Catalog) {
+    /// Times out long polls, and wakes those that wait for a new leader's empty entry. The Raft host reports no such
+    /// entry, but an observer's read barrier needs it.
+    pub(super) fn tick(&mut self, rt: &Runtime, meta: &Catalog, raft: &RaftGroups) {
+        let applied = |group| raft.group(group).map_or(RaftIndex::ZERO, raft::Group::applied);
+        self.advanced_groups.extend(self.inbound.overdue_groups(applied));
         for caller in self.inbound.take_expired(rt.now) {
             self.replies.push((caller, Message::ObserveReply(ObserveReply::Entries(Vec::new()))));
         }

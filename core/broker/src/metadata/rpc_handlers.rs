@@ -112,6 +112,18 @@ impl InboundRpcs {
             .collect()
     }
 
+    /// The groups on which a poll waits for an entry that has been `applied`.
+    pub(super) fn overdue_groups(
+        &self,
+        applied: impl Fn(VnodeId) -> RaftIndex,
+    ) -> impl Iterator<Item = VnodeId> {
+        let is_overdue = move |(group, polls): &(&VnodeId, &Vec<LongPoll>)| {
+            let applied = applied(**group);
+            polls.iter().any(|poll| poll.from <= applied)
+        };
+        self.polls.iter().filter(is_overdue).map(|(group, _)| *group)
+    }
+
     /// Removes and returns timed-out polls, and evicts unused snapshots.
     pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Caller> {
         self.snapshots.retain(|_, cached| cached.used_at.plus(SNAPSHOT_CACHE_TTL) > now);

@@ -39,6 +39,29 @@ fn create_topic_command(number: u128, name: &'static str) -> Command {
 }
 
 #[test]
+fn observer_gets_the_empty_entry_of_a_new_leader_without_waiting_for_another() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.advance(Duration::from_secs(3));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let observer = (leader + 2) % 3;
+    let applied = cluster.nodes[leader].node.ctx.raft.group(FIRST_VNODE).unwrap().applied();
+    let poll = peer::message::Observe {
+        vnode: FIRST_VNODE,
+        from: applied.next(),
+        snapshot_progress: None,
+        wait_ms: 5000,
+    };
+    let request = PeerEvent::Request { call: CallId(u64::MAX), message: peer::Message::Observe(poll) };
+    cluster.nodes[leader].step(Event::Peer(id(observer), request));
+    cluster.hold(|_, _, message| matches!(message, peer::Message::ObserveReply(_)));
+    cluster.advance(Duration::from_millis(300));
+    assert!(cluster.held.is_empty());
+    cluster.transfer_leadership(FIRST_VNODE);
+    cluster.advance(Duration::from_millis(300));
+    assert_eq!(cluster.held.len(), 1);
+}
+
+#[test]
 fn command_from_a_stale_term_has_no_effect() {
     // The vnode has three members; the other two nodes are observers.
     let mut cluster = Cluster::with_nodes(5);
