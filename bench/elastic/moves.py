@@ -29,7 +29,7 @@ PRODUCERS = {"default": {}, "refreshing": {"topic.metadata.refresh.interval.ms":
 def run() -> bool:
     python = confluent.interpreter()
     # The balancer would change the leaders that a round waits for.
-    with rig.start("moves", 3, {"PRIMARY_BALANCE_DELAY_MS": 0}) as nodes, contextlib.ExitStack() as stack:
+    with rig.start("moves", 3, {"BALANCE_DELAY_MS": 0}) as nodes, contextlib.ExitStack() as stack:
         nodes.create_topic(PARTITIONS)
         stop_file = nodes.logs / "stop"
         clients = {}
