@@ -12,6 +12,7 @@ use super::catalog::Catalog;
 use super::placement_rules::replicas_min;
 use super::raft_groups::RaftGroups;
 use crate::runtime::Runtime;
+use crate::runtime::liveness::STEADY_AFTER;
 
 /// The smallest Raft group that survives a failure.
 pub(crate) const FAULT_TOLERANT_MIN: usize = 3;
@@ -82,6 +83,13 @@ pub(crate) fn is_settled(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
     is_active && !is_back_lately && rt.liveness.is_healthy_for(node, rt.now, delay)
 }
 
+/// Whether `node` has been healthy for some seconds, and so may get replicas for the sake of its zone. This node's own
+/// age counts too: just after a restart, it does not even know that its disk is nearly full.
+pub(crate) fn is_steady(rt: &Runtime, node: NodeId) -> bool {
+    let has_just_started = rt.serving_since.is_none_or(|since| rt.now.since(since) < STEADY_AFTER);
+    rt.liveness.is_steady(node, rt.now) && !(node == rt.config.node && has_just_started)
+}
+
 /// The nodes as the planner needs them, with the loads that were last reported.
 pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
     let view = node_view(rt, meta);
@@ -92,7 +100,7 @@ pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
         _ if rt.loads.held.contains(&node) => Standing::Held,
         _ if rt.liveness.is_slow(node) => Standing::Slow,
         _ if is_settled(rt, meta, node) && rt.config.balance_delay().is_some() => Standing::Settled,
-        _ if rt.liveness.is_steady(node, rt.now) => Standing::Steady,
+        _ if is_steady(rt, node) => Standing::Steady,
         _ => Standing::Up,
     };
     plan::Cluster::new(meta.cluster().nodes().map(|(id, _)| {

@@ -30,7 +30,7 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 /// A live peer reconnects within 100 ms to a node whose other connections work.
 const ABSENT_AFTER: Duration = Duration::from_secs(1);
 /// How long a node must have been healthy before a vote moves to it, so that one that flaps attracts none.
-const STEADY_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(10);
 /// Longer than a running node needs to connect or to answer the failure detector.
 const UNHEARD_DEAD_AFTER: Duration = Duration::from_secs(10);
 

@@ -72,6 +72,6 @@ pub(super) fn for_rules(
 
 /// An automatic assignment waits as long before it takes a node for its zone.
 fn has_stayed_up(ctx: &Context, node: NodeId) -> bool {
-    ctx.rt.liveness.is_steady(node, ctx.rt.now)
+    nodes::is_steady(&ctx.rt, node)
         || ctx.rt.config.balance_delay().is_some() && nodes::is_settled(&ctx.rt, &ctx.meta, node)
 }
