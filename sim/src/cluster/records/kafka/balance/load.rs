@@ -189,7 +189,14 @@ impl World {
 
     /// A write that hangs until the next fault must not be blamed on that.
     pub(super) fn end_calm(&mut self) -> Checked {
-        self.expect_within(20 * SECOND, SEAMLESS, Self::find_busy_producer)?;
+        // One at a time, because the streams may take turns so that one always has a request in flight.
+        for client in 0..self.records.producers.len() {
+            self.expect_within(20 * SECOND, SEAMLESS, |world| {
+                let producer = &world.records.producers[client];
+                (!producer.is_idle()).then(|| format!("{producer:?} still has requests in flight"))
+            })?;
+        }
+        self.expect_within(20 * SECOND, SEAMLESS, |world| state(world).switching.find_busy())?;
         self.clock.log(|| "balance: calm ends".to_owned());
         self.balance().calm_from = None;
         Ok(())
