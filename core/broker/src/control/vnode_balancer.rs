@@ -142,7 +142,10 @@ impl Balancer {
             return planner.next_step(&topology.placements);
         }
         let goals = Goals { spreads_leaders: true, ..Goals::default() };
-        Planner { goals, ..planner }.next_step(&topology.placements)
+        let mut planner = Planner { goals, ..planner };
+        // A node that has restarted may be flapping, so it waits for the delay as in an older cluster.
+        planner.settled.retain(|node| ctx.rt.liveness.returned_at(*node).is_none());
+        planner.next_step(&topology.placements)
     }
 
     /// Whether members may move, if the operator has asked that a plan comes up several times first.
