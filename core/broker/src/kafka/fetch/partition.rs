@@ -17,6 +17,7 @@ use types::{KeySpan, Offset, RangeId, RangeSeq, limits};
 use super::{projection, start_of};
 use crate::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch};
 use crate::api::maintenance_config::SkipOrigin;
+use crate::context::Context;
 use crate::kafka::Deps;
 use crate::payload::{Frames, Projection};
 use crate::probe::probe;
@@ -117,6 +118,12 @@ pub(super) struct Totals {
     /// Whether the reply has a batch above a limit.
     has_oversized: bool,
     has_overflowed: bool,
+}
+
+fn is_primary_down(ctx: &Context, range: RangeId) -> bool {
+    let active = ctx.meta.state_for(range.topic).active_segment(range);
+    let primary = active.and_then(|(_, segment)| segment.replicas.first());
+    primary.is_some_and(|node| !ctx.rt.liveness.is_up(*node))
 }
 
 /// Whether the rest of a limit is not worth another read.
@@ -425,6 +432,11 @@ impl Partition {
                 self.has_loss |= gap.is_loss();
                 self.next = place.link.partition_offset(gap.next);
                 return ControlFlow::Continue(());
+            }
+            // The cached watermark may be far behind, and librdkafka would report the end of the partition there.
+            Ok(Found::End) if is_primary_down(deps.ctx, range) => {
+                deps.reader.retry_later(deps.ctx, range);
+                State::Unavailable
             }
             Ok(Found::End) => {
                 self.idle_in = deps.reader.will_wake(&deps.ctx.meta, range).then_some(range.seq);

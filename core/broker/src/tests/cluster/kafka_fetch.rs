@@ -132,6 +132,21 @@ fn with_remote_partition() -> (Cluster, usize, [PartitionFetch; 2]) {
     (cluster, node, [remote, PartitionFetch { topic, turn: 1, ..remote }])
 }
 
+#[test]
+fn end_of_a_partition_whose_primary_is_down_is_not_reported_beside_the_records_of_another() {
+    let (mut cluster, node, [remote, other]) = with_remote_partition();
+    let primary = forwarding::primary(&mut cluster, "t");
+    assert_eq!(results(cluster.call(node, kafka_fetch(&[remote, other], 0))), [Ok((1, 1, 1)), Ok((1, 1, 1))]);
+    cluster.hold(|_, _, message| matches!(message, peer::Message::WatermarkReply(_)));
+    assert_eq!(cluster.call(primary, produce("t", &["unknown to the node"])), produced(1));
+    cluster.isolate(primary);
+    cluster.deliver_all();
+    let at_old_end = PartitionFetch { offset: 1, continues: true, ..remote };
+    let with_records = PartitionFetch { continues: true, ..other };
+    let reply = cluster.call(node, kafka_fetch(&[at_old_end, with_records], 100));
+    assert_eq!(results(reply), [Err(Error::Unavailable), Ok((1, 1, 1))]);
+}
+
 fn hold_reads(cluster: &mut Cluster, node: usize, topic: types::TopicId) {
     cluster.hold(move |from, _, message| {
         from == node && matches!(message, peer::Message::Replica(read) if read.segment.range.topic == topic)
