@@ -119,7 +119,7 @@ fn transactions() {
 
 #[test]
 fn namesakes() {
-    let total = run("namesakes", 0..4);
+    let total = run("namesakes", 0..6);
     exceeds(&total, &[("namesakes", 18), ("undeletes", 10), ("undeletes_refused", 0), ("ring_changes", 1)]);
     exceeds(&total, &[("records_acknowledged", 600), ("transactions_committed", 30)]);
 }

@@ -214,7 +214,8 @@ pub fn lagging_and_torn_replicas(seed: u64, options: Options) -> Outcome {
         world.run_until(world.clock.now + 15_000_000)?;
         world.stop_process(torn, true);
         world.boot(torn)?;
-        world.run_until(world.clock.now + if returns_in_time { 30_000_000 } else { 100_000_000 })?;
+        // The restarted node may get its vnode back after a minute, and then begins the failover's wait anew.
+        world.run_until(world.clock.now + if returns_in_time { 30_000_000 } else { 160_000_000 })?;
         world.boot(primary)?;
         world.records.readers.push(Reader::pinned_to(0, lagging));
         world.heal()?;
