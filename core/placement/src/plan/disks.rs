@@ -28,8 +28,7 @@ pub(super) fn even_out(board: &mut Board<'_>) {
 
 fn emptier(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
     let Some(disk) = board.load(giver).disk else { return Vec::new() };
-    let is_emptier =
-        |node: NodeId| board.load(node).disk.is_some_and(|other| is_fuller(board, disk, other, 1));
+    let is_emptier = |node: NodeId| board.load(node).disk.is_some_and(|other| is_fuller(board, disk, other));
     ranked(&board.takers, is_emptier, |node| board.load(node).disk.map(DiskUse::level))
 }
 
@@ -38,18 +37,19 @@ fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
     effect.trades_places() || effect.is_harmless(board)
 }
 
-/// Whether a busy replica can go from `giver` to `taker` without working against this rule. The margin is a small part
-/// of the rule's own, so that a few such moves do not add up to one that it would undo.
-pub(super) fn is_no_fuller(board: &Board<'_>, taker: NodeId, giver: NodeId) -> bool {
+/// Whether a busy replica can go from `giver` to `taker` without working against this rule, as it can to a new node.
+///
+/// Close levels overtake each other with every segment. A move between them would only undo this rule's last one.
+pub(super) fn is_much_emptier(board: &Board<'_>, taker: NodeId, giver: NodeId) -> bool {
     let disks = board.load(taker).disk.zip(board.load(giver).disk);
-    disks.is_none_or(|(taker, giver)| !is_fuller(board, taker, giver, 16))
+    disks.is_none_or(|(taker, giver)| 2 * taker.level() <= giver.level())
 }
 
 /// The margin is below that at which sealed segments are copied, so that new segments even the disks out first.
-fn is_fuller(board: &Board<'_>, disk: DiskUse, other: DiskUse, margin_divisor: u64) -> bool {
+fn is_fuller(board: &Board<'_>, disk: DiskUse, other: DiskUse) -> bool {
     // A follower takes whole segments, so it cannot close a smaller gap.
     let half_segment = level(board.topic.segment_bytes / 2, disk.usable_bytes());
     let margin = (other.level() / 16).max(half_segment).min(MARGIN_MAX);
     let margin = margin.max(level(DIFFERENCE_BYTES_MIN, disk.usable_bytes()));
-    disk.level().saturating_sub(other.level()) > margin / u128::from(margin_divisor)
+    disk.level().saturating_sub(other.level()) > margin
 }

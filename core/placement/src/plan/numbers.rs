@@ -1,7 +1,7 @@
 //! Evens out numbers of ranges: each topic's followers, and the leaders and replicas of all topics together.
 //!
 //! Numbers have no noise, so their tolerance is small. Quiet ranges move first. A busy one moves only if no load
-//! becomes measurably less even, and no disk.
+//! becomes measurably less even, and only to a much emptier disk.
 
 use std::slice;
 
@@ -74,5 +74,5 @@ fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
     load.is_even(tolerance)
         && load.is_harmless(board)
         && effect(Measure::LeaderLoad).is_even(tolerance)
-        && leaver.is_none_or(|leaver| disks::is_no_fuller(board, handover.taker, *leaver))
+        && leaver.is_none_or(|leaver| disks::is_much_emptier(board, handover.taker, *leaver))
 }

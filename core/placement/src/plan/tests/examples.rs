@@ -197,6 +197,19 @@ fn follower_on_a_shared_file_system_moves_once_it_is_half_a_segment_ahead() {
 }
 
 #[test]
+fn busy_follower_moves_for_the_numbers_only_to_a_much_emptier_disk() {
+    for (stored_bytes, is_moved) in [(100 * SEGMENT_BYTES - 1, false), (0, true)] {
+        let mut world = World::new(4);
+        let lists = [[0, 1, 2], [1, 2, 0], [2, 0, 1]];
+        world.topics.push(lists.map(|list| row(&list, RangeLoad::BUSY_MIN, 0)).to_vec());
+        let disks = [100 * SEGMENT_BYTES, 100 * SEGMENT_BYTES, 100 * SEGMENT_BYTES, stored_bytes];
+        let disks = disks.map(|stored_bytes| DiskUse { stored_bytes, ..percent_used(40) });
+        world.disks = (0..).map(NodeId).zip(disks).collect();
+        assert_eq!(world.round().iter().any(|planned| planned.reason == Reason::Followers), is_moved);
+    }
+}
+
+#[test]
 fn disks_that_others_fill_cause_no_endless_moves() {
     let mut world = busy_topic(5, 60);
     world.disks = (0..).map(NodeId).zip([87; 5].map(percent_used)).collect();
@@ -205,6 +218,9 @@ fn disks_that_others_fill_cause_no_endless_moves() {
     world.disks.insert(NodeId(5), percent_used(87));
     world.settle();
     assert_eq!(world.figures(|node| node.leaders), [10; 6]);
+    // Without the disks, the followers become even too.
+    world.disks.clear();
+    world.settle();
     world.disks = (0..).map(NodeId).zip([80, 10, 30, 50, 70, 20].map(percent_used)).collect();
     assert!(world.settle().iter().all(|planned| planned.reason == Reason::Disk));
 }
