@@ -627,11 +627,17 @@ fn large_responses_are_paid_for_until_they_are_written() {
     let topic = kafka::messages::metadata_request::MetadataRequestTopic::default();
     let invalid = (0..700).map(|it| topic.clone().with_name(Some(kafka::string(format!("?{it}")).into())));
     metadata.send(9, MetadataRequest::default().with_topics(Some(invalid.collect())));
-    assert!(configs.asked.is_empty() && metadata.asked.is_empty() && account.is_contended());
+    // Metadata looks at the nodes before it knows its size, and again afterwards.
+    let mut node = crate::kafka::testing::Broker::start();
+    let session = node.session("admin");
+    let request = broker::api::kafka::admin::Request::Cluster(SETTINGS.listener).into();
+    metadata.reply(0, node.ask(|id| Event::Request { id, session, request }));
+    assert_eq!([configs.asked.len(), metadata.asked.len()], [0, 1]);
+    assert!(account.is_contended());
     assert_eq!((slow.answered(), account.held()), (vec![1], 0));
-    for mut client in [configs, metadata] {
+    for (mut client, asked) in [(configs, 1), (metadata, 2)] {
         client.wait_for_deadline();
-        assert!(client.asked.len() == 1 && account.held() > 0);
+        assert!(client.asked.len() == asked && account.held() > 0);
     }
 }
 
