@@ -262,7 +262,9 @@ impl World {
             known = self.open_segments();
             moved.extend(self.moved_since(&lists_before));
             let reader = self.ids().iter().position(|id| *id == via).expect("the node exists");
-            self.finish_within(limit, via, "read", |world| {
+            // A simulated disk serves a read only after the fsyncs of the replicas that it is creating.
+            let read_limit = if moved.is_empty() { limit } else { limit + limits.retries };
+            self.finish_within(read_limit, via, "read", |world| {
                 let is_read = world.records.readers[reader].progress.seen.contains(&record);
                 if !is_read && !world.records.readers[reader].in_flight {
                     world.fetch_next(via, reader)?;
