@@ -121,8 +121,8 @@ pub(super) struct Totals {
 }
 
 fn is_primary_down(ctx: &Context, range: RangeId) -> bool {
-    let active = ctx.meta.state_for(range.topic).active_segment(range);
-    let primary = active.and_then(|(_, segment)| segment.replicas.first());
+    let Ok(topic) = ctx.meta.resolve(range.topic) else { return false };
+    let primary = topic.vnode().active_segment(range).and_then(|(_, segment)| segment.replicas.first());
     primary.is_some_and(|node| !ctx.rt.liveness.is_up(*node))
 }
 
