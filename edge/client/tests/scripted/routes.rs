@@ -88,13 +88,13 @@ async fn batch_is_split_by_key_across_brokers() {
     let bootstrap = bootstrap_broker(&[(8, Some(&low.address)), (16, Some(&high.address))]);
     let mut producer = connect(&bootstrap).await.producer("t", 4);
     let stored = || low.values("t").len() + high.values("t").len() > 0;
-    send_until(&mut producer, 0, "k", stored).await;
+    let first = send_until(&mut producer, 0, "k", stored).await;
     let before = bootstrap.values("t").len();
-    let records: Vec<Record> = (1000..1100).map(|n| record(&format!("key {}", n % 20), n)).collect();
+    let records: Vec<Record> = (first..first + 100).map(|n| record(&format!("key {}", n % 20), n)).collect();
     producer.send(records.iter().collect()).await.unwrap();
     producer.flush().await.unwrap();
     let stored_at = |fake: &FakeBroker| -> Vec<usize> {
-        numbers(fake.values("t")).into_iter().filter(|n| *n >= 1000).collect()
+        numbers(fake.values("t")).into_iter().filter(|n| *n >= first).collect()
     };
     let at_low = stored_at(&low);
     let at_high = stored_at(&high);
