@@ -274,6 +274,7 @@ fn message() -> impl Strategy<Value = Message> {
                     import: None,
                     user: types::UserTag(sequence.map_or(0, |_| b)),
                     acks: types::Acks::All,
+                    is_pipelined: b & 2 == 2,
                 };
                 Message::Append(Append {
                     range: segment(a, b).range,

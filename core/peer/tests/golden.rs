@@ -264,6 +264,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         import: None,
         user: types::UserTag(sequence.map_or(0, |_| 8)),
         acks: types::Acks::All,
+        is_pipelined: false,
     };
     let wrapped = ProducerSequence::kafka(ProducerId(9), ProducerEpoch(1), 0);
     let wrapped = ProducerSequence { after: Some(ProducerSequence::KAFKA_END - 1), ..wrapped };
@@ -279,6 +280,13 @@ fn primary_vectors() -> Vec<(Message, String)> {
                 "0000000002000000030000000372656301",
                 n(9)
             ),
+        ),
+        (
+            Message::Append(Append {
+                range: RANGE,
+                sub_batches: vec![SubBatch { is_pipelined: true, ..sub_batch(None) }],
+            }),
+            format!("{RANGE_HEX}000000010000000002000000030000000372656302"),
         ),
         (
             Message::Append(Append { range: RANGE, sub_batches: vec![kafka] }),

@@ -1,11 +1,16 @@
 //! Appends the sub-batches that peers forward to this primary, and responds with their outcomes.
+//!
+//! A sender retries a refused sub-batch, so nothing that it has sent in the meantime may be stored first. That holds
+//! although this node may have become the primary between the two.
 
 use metadata::vnode::RangeState;
 use peer::message::primary::{
     Append, AppendReply, Outcome, Refusal, SubBatch as ForwardedSubBatch, UnknownOutcome,
 };
-use types::{NodeId, RangeId};
+use types::collections::SortedMap;
+use types::{Instant, NodeId, RangeId};
 
+use super::forwarder::RPC_TIMEOUT;
 use super::range_writer::PendingAppend;
 use super::{Error, Origin, Writer, placement};
 use crate::api::append::{Appended, Failure};
@@ -26,11 +31,53 @@ pub(crate) struct ForwardedAppend {
     pub(crate) receipt: Receipt,
 }
 
+/// An RPC that a peer has forwarded.
+#[derive(Debug)]
+pub(super) struct PeerCall {
+    range: RangeId,
+    /// Of each sub-batch, so far.
+    outcomes: Vec<Option<Outcome>>,
+}
+
+/// The sub-batches that one peer forwards for one range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Pipeline {
+    sender: NodeId,
+    range: RangeId,
+}
+
+/// The pipelines with a refused sub-batch that the sender has yet to retry.
+#[derive(Debug, Default)]
+pub(super) struct StoppedPipelines {
+    refused_at: SortedMap<Pipeline, Instant>,
+    next_sweep_at: Instant,
+}
+
+impl StoppedPipelines {
+    fn stop(&mut self, now: Instant, pipeline: Pipeline) {
+        // Most retries go to another node. After this long, the sender has given up whatever else it had in flight.
+        if now >= self.next_sweep_at {
+            self.refused_at.retain(|_, at| now.since(*at) < RPC_TIMEOUT);
+            self.next_sweep_at = now.plus(RPC_TIMEOUT);
+        }
+        self.refused_at.insert(pipeline, now);
+    }
+
+    /// A sub-batch that is not pipelined starts the pipeline anew, because its sender has seen every refusal.
+    fn admits(&mut self, pipeline: Pipeline, sub_batch: &ForwardedSubBatch) -> bool {
+        if !sub_batch.is_pipelined {
+            self.refused_at.remove(&pipeline);
+        }
+        !self.refused_at.contains_key(&pipeline)
+    }
+}
+
 impl Writer {
     pub(crate) fn on_forwarded_append(&mut self, ctx: &mut Context, request: ForwardedAppend) {
         let ForwardedAppend { node, call, append, receipt } = request;
         let Append { range, sub_batches } = append;
-        self.peer_calls.insert((node, call), vec![None; sub_batches.len()]);
+        self.peer_calls.insert((node, call), PeerCall { range, outcomes: vec![None; sub_batches.len()] });
+        let pipeline = Pipeline { sender: node, range };
         let mut refused = None;
         for (index, sub_batch) in (0..).zip(sub_batches) {
             let requester = Requester::Peer { node, call, index };
@@ -42,6 +89,7 @@ impl Writer {
             // After one refusal, refuse the rest too, so that the sender can retry them in order.
             let accepted = match refused {
                 Some(refusal) => Err(refusal),
+                None if !self.stopped_pipelines.admits(pipeline, &sub_batch) => Err(Refusal::Unavailable),
                 None => self.accept_forwarded_sub_batch(ctx, origin, range, sub_batch),
             };
             if let Err(refusal) = accepted {
@@ -59,8 +107,18 @@ impl Writer {
         range: RangeId,
         sub_batch: ForwardedSubBatch,
     ) -> Result<(), Refusal> {
-        let ForwardedSubBatch { count, crc, records, encoding, sequence, user, transaction, import, acks } =
-            sub_batch;
+        let ForwardedSubBatch {
+            count,
+            crc,
+            records,
+            encoding,
+            sequence,
+            user,
+            transaction,
+            import,
+            acks,
+            ..
+        } = sub_batch;
         if !ctx.rt.is_serving() {
             return Err(Refusal::NotPrimary { hint: None });
         }
@@ -135,7 +193,11 @@ impl Writer {
 
     /// Records the outcome of one forwarded sub-batch and responds to the peer once all are known.
     fn record_outcome(&mut self, ctx: &mut Context, caller: (NodeId, CallId), index: u32, outcome: Outcome) {
-        let outcomes = self.peer_calls.get_mut(&caller).expect("a call stays open until its last outcome");
+        let PeerCall { range, outcomes } =
+            self.peer_calls.get_mut(&caller).expect("a call stays open until its last outcome");
+        if matches!(outcome, Outcome::NotStored(refusal) if refusal.is_retried()) {
+            self.stopped_pipelines.stop(ctx.rt.now, Pipeline { sender: caller.0, range: *range });
+        }
         let earlier = outcomes[index as usize].replace(outcome);
         assert!(earlier.is_none(), "a forwarded sub-batch has exactly one outcome");
         if outcomes.iter().all(Option::is_some) {

@@ -21,7 +21,7 @@ mod stuck;
 use std::ops::{Range, RangeInclusive};
 
 use peer::Message;
-use peer::message::primary::{Newcomer, Outcome};
+use peer::message::primary::Newcomer;
 use types::collections::SortedMap;
 use types::{NodeId, Offset, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
 
@@ -52,8 +52,8 @@ pub(crate) struct Writer {
     partitioner: partitioner::Partitioner,
     forwarders: forwarder::Forwarders,
     ranges: range_writer::Ranges,
-    /// RPCs that peers forwarded, with the outcome of each sub-batch so far.
-    peer_calls: SortedMap<(NodeId, CallId), Vec<Option<Outcome>>>,
+    peer_calls: SortedMap<(NodeId, CallId), inbound::PeerCall>,
+    stopped_pipelines: inbound::StoppedPipelines,
 }
 
 impl Writer {
@@ -64,6 +64,7 @@ impl Writer {
             forwarders: Default::default(),
             ranges: Default::default(),
             peer_calls: SortedMap::new(),
+            stopped_pipelines: Default::default(),
         }
     }
 

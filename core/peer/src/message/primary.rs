@@ -1,6 +1,6 @@
 //! Requests to a range's primary: forwarded appends and high watermark long polls. Records are opaque here.
 
-use types::codec::{self, Codec, Format, Reader, Writer};
+use types::codec::{self, Codec, Reader, Writer};
 use types::transaction::{Aborted, OpenTransaction};
 use types::{
     Acks, Encoding, NodeId, Offset, ProducerId, ProducerSequence, RangeId, RangeSeq, SegmentId, UserTag,
@@ -53,6 +53,9 @@ pub struct SubBatch {
     pub import: Option<Box<ImportedFrame>>,
     /// Encoded only for a Kafka batch.
     pub acks: Acks,
+    /// The sender has yet to handle the outcome of an earlier sub-batch for the range, which this one must not
+    /// overtake. Needs machine version 6.
+    pub is_pipelined: bool,
 }
 
 /// The only offsets that an imported sub-batch may take.
@@ -239,7 +242,22 @@ pub(super) fn lane(range: RangeId) -> u64 {
     (range.topic.0 as u64).wrapping_add((range.topic.0 >> 64) as u64).wrapping_add(range.seq.0)
 }
 
+impl Refusal {
+    /// Whether the sender routes the sub-batch again, instead of failing it.
+    #[must_use]
+    pub fn is_retried(self) -> bool {
+        matches!(
+            self,
+            Self::NotPrimary { .. } | Self::Sealed | Self::NoSuchTopic | Self::Unroutable | Self::Unavailable
+        )
+    }
+}
+
 impl SubBatch {
+    /// A sequence follows, and then its `after`, or `first` again if it has no predecessor.
+    const HAS_SEQUENCE: u8 = 1;
+    const IS_PIPELINED: u8 = 2;
+
     /// Encoded size, excluding the optional producer sequence.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
@@ -258,13 +276,16 @@ impl SubBatch {
 }
 
 impl Codec for SubBatch {
-    const BYTES_MIN: usize = <(Encoding, u32, u32)>::BYTES_MIN + <(super::Checksummed, bool)>::BYTES_MIN;
+    const BYTES_MIN: usize = <(Encoding, u32, u32)>::BYTES_MIN + <(super::Checksummed, u8)>::BYTES_MIN;
 
     fn encode_to(&self, out: &mut impl Writer) {
         (self.encoding, self.count, self.crc).encode_to(out);
         self.records.encode_to(out);
-        WithPredecessor::encode_to(&self.sequence, out);
-        if self.sequence.is_some() {
+        let has_sequence = if self.sequence.is_some() { Self::HAS_SEQUENCE } else { 0 };
+        let is_pipelined = if self.is_pipelined { Self::IS_PIPELINED } else { 0 };
+        (has_sequence | is_pipelined).encode_to(out);
+        if let Some(sequence) = self.sequence {
+            (sequence, sequence.after.unwrap_or(sequence.first)).encode_to(out);
             self.user.encode_to(out);
         }
         if self.encoding == Encoding::Kafka {
@@ -276,29 +297,20 @@ impl Codec for SubBatch {
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
         let ((encoding, count, crc), records) = reader.read()?;
-        let sequence = WithPredecessor::decode_from(reader)?;
+        let flags: u8 = reader.read()?;
+        codec::ensure(flags & !(Self::HAS_SEQUENCE | Self::IS_PIPELINED) == 0, "SubBatch")?;
+        let is_pipelined = flags & Self::IS_PIPELINED != 0;
+        let sequence = if flags & Self::HAS_SEQUENCE == 0 { None } else { Some(decode_sequence(reader)?) };
         let user = if sequence.is_some() { reader.read()? } else { UserTag::NONE };
         let (transaction, import) = if encoding == Encoding::Kafka { reader.read()? } else { (None, None) };
         let acks = if encoding == Encoding::Kafka { reader.read()? } else { Acks::All };
-        let sub_batch = Self { encoding, count, crc, records, sequence, user, transaction, import, acks };
+        let sub_batch =
+            Self { encoding, count, crc, records, sequence, user, transaction, import, acks, is_pipelined };
         codec::ensure(sub_batch.is_valid(), "SubBatch").map(|()| sub_batch)
     }
 }
 
-/// A sequence followed by its `after`, or by `first` again if it has no predecessor.
-struct WithPredecessor;
-
-impl Format<Option<ProducerSequence>> for WithPredecessor {
-    const BYTES_MIN: usize = bool::BYTES_MIN;
-
-    fn encode_to(sequence: &Option<ProducerSequence>, out: &mut impl Writer) {
-        sequence.map(|sequence| (sequence, sequence.after.unwrap_or(sequence.first))).encode_to(out);
-    }
-
-    fn decode_from(reader: &mut Reader) -> codec::Result<Option<ProducerSequence>> {
-        let Some((sequence, after)) = reader.read::<Option<(ProducerSequence, u32)>>()? else {
-            return Ok(None);
-        };
-        Ok(Some(ProducerSequence { after: (after != sequence.first).then_some(after), ..sequence }))
-    }
+fn decode_sequence(reader: &mut Reader) -> codec::Result<ProducerSequence> {
+    let (sequence, after): (ProducerSequence, u32) = reader.read()?;
+    Ok(ProducerSequence { after: (after != sequence.first).then_some(after), ..sequence })
 }

@@ -208,6 +208,67 @@ fn sender_waits_for_a_new_leader_that_has_yet_to_see_the_seal() {
     assert_eq!(primaries(&cluster), [old, new]);
 }
 
+fn hold_appends(cluster: &mut Cluster) {
+    cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
+}
+
+/// Delivers the held messages, and holds the appends that follow them.
+fn release_once(cluster: &mut Cluster) {
+    cluster.release();
+    hold_appends(cluster);
+    cluster.deliver_all();
+}
+
+/// A primary of release 0.5 could refuse the first RPC, and store the second.
+#[test]
+fn new_leader_gets_one_rpc_until_it_has_stored_something() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    write(&mut cluster, 2, 0);
+    cluster.hold(|_, _, message| matches!(message, Message::AppendReply(_)));
+    let mut requests = vec![cluster.nodes[2].send(produce("t", &["a"]))];
+    cluster.deliver_all();
+    assign(&mut cluster, &[1, 2, 0], When::Now);
+    cluster.wait_until("the segment is sealed", |it| open_segments(it).is_empty());
+    cluster.advance(Duration::from_millis(200));
+    requests.push(cluster.nodes[2].send(produce("t", &["b"])));
+    release_once(&mut cluster);
+    requests.push(cluster.nodes[2].send(produce("t", &["c"])));
+    cluster.deliver_all();
+    assert_eq!(cluster.held.len(), 1, "what the old leader has stored says nothing about the new one");
+    cluster.release();
+    for request in requests {
+        assert_eq!(cluster.await_reply(2, request), produced(1));
+    }
+    assert_eq!(cluster.read_all(2, "t"), ["x", "a", "b", "c"]);
+}
+
+/// A Kafka producer without idempotence would send the first batch again, and so reorder the two.
+#[test]
+fn batch_does_not_overtake_one_that_was_refused_while_its_range_was_away() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    write(&mut cluster, 2, 0);
+    hold_appends(&mut cluster);
+    let mut requests = vec![cluster.nodes[2].send(to(0, batch_of(None, &["opens the window"])))];
+    cluster.deliver_all();
+    requests.push(cluster.nodes[2].send(to(0, batch_of(None, &["a"]))));
+    release_once(&mut cluster);
+    requests.push(cluster.nodes[2].send(to(0, batch_of(None, &["b"]))));
+    cluster.deliver_all();
+    assert_eq!(cluster.held.len(), 2, "both are in flight");
+    let second = cluster.held.remove(1);
+
+    assign(&mut cluster, &[1, 2, 0], When::Now);
+    cluster.wait_until("the segment is sealed", |it| open_segments(it).is_empty());
+    release_once(&mut cluster);
+    assign(&mut cluster, &[0, 1, 2], When::Now);
+    cluster.advance(Duration::from_millis(200));
+    cluster.held.push(second);
+    cluster.release();
+    let offsets = Vec::from_iter(requests.into_iter().map(|request| offset(cluster.await_reply(2, request))));
+    assert_eq!(offsets, [Ok(1), Ok(2), Ok(3)]);
+    assert_eq!(cluster.read_all(2, "t"), ["x", "opens the window", "a", "b"]);
+}
+
 #[test]
 fn new_leader_that_never_sees_the_seal_stops_no_write() {
     let mut cluster = assigned(3, 1, &[0, 1, 2]);

@@ -141,6 +141,20 @@ fn sub_batches_that_exceed_one_rpc_are_sent_in_order() {
     assert!(sent.eq(values.map(|value| vec![value])));
 }
 
+#[test]
+fn second_rpc_waits_for_the_first_although_that_is_full() {
+    let mut sender = Sender::new();
+    let values = ["a", "b"].map(|it| it.repeat(types::limits::FORWARD_GROUP_BYTES * 2 / 3));
+    for value in &values {
+        sender.broker().send_without_flush(produce("t", &[value]));
+    }
+    sender.broker().step(Event::Timer);
+    let rpcs = sender.take_rpcs();
+    assert_eq!(rpcs.len(), 1, "the primary could refuse the first and store the second");
+    sender.respond(rpcs[0].0, &[STORED]);
+    sender.expect_rpc(&[&values[1]]);
+}
+
 /// Its client has been notified that it failed, and may have sent the next request through another node.
 #[test]
 fn rpc_that_fails_before_it_is_sent_is_dropped() {

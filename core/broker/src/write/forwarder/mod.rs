@@ -1,7 +1,8 @@
 //! Forwards sub-batches to a range's remote primary, and queues them while the range has no primary.
 //!
 //! - A range's sub-batches are sent in acceptance order, and those that were definitely not stored are
-//!   retried in that order. Once a later one may be stored, an earlier one fails instead of being retried.
+//!   retried in that order. The primary [refuses](super::inbound) what was pipelined behind a refused one.
+//! - Before machine version 6 it does not. Once a later one may be stored, an earlier one fails instead of being retried.
 //! - A sub-batch that may have been stored is never resent.
 //! - A sub-batch that its client may have given up fails when it is about to leave the queue. If the node is paused
 //!   after that, the driver fails its RPC.
@@ -13,6 +14,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use metadata::machine::Version;
 use peer::Message;
 use peer::message::primary::{self, Append, AppendReply, Outcome, Refusal, UnknownOutcome};
 use types::collections::{SortedMap, SortedSet};
@@ -43,7 +45,7 @@ const ISOLATED_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The queue timeout while the topic's vnode has no quorum, when no new primary can appear.
 const NO_QUORUM_QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Generous, because the primary may have to open a segment first.
-const RPC_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 /// Backoff after a refusal, and the interval between checks of the queues.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The first backoff after a new leader has refused because it has yet to learn of its predecessor's seal.
@@ -101,7 +103,7 @@ struct Forwarder {
     sent_bytes: usize,
     /// The node that everything in `sent` went to.
     target: Option<NodeId>,
-    /// Number of the latest sent sub-batch that may be stored.
+    /// Number of the latest sub-batch that `target` may have stored.
     last_stored: Option<u64>,
     /// A refused sub-batch awaits a retry. Nothing more is sent until all of `sent` has an outcome.
     refused: bool,
@@ -271,12 +273,11 @@ impl Forwarders {
         let sub_batches = forwarder.sent.len();
         let range_bytes = forwarder.sent_bytes;
         let load = self.loads.get(&to).copied().unwrap_or_default();
-        // Send only one RPC until the target has accepted something. It could otherwise refuse the first RPC
-        // and accept the second, which rules out retrying the first. Within one RPC, nothing is accepted
-        // after a refusal.
+        // Send only one RPC until the target has accepted something, because a new primary often refuses the first.
+        // Before machine version 6 it could then accept the second, which rules out retrying the first. Within one
+        // RPC, nothing is accepted after a refusal.
         let oldest_rpc = forwarder.sent.front().map(|sent| sent.rpc);
-        let window_open = forwarder.last_stored.is_some()
-            || oldest_rpc == self.outgoing.get(&id).map(|outgoing| outgoing.rpc);
+        let window_open = forwarder.last_stored.is_some() || oldest_rpc == self.joinable_rpc(id, to, bytes);
         probe!(
             "write: a second RPC waits until the primary has stored something",
             !window_open && sub_batches > 0
@@ -298,7 +299,7 @@ impl Forwarders {
     }
 
     /// Moves the range's next sub-batch into `rpc`, which is sent at the end of the event batch.
-    fn stage(&mut self, now: Instant, id: RangeId, to: NodeId, rpc: RpcId) {
+    fn stage(&mut self, now: Instant, version: Version, id: RangeId, to: NodeId, rpc: RpcId) {
         let forwarder = self.range_mut(id);
         if !forwarder.sent.is_empty() {
             assert_eq!(
@@ -313,6 +314,10 @@ impl Forwarders {
         let send_by = queued.request.receipt.map(|_| now.plus(PAUSE_THRESHOLD));
         let Records { records, encoding, count, crc, sequence, user, transaction, import, acks, .. } =
             queued.request.records.clone();
+        let is_pipelined = !forwarder.sent.is_empty() && version >= Version::RELEASE_0_6;
+        if forwarder.target != Some(to) {
+            forwarder.last_stored = None;
+        }
         forwarder.target = Some(to);
         forwarder.sent_bytes += bytes;
         forwarder.last_number += 1;
@@ -336,6 +341,7 @@ impl Forwarders {
             transaction,
             import,
             acks,
+            is_pipelined,
         });
         outgoing.bytes += bytes;
         outgoing.send_by = outgoing.send_by.or(send_by);
@@ -422,6 +428,7 @@ impl Forwarder {
                 | Refusal::NoSuchTopic
                 | Refusal::Unroutable
                 | Refusal::Unavailable => {
+                    assert!(refusal.is_retried(), "the primary stores nothing that could overtake a retry");
                     sent.refused = true;
                     self.refused = true;
                     self.unrouted_at = Some(ctx.rt.now);
@@ -612,7 +619,7 @@ impl Forwarders {
             Some(rpc) => rpc,
             None => self.start_rpc(&mut ctx.rt, id, to),
         };
-        self.stage(ctx.rt.now, id, to, rpc);
+        self.stage(ctx.rt.now, ctx.meta.cluster().version(), id, to, rpc);
         ctx.rt.trace(|| TraceEvent::Forwarded { requester, rpc });
     }
 

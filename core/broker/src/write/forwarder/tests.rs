@@ -33,7 +33,7 @@ fn with_sent(count: u64) -> Forwarders {
     let mut forwarders = Forwarders::default();
     for number in 1..=count {
         forwarders.insert(id(), sub_batch(number));
-        forwarders.stage(Instant(0), id(), NodeId(2), RpcId(number));
+        forwarders.stage(Instant(0), Version::RELEASE_0_6, id(), NodeId(2), RpcId(number));
         assert_eq!(forwarders.outgoing.remove(&id()).unwrap().sub_batches[0].count, 1);
     }
     forwarders
@@ -85,7 +85,7 @@ fn overtaken_sub_batches_are_not_retried() {
 fn sub_batch_is_not_overtaken_by_one_that_was_sent_before_it() {
     let mut forwarders = with_sent(1);
     forwarders.insert(id(), sub_batch(0));
-    forwarders.stage(Instant(0), id(), NodeId(2), RpcId(1));
+    forwarders.stage(Instant(0), Version::RELEASE_0_6, id(), NodeId(2), RpcId(1));
     let forwarder = forwarders.ranges.get_mut(&id()).unwrap();
     forwarder.sent[1].refused = true;
     assert!(forwarder.mark_stored(1).is_empty());
