@@ -216,7 +216,9 @@ async fn stale_route_is_replaced_on_refresh() {
     let before = plain_broker();
     let after = plain_broker();
     let bootstrap = bootstrap_broker(&[(16, Some(&before.address))]);
-    let mut producer = connect(&bootstrap).await.producer("t", 4);
+    // An idempotent producer abandons a slow former primary, and repeats its requests at the bootstrap broker.
+    let options = Options { idempotent: false, ..Options::new(&bootstrap.address, "app", "app123") };
+    let mut producer = Client::connect_with(options).await.unwrap().producer("t", 4);
     let sent = send_until(&mut producer, 0, "k", || before.values("t").len() >= 5).await;
     set_routes(&bootstrap, &[(16, Some(&after.address))]);
     let sent = send_until(&mut producer, sent, "k", || after.values("t").len() >= 5).await;
