@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 
-use crate::shell::fake::{FakeBroker, ScriptAction};
+use crate::shell::fake::{CLOSED_PORT, FakeBroker, ScriptAction};
 use crate::shell::{assert_ok, interrupt, malachi, run, text};
 use wire::{ApiKey, Reason, Request};
 
@@ -206,13 +206,11 @@ fn consumer_is_warned_about_a_missing_topic() {
 fn connect_failure_shows_the_address() {
     let fake = FakeBroker::start();
     let mut command = malachi(&fake, &["consume"]);
-    // The listener is dropped immediately, which leaves a closed port.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let output = command.env("MALACHI_PORT", port.to_string()).output().unwrap();
+    let output = command.env("MALACHI_PORT", CLOSED_PORT.to_string()).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let stderr = text(&output.stderr);
     assert!(stderr.starts_with("Error: connect_failed: ") && stderr.contains("refused"), "{stderr}");
-    assert!(stderr.contains(&format!("Is the server running at 127.0.0.1:{port}?")), "{stderr}");
+    assert!(stderr.contains(&format!("Is the server running at 127.0.0.1:{CLOSED_PORT}?")), "{stderr}");
 }
 
 #[test]

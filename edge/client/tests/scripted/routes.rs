@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::fake::{FakeBroker, ScriptAction};
+use crate::fake::{CLOSED_PORT, FakeBroker, ScriptAction};
 use bytes::Bytes;
 use client::{Batch, Client, Options, Producer, Record, Request, features};
 use wire::ApiKey;
@@ -190,9 +190,7 @@ async fn unresponsive_broker_is_abandoned_after_a_route_change() {
 
 #[tokio::test]
 async fn unreachable_or_older_broker_is_skipped() {
-    // The listener is dropped immediately, which leaves a closed port.
-    let closed_address =
-        std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let closed_address = format!("127.0.0.1:{CLOSED_PORT}");
     let old = FakeBroker::start().topic("t");
     old.with(|state| state.missing_features = features::ORDERED_PRODUCE);
     let bootstrap = bootstrap_broker(&[(8, Some(&closed_address)), (16, Some(&old.address))]);

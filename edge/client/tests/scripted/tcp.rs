@@ -1,11 +1,10 @@
 //! Tests connection handling and the non-idempotent producer over real sockets.
 
-use std::net::TcpListener;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use crate::fake::{FakeBroker, ScriptAction};
+use crate::fake::{CLOSED_PORT, FakeBroker, ScriptAction};
 use bytes::Bytes;
 use client::{Batch, Client, Effect, Error, Fetch, Options, Progress, Reason, Record};
 use wire::{Request, features};
@@ -52,8 +51,7 @@ async fn wrong_password_and_closed_port_give_distinct_errors() {
     let refused = Client::connect(&fake.address, "user", "wrong").await;
     assert!(matches!(refused, Err(Error::Refused(Reason::InvalidCredentials))));
 
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let error = Client::connect(&port.to_string(), "user", "password").await.unwrap_err();
+    let error = Client::connect(&format!("127.0.0.1:{CLOSED_PORT}"), "user", "password").await.unwrap_err();
     assert!(error.is_network() && error.effect() == Effect::None);
     assert!(error.to_string().contains("refused"), "{error}");
 }

@@ -22,6 +22,9 @@ use wire::{ApiKey, BatchPage, Payload, Reason, Request, Response, Str, VectoredB
 use admin::Admin;
 use cluster::Cluster;
 
+/// Nothing listens here. A port that a test has released could go to another test's broker.
+pub const CLOSED_PORT: u16 = 1;
+
 /// How the fake broker handles one request.
 pub enum ScriptAction {
     /// Handle the request normally.
