@@ -208,7 +208,7 @@ summary! {
     shrunk_isrs,
     flapping_nodes,
     rolling_restarts,
-    /// Those during which a move became due that evened out the true loads.
+    /// The times that ranges moved during one, and left the true loads at least as even.
     restart_moves,
     /// Runs that settled with an obstacle.
     limited_balances,

@@ -7,7 +7,7 @@
 //! - `BALANCE-SEAMLESS`: a planned move fails no write or fetch. The record model checks order and duplicates.
 //! - `BALANCE-MANUAL`: the balancer changes no manual assignment.
 //! - `BALANCE-RESTART`: a node that flaps gets no work, and a rolling restart changes no replica list, except by
-//!   a move that evens out the true loads.
+//!   a move that evens out the true loads. No range moves while a restarted node's load is unknown.
 //! - `BALANCE-ISR`: a full ISR means that every segment has its copies. A healthy cluster's ISRs become full, and
 //!   planned moves keep them so.
 //!

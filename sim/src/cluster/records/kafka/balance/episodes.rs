@@ -206,17 +206,51 @@ impl World {
         self.clock.log(|| "balance: a rolling restart begins".to_owned());
         self.balance().watch.is_restarting = true;
         for id in self.ids() {
-            let boot_id = self.nodes[&id].boot_id;
-            self.start_shutdown(id)?;
-            self.wait(|world| {
-                (world.nodes[&id].boot_id == boot_id).then(|| format!("node {id} does not restart"))
-            })?;
+            self.restart_gracefully(id, self.busy_leaders().contains(&id))?;
             self.recover()?;
         }
         // Nothing is planned for three delays after a restart, so the check must outlast those.
         self.pass(5 * state(self).delay)?;
         self.balance().watch.is_restarting = false;
         self.summary.rolling_restarts += 1;
+        Ok(())
+    }
+
+    /// In a settled cluster, wrong loads seldom call for a move. New load does, just when its measurement is incomplete.
+    pub(super) fn restart_under_new_load(&mut self) -> Checked {
+        if self.options.scope.excludes(FaultKind::Shutdowns) {
+            return Ok(());
+        }
+        let id = self.pick(&self.busy_leaders());
+        self.balance().watch.settled_leaders.clear();
+        self.shift_load();
+        self.pass(state(self).delay / 2)?;
+        self.restart_gracefully(id, true)?;
+        self.run_until(state(self).watch.unmeasured.end.max(self.clock.now))?;
+        self.recover()
+    }
+
+    /// The nodes that should lead a stream's partition.
+    fn busy_leaders(&self) -> Vec<NodeId> {
+        let lists = &state(self).watch.lists;
+        self.busy_partitions().keys().map(|partition| lists[partition].replicas[0]).collect()
+    }
+
+    /// Returns once the node runs again.
+    fn restart_gracefully(&mut self, id: NodeId, was_busy: bool) -> Checked {
+        self.clock.log(|| format!("balance: node {id} restarts"));
+        let stopped_at = self.clock.now;
+        let boot_id = self.nodes[&id].boot_id;
+        self.start_shutdown(id)?;
+        self.wait(|world| {
+            (world.nodes[&id].boot_id == boot_id).then(|| format!("node {id} does not restart"))
+        })?;
+        if was_busy {
+            // A round that began before the stop may still end. Then nothing is planned until three delays after the
+            // node's last survey that the others know of, which may be some rounds old.
+            let delay = state(self).delay;
+            self.balance().watch.unmeasured = self.clock.now + delay / 4..stopped_at + 2 * delay;
+        }
         Ok(())
     }
 

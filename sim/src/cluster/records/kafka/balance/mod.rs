@@ -5,7 +5,8 @@
 //!
 //! 1. One node starts and gets a topic. The others join, and get a second topic and one with manual assignments.
 //! 2. A few [`episodes`] follow. In a calm one only planned moves happen, so no write or fetch may fail.
-//! 3. The load becomes [`steady`], and the moves must stop. Odd seeds then restart every node.
+//! 3. The load becomes [`steady`], and the moves must stop. Odd seeds then restart every node. Even ones shift the load
+//!    once more, and restart a busy node.
 //!
 //! All the while, [`watch`] sees each change of the metadata, [`isr`] compares Kafka's Metadata with the disks, and the
 //! clients of [`load`] and [`switching`] write and read.
@@ -116,6 +117,8 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         world.settle_balance()?;
         if restarts {
             world.restart_every_node()?;
+        } else {
+            world.restart_under_new_load()?;
         }
         world.finish_balance()
     })

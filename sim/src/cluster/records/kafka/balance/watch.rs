@@ -4,6 +4,7 @@
 //! drains, is nearly full, or has lately been down. It must keep the copies and zones that its other nodes gave it.
 
 use std::fmt::Debug;
+use std::ops::Range;
 
 use broker::test_hooks::CLUSTER_GROUP;
 use metadata::vnode::Vnode;
@@ -63,6 +64,8 @@ pub(super) struct Watch {
     pub(super) draining: Vec<NodeId>,
     pub(super) flapping: Option<NodeId>,
     pub(super) is_restarting: bool,
+    /// While the load of a restarted node is surely not measured again yet.
+    pub(super) unmeasured: Range<u64>,
     /// The leaders that each busy partition has had since the cluster settled. Empty before that.
     pub(super) settled_leaders: SortedMap<Partition, Vec<NodeId>>,
 }
@@ -246,15 +249,27 @@ impl World {
                 self.summary.segment_moves += moved;
             }
         }
-        // A move whose gain lies at the planner's threshold becomes due whenever a measurement is a request off. A move
-        // that the restart has caused rests on wrong loads, and does not even out the true ones.
-        // After the first kind, quiet ranges may follow to even out the numbers again.
-        if let Some(before) = loads_before.filter(|_| has_moved && self.summary.restart_moves == 0) {
-            let is_gain = unevenness(&self.loads_of(&self.ids())) < unevenness(&before);
-            self.summary.restart_moves += 1;
-            ensure(is_gain, RESTART, || format!("a rolling restart moves {}", state(self).watch.last_move))?;
+        if !has_moved {
+            return Ok(());
         }
-        Ok(())
+        let watch = &state(self).watch;
+        ensure(!watch.unmeasured.contains(&now), RESTART, || {
+            format!("the load of a restarted node is unknown, and yet it moves {}", watch.last_move)
+        })?;
+        loads_before.map_or(Ok(()), |before| self.check_move_during_restart(&before))
+    }
+
+    /// A move whose gain lies at the planner's threshold becomes due whenever a measurement is a request off. A move
+    /// that the restart has caused rests on wrong loads, and does not even out the true ones.
+    fn check_move_during_restart(&mut self, loads_before: &SortedMap<NodeId, u64>) -> Checked {
+        let before = unevenness(loads_before);
+        let after = unevenness(&self.loads_of(&self.ids()));
+        // After a move of the first kind, others may even out the numbers again, if that leaves the loads as even.
+        let may_follow = self.summary.restart_moves > 0 && after == before;
+        self.summary.restart_moves += 1;
+        ensure(after < before || may_follow, RESTART, || {
+            format!("a rolling restart moves {}", state(self).watch.last_move)
+        })
     }
 
     pub(super) fn watch_vnodes(&mut self) -> Checked {
