@@ -89,6 +89,7 @@ struct Led {
     corrections: Option<tally::Corrections>,
     busy: tally::BusyRanges,
     sweeps: sweep::Sweeps,
+    stock: plan::Stock,
 }
 
 pub(crate) struct Env<'a> {
@@ -114,6 +115,11 @@ impl Balancer {
     /// `None` unless this node is the coordinator, and has finished a round.
     pub(crate) fn last_round(&self) -> Option<&LastRound> {
         self.last_round.as_ref()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_resting(&self, range: RangeId) -> bool {
+        self.moved.contains(range)
     }
 
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {

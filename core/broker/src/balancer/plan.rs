@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_channel::oneshot;
 use futures_util::future::join_all;
 use metadata::machine::Version;
 use metadata::vnode::Command;
@@ -11,7 +12,7 @@ use types::{Codec, NodeId, RangeId, VnodeId, limits};
 
 use super::pass::{MOVES_COST_MAX, Pass};
 use super::tally::Loads;
-use super::topic::TopicMoves;
+use super::topic::{PlannedChange, TopicMoves};
 use super::{Balancer, Env, Job, ROUND_MAX};
 use crate::context::Context;
 use crate::jobs::calls::Call;
@@ -63,6 +64,28 @@ pub(crate) struct Finding {
     pub(crate) obstacle: Obstacle,
 }
 
+/// The moves of a vnode that the coordinator has not been told about. Their commit may outlast their round.
+#[derive(Debug, Default)]
+pub(super) struct Stock {
+    in_flight: u64,
+    moved: SortedMap<Reason, u64>,
+    resting: Vec<RangeId>,
+}
+
+impl Stock {
+    /// Hands over the stored moves, with no change of the loads.
+    fn report(&mut self) -> Planned {
+        let moved = std::mem::take(&mut self.moved);
+        let outcome = Outcome { moved, moves_left: self.in_flight, ..Outcome::default() };
+        Planned { loads: Loads::new(), resting: std::mem::take(&mut self.resting), outcome }
+    }
+
+    /// A pass would find the moves in flight again, and a reply has room for the rests of only one.
+    fn report_if_late(&mut self) -> Option<Planned> {
+        (self.in_flight > 0 || !self.moved.is_empty()).then(|| self.report())
+    }
+}
+
 impl Call for Plan {
     const KIND: u8 = 212;
     /// Two passes over one vnode would share its sweep.
@@ -73,14 +96,20 @@ impl Call for Plan {
 
     async fn serve(self, job: &Job) -> Option<Planned> {
         let vnode = self.vnode;
+        let late =
+            job.with_env(move |env| env.balancer.led_mut(env.ctx, vnode)?.stock.report_if_late()).await;
+        if late.is_some() {
+            return late;
+        }
         let time = Duration::from_millis(self.time_ms.into()).min(ROUND_MAX) / 2;
         let pass = job.with_env(move |env| self.begin(env, time)).await?;
         let mut pass = job.scan(pass, Pass::step).await;
         let planned = std::mem::take(&mut pass.moves);
         let planned_count: usize = planned.iter().map(|moves| moves.changes.len()).sum();
-        job.timeout(PROPOSALS_TIME_MAX, propose(job, &planned)).await;
+        job.timeout(PROPOSALS_TIME_MAX, propose(job, vnode, planned)).await;
 
-        let mut reply = job.with_env(move |env| take_stock(env, planned)).await;
+        let mut reply =
+            job.with_env(move |env| Some(env.balancer.led_mut(env.ctx, vnode)?.stock.report())).await?;
         let moved_count: u64 = reply.outcome.moved.values().sum();
         reply.loads = pass.cluster.nodes().map(|(id, node)| (id, node.load)).collect();
         reply.outcome.moves_left = (planned_count as u64).saturating_sub(moved_count) + pass.still_moving;
@@ -120,40 +149,49 @@ fn with_local_faults(ctx: &Context, mut nodes: SortedMap<NodeId, Node>) -> Clust
     Cluster::new(nodes)
 }
 
-async fn propose(job: &Job, planned: &[TopicMoves]) {
-    for batch in planned.chunks(PROPOSALS_IN_FLIGHT_MAX) {
-        let proposals = batch.iter().map(|moves| {
-            let changes = moves.changes.iter().map(|(seq, planned)| (*seq, planned.change.clone()));
-            let command = Command::AssignAutomatically { topic: moves.topic, changes: changes.collect() };
-            job.wait::<VnodeResult>(move |env, tag| env.ctx.propose_as_leader(&command, tag))
+/// If this is dropped, the batch that is in flight still gets its log lines and its rests. No further one is proposed.
+async fn propose(job: &Job, vnode: VnodeId, mut planned: Vec<TopicMoves>) {
+    while !planned.is_empty() {
+        let batch = Vec::from_iter(planned.drain(..planned.len().min(PROPOSALS_IN_FLIGHT_MAX)));
+        let (on_end, end) = oneshot::channel::<()>();
+        job.spawn(move |job| async move {
+            join_all(batch.into_iter().map(|moves| store(&job, vnode, moves))).await;
+            drop(on_end);
         });
-        join_all(proposals).await;
+        _ = end.await;
     }
 }
 
+async fn store(job: &Job, vnode: VnodeId, moves: TopicMoves) {
+    let changes = moves.changes.iter().map(|(seq, planned)| (*seq, planned.change.clone()));
+    let command = Command::AssignAutomatically { topic: moves.topic, changes: changes.collect() };
+    let count = moves.changes.len() as u64;
+    let proposal = job.wait::<VnodeResult>(move |env, tag| {
+        if let Some(led) = env.balancer.led.get_mut(&vnode) {
+            led.stock.in_flight += count;
+        }
+        env.ctx.propose_as_leader(&command, tag);
+    });
+    _ = proposal.await;
+    job.with_env(move |env| take_stock(env, vnode, moves)).await;
+}
+
 /// Logs and counts the moves that the metadata now shows. A command may have skipped some of its ranges.
-fn take_stock(env: &mut Env<'_>, planned: Vec<TopicMoves>) -> Planned {
-    let mut reply = Planned { loads: Loads::new(), resting: Vec::new(), outcome: Outcome::default() };
-    for TopicMoves { topic, changes } in planned {
-        for (seq, planned) in changes {
-            let range = RangeId { topic, seq };
-            let stored = env.ctx.meta.state_for(topic).auto_assignment(range);
-            if stored.is_none_or(|stored| stored.replicas != planned.change.replicas) {
-                continue;
-            }
-            assignments::report_move(
-                &mut env.ctx.rt,
-                &env.ctx.meta,
-                range,
-                planned.change.expected.as_ref(),
-                planned.reason,
-            );
-            *reply.outcome.moved.entry(planned.reason).or_default() += 1;
-            if planned.reason.starts_rest() {
-                env.balancer.moved.note(range, env.ctx.rt.wall);
-                reply.resting.push(range);
-            }
+fn take_stock(env: &mut Env<'_>, vnode: VnodeId, TopicMoves { topic, changes }: TopicMoves) {
+    let Env { balancer, ctx, .. } = env;
+    let mut of_former_leader = Stock::default();
+    let stock = balancer.led.get_mut(&vnode).map_or(&mut of_former_leader, |led| &mut led.stock);
+    stock.in_flight = stock.in_flight.saturating_sub(changes.len() as u64);
+    for (seq, PlannedChange { change, reason }) in changes {
+        let range = RangeId { topic, seq };
+        if assignments::automatic(&ctx.meta, range).is_none_or(|stored| stored.replicas != change.replicas) {
+            continue;
+        }
+        assignments::report_move(&mut ctx.rt, &ctx.meta, range, change.expected.as_ref(), reason);
+        *stock.moved.entry(reason).or_default() += 1;
+        if reason.starts_rest() {
+            balancer.moved.note(range, ctx.rt.wall);
+            stock.resting.push(range);
         }
     }
-    reply
 }

@@ -164,6 +164,7 @@ impl Balancer {
                 corrections: None,
                 busy: SortedMap::new(),
                 sweeps: Default::default(),
+                stock: Default::default(),
             });
         }
     }

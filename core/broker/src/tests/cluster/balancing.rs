@@ -8,6 +8,7 @@ use wire::response::Explanation;
 use super::explain::{as_explanation, text};
 use super::*;
 use crate::api::event::VolumeSpace;
+use crate::api::maintenance_config::LogEvent as MaintenanceEvent;
 
 const DELAY: Duration = Duration::from_secs(4);
 /// Producers send once in this time.
@@ -91,10 +92,14 @@ fn wait_for_cause(cluster: &mut Cluster, cause: &str) {
 
 /// Writes to the topic `t` for this long. Each tick, partition `n` gets a record of `sizes[n]` bytes.
 fn write(cluster: &mut Cluster, sizes: &[usize], time: Duration) {
+    write_to(cluster, "t", sizes, time);
+}
+
+fn write_to(cluster: &mut Cluster, topic: &'static str, sizes: &[usize], time: Duration) {
     for _ in 0..time.as_millis() / TICK.as_millis() {
         let mut requests = Vec::new();
         for (partition, size) in sizes.iter().enumerate().filter(|(_, size)| **size > 0) {
-            requests.push(cluster.nodes[0].send(produce_to(partition, *size)));
+            requests.push(cluster.nodes[0].send(produce_to(topic, partition, *size)));
         }
         cluster.advance(TICK);
         for request in requests {
@@ -104,8 +109,8 @@ fn write(cluster: &mut Cluster, sizes: &[usize], time: Duration) {
     }
 }
 
-fn produce_to(partition: usize, size: usize) -> Request {
-    let Request::Produce(batch) = produce("t", &[&"x".repeat(size)]) else { unreachable!() };
+fn produce_to(topic: &'static str, partition: usize, size: usize) -> Request {
+    let Request::Produce(batch) = produce(topic, &[&"x".repeat(size)]) else { unreachable!() };
     Request::Produce(Produce { routing: Routing::Partition(partition as u32), ..batch })
 }
 
@@ -172,6 +177,56 @@ fn hot_partitions_spread_within_three_delays_and_then_stay() {
         assert!(now.abs_diff(total) < total / 10, "{now} after {total}");
     }
     assert_eq!(lists(&cluster), after);
+}
+
+#[test]
+fn move_whose_commit_outlasts_its_round_is_logged_once_and_rests() {
+    // It commits between two rounds, or during the next one.
+    for seconds in [3, 5] {
+        assert_late_moves_are_noted(Duration::from_secs(seconds));
+    }
+}
+
+fn assert_late_moves_are_noted(commit_time: Duration) {
+    const ROUND: Duration = Duration::from_secs(4);
+    let (mut cluster, sizes) = with_four_hot_partitions();
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.set_balance_delay(4 * ROUND);
+    }
+    let before = lists(&cluster);
+    write(&mut cluster, &sizes, 2 * ROUND);
+    // Heartbeats are smaller than an entry, so the leader stays.
+    cluster.hold(|_, _, message| {
+        let peer::Message::Raft(batch) = message else { return false };
+        batch.iter().any(|it| it.vnode == FIRST_VNODE && it.message.len() > 128)
+    });
+    for _ in 0..200 {
+        if cluster.held.is_empty() {
+            write(&mut cluster, &sizes, TICK);
+        }
+    }
+    write(&mut cluster, &sizes, commit_time);
+    assert_eq!(lists(&cluster), before);
+    assert_eq!(verdict(&cluster).unwrap().cause, "moving");
+    cluster.release();
+    write(&mut cluster, &sizes, 3 * ROUND);
+
+    let mut first_moves = Vec::new();
+    for event in cluster.nodes.iter().flat_map(|node| &node.log_events) {
+        if let LogEvent::Maintenance(MaintenanceEvent::RangeMoved { range, reason, old_replicas, .. }) = event
+            && before[range] == *old_replicas
+        {
+            first_moves.push((*range, *reason));
+        }
+    }
+    for (range, _) in lists(&cluster).iter().filter(|(range, replicas)| before[*range] != **replicas) {
+        assert_eq!(first_moves.iter().filter(|(moved, _)| moved == range).count(), 1, "{first_moves:?}");
+    }
+    first_moves.retain(|(_, reason)| reason.starts_rest());
+    assert!(!first_moves.is_empty());
+    for (range, _) in first_moves {
+        assert!(cluster.nodes.iter().all(|node| node.node.balancer.is_resting(range)), "{range:?}");
+    }
 }
 
 #[test]
