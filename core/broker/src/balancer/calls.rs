@@ -44,6 +44,7 @@ mod tests {
     use placement::plan::{Node, Obstacle, Reason, Standing};
     use types::{Codec, RangeId, RangeSeq, TopicId, VnodeId, WallTime};
 
+    use super::super::holds::Sightings;
     use super::super::meter::{MeterId, Rate};
     use super::super::plan::{Finding, Outcome, Planned};
     use super::super::survey::{Answer, OtherWork};
@@ -72,36 +73,43 @@ mod tests {
     fn survey_and_report_match_their_golden_bytes() {
         assert_eq!([Survey::KIND, Report::KIND, Plan::KIND], [210, 211, 212]);
         let loads = format!("{ONE_NODE} {ONE_TO_FOUR} 00");
-        let recent = format!("{ONE_NODE} {NINE} {ONE_RANGE} {NINE}");
+        let reassigned = format!("{ONE_NODE} {NINE} {ONE_NODE} 0000000000000008");
+        let recent = format!("{reassigned} {ONE_NODE} {ONE_RANGE} {NINE}");
         let meter = MeterId { node: NODE, first_surveyed_at: WallTime(9) };
         let meters = format!("{ONE_NODE} {NINE} {NINE}");
         let survey = Survey {
             loads: [(NODE, LOAD)].into(),
-            removed: [(NODE, WallTime(9))].into(),
+            reassigned: Sightings {
+                removed: [(NODE, WallTime(9))].into(),
+                targets: [(NODE, WallTime(8))].into(),
+            },
+            assigned_by_hand: [NODE].into(),
             moved: [(RANGE, WallTime(9))].into(),
             leaders: [(VnodeId(9), NODE)].into(),
             ends_interval: true,
             busy_meters: [(meter, WallTime(9))].into(),
         };
         assert_golden(&survey, &format!("{loads} {recent} 00000001 {NINE} {:032x} 01 {meters}", 5));
-        let tally =
-            Tally { measured: [(NODE, LOAD)].into(), lasting: [(NODE, LOAD)].into(), has_reports: true };
+        let tally = Tally {
+            measured: [(NODE, LOAD)].into(),
+            lasting: [(NODE, LOAD)].into(),
+            has_reports: true,
+            assigned_by_hand: [NODE].into(),
+        };
         let answer = Answer {
             disk: Some(DiskUse { used_bytes: 9, capacity_bytes: 9, stored_bytes: 9 }),
             immovable: RATE,
-            removed: survey.removed,
+            reassigned: survey.reassigned,
             other_work: OtherWork { upkeep_ranges: 9, waiting_vnodes: 9, sealed_repairs: 9, sealed_moves: 9 },
             tallies: [(VnodeId(9), tally)].into(),
             meter,
             busy_meters: survey.busy_meters,
         };
-        let tallies = format!("00000001 {NINE} {loads} {loads} 01");
+        let tallies = format!("00000001 {NINE} {loads} {loads} 01 {ONE_NODE}");
         let rest = format!("{tallies} {:032x} {NINE} {meters}", 5);
         assert_golden(
             &answer,
-            &format!(
-                "01 {NINE} {NINE} {NINE} {ONE_TO_FOUR} {ONE_NODE} {NINE} {NINE} {NINE} {NINE} {NINE} {rest}"
-            ),
+            &format!("01 {NINE} {NINE} {NINE} {ONE_TO_FOUR} {reassigned} {NINE} {NINE} {NINE} {NINE} {rest}"),
         );
         let report = Report { node: NODE, ranges: vec![(RANGE, RATE)] };
         assert_golden(&report, &format!("{:032x} {ONE_RANGE} {ONE_TO_FOUR}", 5));

@@ -142,10 +142,11 @@ impl Coordinator {
         if ends_interval {
             self.interval_ended_at = Some(now);
         }
-        balancer.publish_held_nodes(ctx);
+        balancer.holds.publish(ctx);
         Survey {
             loads: self.measured_loads(),
-            removed: balancer.removed.times().clone(),
+            reassigned: balancer.holds.sightings(),
+            assigned_by_hand: balancer.holds.assigned_by_hand.clone(),
             moved: balancer.moved.times().clone(),
             leaders: self.leaders.clone(),
             ends_interval,
@@ -163,8 +164,7 @@ impl Coordinator {
         let mut other_work = OtherWork::default();
         for (node, answer) in answers {
             self.nodes.insert(node, OwnFigures { disk: answer.disk, immovable: answer.immovable });
-            let members = answer.removed.into_iter().filter(|(id, _)| ctx.meta.cluster().node(*id).is_some());
-            balancer.removed.merge(members.collect(), ctx.rt.wall);
+            balancer.holds.merge(ctx, answer.reassigned);
             balancer.merge_busy_meters(ctx, answer.busy_meters);
             other_work.add(answer.other_work);
             for (vnode, tally) in answer.tallies {
@@ -187,7 +187,9 @@ impl Coordinator {
                 vnodes.insert(vnode, Progress::Measuring);
             }
         }
-        balancer.publish_held_nodes(ctx);
+        let assigned_by_hand = self.tallies.values().flat_map(|tally| &tally.assigned_by_hand);
+        balancer.holds.assigned_by_hand = assigned_by_hand.copied().collect();
+        balancer.holds.publish(ctx);
 
         let lasting = self.lasting_loads();
         let cluster = cluster_to_plan(ctx, &lasting, &answered);

@@ -17,6 +17,7 @@
 pub(crate) mod calls;
 mod coordinator;
 mod disk;
+mod holds;
 mod meter;
 mod pass;
 mod plan;
@@ -32,7 +33,7 @@ use std::time::Duration;
 use metadata::cluster::{Policy, PolicyName};
 use metadata::machine::Version;
 use types::collections::SortedMap;
-use types::{NodeId, RangeId, Term, TopicId, VnodeId, WallTime};
+use types::{RangeId, Term, TopicId, VnodeId, WallTime};
 
 use crate::context::Context;
 use crate::jobs::{self, Host, Jobs};
@@ -49,8 +50,6 @@ const ROUND_MIN: Duration = Duration::from_millis(250);
 const ROUND_MAX: Duration = Duration::from_secs(5);
 /// Loads are averaged over this while balancing is off.
 const WINDOW_WHEN_OFF: Duration = Duration::from_secs(60);
-/// How long a node gets no automatic work after a reassignment has removed it. It may be about to be destroyed.
-const HOLD: Duration = Duration::from_secs(3600);
 /// The balance delays for which a range stays after it was moved for its load.
 const REST_DELAYS: u32 = 10;
 /// The balance delays for which nothing is planned after a busy meter was lost. The stand-ins need a little over two
@@ -65,8 +64,7 @@ pub(crate) struct Balancer {
     meter: Meter,
     stored: disk::Stored,
     reports: reports::Reports,
-    /// When a reassignment last removed each node.
-    removed: Recent<NodeId>,
+    holds: holds::Holds,
     /// When each range was last moved for its load.
     moved: Recent<RangeId>,
     /// When each meter was last seen busy.
@@ -153,16 +151,12 @@ impl Balancer {
             return;
         }
         let assignments = state.leaf_ranges_of(topic).filter_map(|(_, range)| range.assignment.as_ref());
-        for node in assignments.flat_map(|assignment| assignment.removing()) {
-            self.removed.note(node, ctx.rt.wall);
+        let mut named = holds::Named::default();
+        for assignment in assignments {
+            named.add(assignment);
         }
-        self.publish_held_nodes(ctx);
-    }
-
-    fn publish_held_nodes(&mut self, ctx: &mut Context) {
-        // The last sighting of a reassignment is up to a round before its end.
-        self.removed.expire(ctx.rt.wall, HOLD + ROUND_MAX);
-        ctx.rt.loads.held = self.removed.keys().collect();
+        self.holds.note(&named, ctx.rt.wall);
+        self.holds.publish(ctx);
     }
 
     fn merge_busy_meters(&mut self, ctx: &Context, times: SortedMap<MeterId, WallTime>) {

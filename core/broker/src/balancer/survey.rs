@@ -1,9 +1,10 @@
 //! The first step of a round, on each node: it learns the cluster's loads, and says what it knows.
 
 use placement::load::{DiskUse, NodeLoad};
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, NodeId, RangeId, VnodeId, WallTime, limits};
 
+use super::holds::Sightings;
 use super::meter::{MeterId, Rate};
 use super::tally::{self, Tally};
 use super::{Balancer, Env, Job, Led, REST_DELAYS, leader_term, window};
@@ -17,8 +18,9 @@ pub(super) struct Survey {
     /// As of the previous round. Empty if a new coordinator has no table yet.
     #[codec(len = ..=limits::NODES_MAX)]
     pub(super) loads: SortedMap<NodeId, NodeLoad>,
+    pub(super) reassigned: Sightings,
     #[codec(len = ..=limits::NODES_MAX)]
-    pub(super) removed: SortedMap<NodeId, WallTime>,
+    pub(super) assigned_by_hand: SortedSet<NodeId>,
     pub(super) moved: SortedMap<RangeId, WallTime>,
     /// Where the next reports go.
     #[codec(len = ..=limits::VNODES_MAX)]
@@ -31,8 +33,7 @@ pub(super) struct Survey {
 pub(super) struct Answer {
     pub(super) disk: Option<DiskUse>,
     pub(super) immovable: Rate,
-    #[codec(len = ..=limits::NODES_MAX)]
-    pub(super) removed: SortedMap<NodeId, WallTime>,
+    pub(super) reassigned: Sightings,
     pub(super) other_work: OtherWork,
     /// Of the vnodes that the node leads.
     #[codec(len = ..=limits::VNODES_MAX)]
@@ -91,7 +92,7 @@ impl Call for Survey {
             Answer {
                 disk: env.balancer.measure_disk(env.ctx),
                 immovable: env.balancer.meter.immovable(),
-                removed: env.balancer.removed.times().clone(),
+                reassigned: env.balancer.holds.sightings(),
                 other_work: OtherWork::of(env),
                 tallies,
                 meter,
@@ -115,9 +116,10 @@ impl Survey {
         }
         if !self.loads.is_empty() {
             ctx.rt.loads.nodes = self.loads;
+            balancer.holds.assigned_by_hand = self.assigned_by_hand;
         }
-        balancer.removed.merge(self.removed, ctx.rt.wall);
-        balancer.publish_held_nodes(ctx);
+        balancer.holds.merge(ctx, self.reassigned);
+        balancer.holds.publish(ctx);
         balancer.moved.merge(self.moved, ctx.rt.wall);
         balancer.moved.expire(ctx.rt.wall, window(ctx).saturating_mul(REST_DELAYS));
         balancer.merge_busy_meters(ctx, self.busy_meters);

@@ -9,8 +9,9 @@ use placement::plan::RangeLoad;
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, NodeId, RangeId, TopicId, VnodeId, limits};
 
+use super::holds::Named;
 use super::meter::Rate;
-use super::{Env, Job};
+use super::{Env, Job, leader_term};
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::runtime::scan::{Scan, Visit};
@@ -30,6 +31,9 @@ pub(super) struct Tally {
     pub(super) lasting: Loads,
     /// False until the nodes have had a round in which to report to this leader.
     pub(super) has_reports: bool,
+    /// The nodes that some manual assignment lists.
+    #[codec(len = ..=limits::NODES_MAX)]
+    pub(super) assigned_by_hand: SortedSet<NodeId>,
 }
 
 /// What the vnode's own counts of automatic assignments leave out or include wrongly. It takes a scan to find.
@@ -38,8 +42,7 @@ pub(super) struct Corrections {
     found_at: Revision,
     manual: Loads,
     trashed: Loads,
-    /// The nodes that reassignments are removing.
-    removing: SortedSet<NodeId>,
+    reassigned: Named,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -145,7 +148,8 @@ fn apply(sum: &mut NodeLoad, part: NodeLoad, operation: fn(u64, u64) -> u64) {
 
 /// Adds the numbers of ranges. `None` if this node no longer leads the vnode.
 fn complete(env: &mut Env<'_>, vnode: VnodeId, Booked { mut tally, busy }: Booked) -> Option<Tally> {
-    let led = env.balancer.led_mut(env.ctx, vnode)?;
+    let term = leader_term(env.ctx, vnode)?;
+    let led = env.balancer.led.get_mut(&vnode).filter(|led| led.term == term)?;
     let corrections = led.corrections.as_ref()?;
     let mut counts = corrections.manual.clone();
     for (node, assigned) in env.ctx.meta.vnode_state(vnode).assigned_counts() {
@@ -161,9 +165,8 @@ fn complete(env: &mut Env<'_>, vnode: VnodeId, Booked { mut tally, busy }: Booke
     }
     tally.has_reports = led.is_announced;
     led.busy = busy;
-    for node in corrections.removing.clone() {
-        env.balancer.removed.note(node, env.ctx.rt.wall);
-    }
+    tally.assigned_by_hand = corrections.manual.keys().copied().collect();
+    env.balancer.holds.note(&corrections.reassigned, env.ctx.rt.wall);
     Some(tally)
 }
 
@@ -222,7 +225,7 @@ impl Search {
         self.manual.step(&mut budget, assignments, |range, assigned| {
             if !state.is_trashed(range.topic) {
                 count(&mut found.manual, &assigned.replicas);
-                found.removing.extend(assigned.removing());
+                found.reassigned.add(assigned);
             }
             Visit::Cost(1)
         })

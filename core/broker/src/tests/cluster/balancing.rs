@@ -460,3 +460,27 @@ fn node_that_a_reassignment_removed_is_held_for_an_hour_through_a_rolling_restar
     }
     cluster.wait_until("the node gets its share", |cluster| led_by(&lists(cluster), 3) == 3);
 }
+
+#[test]
+fn reassignment_holds_only_the_nodes_that_it_does_not_go_on_using() {
+    let mut cluster = settled(4, 1);
+    cluster.use_topics(&["t"]);
+    let first = [[0, 1, 2], [1, 2, 3], [2, 3, 0], [3, 0, 1]];
+    let rotated = [[1, 2, 3], [2, 3, 0], [3, 0, 1], [0, 1, 2]];
+    assert_eq!(
+        cluster.call(0, create_fixed("t", 4, first.map(|list| list.map(id).into()).into())),
+        Reply::DONE
+    );
+    assert_eq!(cluster.call(0, create_fixed("u", 20, Vec::new())), Reply::DONE);
+    super::reassignment::reassign_all(&mut cluster, &first, &rotated);
+    let held_after_a_delay = |cluster: &mut Cluster| {
+        cluster.advance(DELAY);
+        SortedSet::from_iter(cluster.nodes.iter().flat_map(|node| node.node.ctx.rt.loads.held.clone()))
+    };
+    assert_eq!(held_after_a_delay(&mut cluster), SortedSet::new());
+    let fifth = add_node(&mut cluster);
+    cluster.wait_until("the new node gets its share", |cluster| led_by(&lists(cluster), fifth) == 4);
+
+    super::reassignment::reassign_all(&mut cluster, &rotated, &[[0, 1, 2]; 4]);
+    assert_eq!(held_after_a_delay(&mut cluster), [id(3)].into(), "although it has lately been a target");
+}

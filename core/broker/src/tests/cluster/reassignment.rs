@@ -69,6 +69,14 @@ pub(super) fn reassign(cluster: &mut Cluster, target: &[usize]) -> Option<Obstac
     place(cluster, Change::Reassign { target: ids(target), reported })
 }
 
+/// Reassigns the first partitions of the topic, which are on the nodes `old`, in one request.
+pub(super) fn reassign_all(cluster: &mut Cluster, old: &[[usize; 3]], new: &[[usize; 3]]) {
+    let changes =
+        old.iter().zip(new).map(|(old, new)| Change::Reassign { target: ids(new), reported: ids(old) });
+    let answer = ask(cluster, Ask::Place(topic(), (0..).zip(changes).collect()));
+    assert!(matches!(answer, Answer::Obstacles(obstacles) if obstacles.is_empty()));
+}
+
 /// What Metadata says, in the nodes' indexes.
 struct Described {
     leader: Option<usize>,
