@@ -16,6 +16,7 @@
 mod assigned;
 mod awaited;
 mod claims;
+mod draining;
 mod ordered;
 mod reason;
 mod sources;
@@ -35,6 +36,7 @@ use storage::store::{Error, Reply, Request};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, Term, VnodeId};
 
+pub(super) use self::draining::missing_draining_node;
 pub(super) use self::sources::needs_replicas;
 use self::sources::stray_probe_targets;
 use super::backfill::{Backfill, BackfillPurpose};
@@ -611,6 +613,11 @@ impl RepairJob {
             self.tried.extend(missing.iter().copied());
             self.targets = missing.into();
             return self.repair_next_replica(ctx, limits);
+        }
+        if added.is_empty()
+            && let Some(progress) = self.add_draining_node(ctx, limits)
+        {
+            return progress;
         }
         let mut set: Vec<NodeId> = desired
             .into_iter()

@@ -19,7 +19,7 @@ use types::{Instant, NodeId, SegmentId, VnodeId};
 
 use super::balance::{Plan, SUMMARY_AGE_MAX};
 use super::queue::{RepairQueue, Waiting};
-use super::sealed_segment::needs_replicas;
+use super::sealed_segment::{missing_draining_node, needs_replicas};
 use super::{REPAIR_QUEUE_MAX, targets, uses_whole_cluster};
 use crate::context::Context;
 use crate::metadata::{Catalog, assignments, nodes, placement_rules};
@@ -189,7 +189,9 @@ impl Survey {
             });
             let factor = placement_rules::replication_factor(meta, id.range);
             let staying = set.iter().filter(|node| view.keeps(**node)).count();
-            let is_under_replicated = staying < set.len() || staying < factor.min(*allowed);
+            let is_under_replicated = staying < set.len()
+                || staying < factor.min(*allowed)
+                || !view.draining.is_empty() && missing_draining_node(ctx, id.range, set).is_some();
             let is_misplaced = || {
                 if let Some(assignment) = assignments::of(meta, id.range)
                     && rules.accepts(&assignment.replicas)

@@ -293,6 +293,35 @@ fn blocked_drain_lowers_no_copy_count_until_the_operator_agrees() {
 }
 
 #[test]
+fn node_whose_drain_is_blocked_gets_the_segments_that_it_has_missed() {
+    let mut cluster = with_topic(3, 1);
+    configure(&mut cluster, |config| config.segment_bytes = 200);
+    let draining = bystander(&cluster);
+    as_changed(cluster.call(0, change_node(draining, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    cluster.isolate(draining);
+    cluster.advance(TWO_REPAIR_PASSES);
+    for _ in 0..8 {
+        write(&mut cluster, 0, 0);
+    }
+    let sealed = |cluster: &Cluster| {
+        let segments = cluster.segments(0, "t").into_iter();
+        Vec::from_iter(segments.filter(|(_, row)| !row.is_active()))
+    };
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert!(sealed(&cluster).iter().any(|(_, row)| row.replicas.len() == 2));
+    cluster.reconnect(draining);
+    cluster.wait_until("every sealed segment has three copies", |it| {
+        sealed(it).iter().all(|segment| segment.1.replicas.len() == 3 && it.is_complete(draining, segment))
+    });
+
+    cluster.join_with(|config| config.set_balance_delay(Duration::ZERO));
+    cluster.wait_until("the successor has taken them", |it| {
+        state(it).replica_sets().all(|(_, set)| set.len() == 3 && !set.contains(&id(draining)))
+    });
+}
+
+#[test]
 fn drain_that_would_narrow_an_empty_topic_says_what_it_waits_for() {
     let mut cluster = with_topic(4, 1);
     assert_eq!(cluster.call(0, alter("t", REPLICAS, "4")), Reply::DONE);
