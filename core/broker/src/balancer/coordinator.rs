@@ -21,6 +21,8 @@ use crate::metadata::{Catalog, nodes};
 
 /// How many rounds the other vnodes wait for one whose load is unknown. A new leader needs three.
 const INCOMPLETE_ROUNDS_MAX: usize = 8;
+/// For this many rounds after a split or a merge, the reports of the topics that have moved may not have followed them.
+const REROUTING_ROUNDS: usize = 2;
 
 /// What the latest round has found, for `explain balance`.
 #[derive(Debug)]
@@ -54,8 +56,25 @@ struct Coordinator {
     interval_ended_at: Option<Instant>,
     /// The vnodes take turns to be first, because the first one takes the moves that any of them could make.
     rounds: usize,
-    /// For how many rounds in a row some vnode's load has been unknown.
+    /// For how many rounds in a row some vnode's load has been unknown. Each split or merge starts the count again.
     incomplete_rounds: usize,
+    /// As of the previous round.
+    ring: Option<RingState>,
+    rerouting_rounds_left: usize,
+}
+
+/// Changes when a split or a merge begins or ends.
+#[derive(PartialEq, Eq)]
+struct RingState {
+    vnodes: Vec<VnodeId>,
+    pending_since: Option<u64>,
+}
+
+impl RingState {
+    fn of(meta: &Catalog) -> Self {
+        let pending = meta.cluster().topology().and_then(|topology| topology.pending.as_ref());
+        Self { vnodes: meta.all_vnodes(), pending_since: pending.map(|intent| intent.start_version) }
+    }
 }
 
 /// What a node says about itself.
@@ -144,7 +163,7 @@ impl Coordinator {
         }
         balancer.holds.publish(ctx);
         Survey {
-            loads: self.measured_loads(),
+            loads: self.loads_to_publish(ctx),
             reassigned: balancer.holds.sightings(),
             assigned_by_hand: balancer.holds.assigned_by_hand.clone(),
             moved: balancer.moved.times().clone(),
@@ -178,11 +197,11 @@ impl Coordinator {
             }
         }
         self.forget_removed(&ctx.meta, &vnodes);
-        self.count_incomplete_round(&vnodes);
+        self.count_incomplete_round(RingState::of(&ctx.meta));
         let lost_meters = balancer.busy_meters.keys().filter(|meter| !meters.contains(meter));
         let unmeasured = SortedSet::from_iter(lost_meters.map(|meter| meter.node));
         // The nodes that carry the unknown load would look like the best targets.
-        if !unmeasured.is_empty() || (1..=INCOMPLETE_ROUNDS_MAX).contains(&self.incomplete_rounds) {
+        if !unmeasured.is_empty() || self.awaits_a_load() {
             for vnode in std::mem::take(&mut planners).into_keys() {
                 vnodes.insert(vnode, Progress::Measuring);
             }
@@ -220,10 +239,35 @@ impl Coordinator {
         }
     }
 
-    fn count_incomplete_round(&mut self, vnodes: &SortedMap<VnodeId, Progress>) {
+    /// A topic that changes its vnode is in no tally for a moment, although both leaders have their reports.
+    fn count_incomplete_round(&mut self, ring: RingState) {
+        self.rerouting_rounds_left = self.rerouting_rounds_left.saturating_sub(1);
+        if self.ring.as_ref().is_some_and(|earlier| *earlier != ring) {
+            self.incomplete_rounds = 0;
+            self.rerouting_rounds_left = REROUTING_ROUNDS;
+        }
+        let are_topics_moving = ring.pending_since.is_some() || self.rerouting_rounds_left > 0;
         let is_known = |vnode: &VnodeId| self.tallies.get(vnode).is_some_and(|tally| tally.has_reports);
-        let is_complete = vnodes.keys().all(is_known);
+        let is_complete = !are_topics_moving && ring.vnodes.iter().all(is_known);
         self.incomplete_rounds = if is_complete { 0 } else { self.incomplete_rounds + 1 };
+        self.ring = Some(ring);
+    }
+
+    fn awaits_a_load(&self) -> bool {
+        (1..=INCOMPLETE_ROUNDS_MAX).contains(&self.incomplete_rounds)
+    }
+
+    /// No node looks idle because its load is unknown. It would attract new topics, and copies of sealed segments.
+    fn loads_to_publish(&self, ctx: &Context) -> Loads {
+        let mut loads = self.measured_loads();
+        if self.awaits_a_load() {
+            for (node, load) in &mut loads {
+                let last = ctx.rt.loads.of(*node);
+                load.load = load.load.max(last.load);
+                load.leader_load = load.leader_load.max(last.leader_load);
+            }
+        }
+        loads
     }
 
     fn forget_removed(&mut self, meta: &Catalog, vnodes: &SortedMap<VnodeId, Progress>) {

@@ -6,9 +6,11 @@ use wire::request::{ConfigScope, Routing, Subject};
 use wire::response::Explanation;
 
 use super::explain::{as_explanation, text};
+use super::operator::{as_resharding, reshard};
 use super::*;
 use crate::api::event::VolumeSpace;
 use crate::api::maintenance_config::LogEvent as MaintenanceEvent;
+use crate::balancer::Progress;
 
 const DELAY: Duration = Duration::from_secs(4);
 /// Producers send once in this time.
@@ -259,6 +261,54 @@ fn ranges_leave_a_nearly_full_node_after_two_rounds() {
         cluster.advance(DELAY / 2 + TICK);
         assert_eq!(held_by(&lists(&cluster), 1), 0);
     }
+}
+
+/// Calls `check` at each tick while a busy topic moves to another vnode and back, with the total load before that.
+fn while_resharding(check: impl Fn(&Cluster, u64)) {
+    /// By its hash, it moves in the last of the splits.
+    const TOPIC: &str = "w";
+    let mut cluster = settled(3, 1);
+    assert_eq!(cluster.call(0, create_fixed(TOPIC, 3, Vec::new())), Reply::DONE);
+    let sizes = [4000; 3];
+    write_to(&mut cluster, TOPIC, &sizes, 3 * DELAY);
+    let total = published_load(&cluster);
+    let topic = lists(&cluster).keys().next().unwrap().topic;
+    let mut owners = SortedSet::new();
+    // The splits follow each other closely, and the rounds go on between the merges.
+    let splits = (2..=8).map(|vnodes| (vnodes, 10));
+    let merges = (1..8).rev().map(|vnodes| (vnodes, 25));
+    for (vnodes, ticks) in splits.chain(merges) {
+        let leader = cluster.leader(CLUSTER).unwrap();
+        as_resharding(cluster.call(leader, reshard(vnodes, false)));
+        for _ in 0..ticks {
+            write_to(&mut cluster, TOPIC, &sizes, TICK);
+            check(&cluster, total);
+            owners.extend(cluster.nodes[0].node.ctx.meta.owner_of(topic));
+        }
+    }
+    assert!(owners.len() > 1, "{owners:?}");
+}
+
+fn published_load(cluster: &Cluster) -> u64 {
+    cluster.nodes[0].node.ctx.rt.loads.nodes.values().map(|node| node.load).sum()
+}
+
+#[test]
+fn loads_stay_known_through_splits_and_merges() {
+    while_resharding(|cluster, total| {
+        assert!(published_load(cluster) > total / 2, "{} after {total}", published_load(cluster));
+    });
+}
+
+#[test]
+fn nothing_is_planned_without_the_load_of_a_topic_that_changes_its_vnode() {
+    while_resharding(|cluster, total| {
+        for round in cluster.nodes.iter().filter_map(|node| node.node.balancer.last_round()) {
+            let seen: u64 = round.cluster.nodes().map(|(_, node)| node.load.load).sum();
+            let has_planned = round.vnodes.values().any(|progress| matches!(progress, Progress::Planned(_)));
+            assert!(!has_planned || seen > total / 2, "{seen} after {total}");
+        }
+    });
 }
 
 #[test]
