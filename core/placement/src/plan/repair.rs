@@ -24,15 +24,18 @@ pub struct Repaired {
 /// Applies rule 1 to a range, or returns `None` if nothing can be improved now.
 ///
 /// `counts` includes the range, and follows the change. For a range that breaks no rule, the cost does not grow with
-/// the number of nodes.
+/// the number of nodes. `stand_in` is the replica that leads in place of the first.
 pub fn repair(
     cluster: &mut Cluster,
     topic: Topic<'_>,
     counts: &mut Counts,
     replicas: &[NodeId],
+    stand_in: Option<NodeId>,
 ) -> Option<Repaired> {
     let leader = *replicas.first()?;
-    let mut draft = Draft { cluster, topic, counts, leader, set: replicas.to_vec(), reason: None };
+    let lasting_stand_in = stand_in.filter(|_| !topic.may_move_leaders);
+    let mut draft =
+        Draft { cluster, topic, counts, leader, lasting_stand_in, set: replicas.to_vec(), reason: None };
     draft.shrink();
     for node in draft.set.clone() {
         draft.relieve(node, replicas);
@@ -65,7 +68,8 @@ pub fn extend(
         counts.add(&set);
         return set;
     };
-    let mut draft = Draft { cluster, topic, counts, leader, set: present.to_vec(), reason: None };
+    let mut draft =
+        Draft { cluster, topic, counts, leader, lasting_stand_in: None, set: present.to_vec(), reason: None };
     draft.grow(|_| true);
     let set = draft.set;
     counts.add(&set);
@@ -83,6 +87,8 @@ struct Draft<'a> {
     counts: &'a Counts,
     /// The preferred leader before the change.
     leader: NodeId,
+    /// A stand-in that leads until an election, because returns are off.
+    lasting_stand_in: Option<NodeId>,
     set: Vec<NodeId>,
     /// `None` while `set` is unchanged.
     reason: Option<Reason>,
@@ -126,6 +132,7 @@ impl Draft<'_> {
                 let cost_without = self.topic.rules.cost(&without(&self.set, *node));
                 (
                     may_stay,
+                    Some(*node) == self.lasting_stand_in,
                     *node == self.leader,
                     cost_without,
                     Reverse((fitness, self.counts.replicas(*node))),
@@ -191,7 +198,8 @@ impl Draft<'_> {
         }
         let is_hard = breach(rules, cost) > 0;
         let may_go = |node: &NodeId| {
-            let is_fixed = *node == self.leader && !self.topic.may_move_leaders && !is_hard;
+            let leads = *node == self.leader || Some(*node) == self.lasting_stand_in;
+            let is_fixed = leads && !self.topic.may_move_leaders && !is_hard;
             is_up(&self.cluster.node(*node)) && !is_fixed
         };
         let mut options = Vec::new();

@@ -6,7 +6,7 @@ use membership::Status;
 use metadata::cluster::Policy;
 use metadata::machine::Version;
 use metadata::vnode::{AutoAssignment, Command, CreateTopic, Export, Vnode};
-use types::settings::{AUTO_LEADER_REBALANCE, REPLICAS, REQUIRE};
+use types::settings::{AUTO_LEADER_REBALANCE, PREFER, REPLICAS, REQUIRE};
 use wire::request::{ConfigScope, NodeChange};
 
 use super::kafka_produce::{batch_of, offset, to};
@@ -409,6 +409,31 @@ fn quiet_ranges_keep_their_stand_ins_while_returns_are_off() {
     assert!(!leaders(&cluster).contains(&lost));
     assert_eq!(cluster.call(0, set(ConfigScope::Cluster, AUTO_LEADER_REBALANCE, "true")), Reply::DONE);
     cluster.wait_until("the leaders return", |it| leaders(it) == preferred);
+}
+
+#[test]
+fn soft_rule_and_a_lower_factor_change_no_leader_while_returns_are_off() {
+    let mut cluster = with_topic(3, 6);
+    assert_eq!(cluster.call(0, set(ConfigScope::Cluster, AUTO_LEADER_REBALANCE, "false")), Reply::DONE);
+    let lost = bystander(&cluster);
+    cluster.isolate(lost);
+    cluster.wait_until("all its ranges have stand-ins", |it| !leaders(it).contains(&lost));
+    cluster.reconnect(lost);
+    let before = leaders(&cluster);
+    for _ in 0..2 {
+        cluster.join_with(|config| {
+            config.set_balance_delay(Duration::ZERO);
+            config.identity.attributes = [("disk".into(), "ssd".into())].into();
+        });
+    }
+    assert_eq!(cluster.call(0, define("p", Policy::default().with(PREFER, "disk=ssd"))), Reply::DONE);
+    assert_eq!(cluster.call(0, bind("t", Some("p"))), Reply::DONE);
+    cluster.wait_until("both new nodes are in use", |it| names(it, 3) && names(it, 4));
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(leaders(&cluster), before, "after the soft rule");
+    assert_eq!(cluster.call(0, alter("t", REPLICAS, "2")), Reply::DONE);
+    cluster.wait_until("the lists have two nodes", |it| have_width(it, 2));
+    assert_eq!(leaders(&cluster), before, "after the lower factor");
 }
 
 #[test]

@@ -205,7 +205,7 @@ impl World {
             let mut counts = self.counts(topic);
             for index in 0..self.topics[topic].len() {
                 let old = &self.topics[topic][index].replicas;
-                if let Some(repaired) = repair(&mut cluster, self.topic(topic), &mut counts, old) {
+                if let Some(repaired) = repair(&mut cluster, self.topic(topic), &mut counts, old, None) {
                     assert_ne!(repaired.replicas, *old);
                     self.topics[topic][index].replicas = repaired.replicas;
                     reasons.push(repaired.reason);

@@ -4,7 +4,7 @@ use super::*;
 
 /// What rule 1 makes of one range.
 fn repaired(world: &World, nodes: &[u128]) -> Option<(Vec<NodeId>, Reason)> {
-    let repaired = repair(&mut world.cluster(), world.topic(0), &mut Counts::default(), &ids(nodes))?;
+    let repaired = repair(&mut world.cluster(), world.topic(0), &mut Counts::default(), &ids(nodes), None)?;
     Some((repaired.replicas, repaired.reason))
 }
 

@@ -204,14 +204,14 @@ impl<'a> Batch<'a> {
         let topic =
             assignments::plan_topic(&ctx.rt, &ctx.meta, range.topic, &goal.rules, goal.config.replicas.value);
         let (cluster, counts) = self.prepare_to_plan(ctx.meta.vnode_state(vnode), range.topic);
-        let Some(plan::Repaired { replicas, reason }) = plan::repair(cluster, topic, counts, &row.replicas)
-        else {
+        let stand_in = Some(row.leader).filter(|leader| *leader != row.preferred_leader());
+        let repaired = plan::repair(cluster, topic, counts, &row.replicas, stand_in);
+        let Some(plan::Repaired { replicas, reason }) = repaired else {
             self.found.waiting.insert(vnode);
             return None;
         };
         // A stand-in goes on leading until the preferred leader, old or new, takes over by the rule for returns.
-        let keeps_stand_in = row.leader != row.preferred_leader() && replicas.contains(&row.leader);
-        let leader = if keeps_stand_in { row.leader } else { *replicas.first()? };
+        let leader = stand_in.filter(|node| replicas.contains(node)).or(replicas.first().copied())?;
         let change = AutoChange { expected: Some(row.clone()), replicas, leader, is_urgent: true };
         Some(Planned { change, reason: Some(reason), cause: Cause::Changed })
     }
