@@ -332,3 +332,46 @@ pub fn find_node<'a>(status: &'a ClusterStatus, query: &str) -> Option<&'a Clust
     });
     found.or_else(|| partial_matches.next().filter(|_| partial_matches.next().is_none()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_node_shows_no_load_although_the_balancer_counts_that_of_its_stand_ins() {
+        let status = ClusterStatus {
+            responder: NodeId(1),
+            term: 1,
+            leader: None,
+            group: response::RaftGroupStatus::default(),
+            ring_version: 1,
+            vnodes: 1,
+            pending: None,
+            lease: None,
+            leaderless: 0,
+            unlisted: Vec::new(),
+            node_count: 2,
+            nodes: Vec::new(),
+            more: false,
+        };
+        let loads = [NodeLoadInfo { node: NodeId(2), leaders: 7, load: 2048, disk_thousandths: None }];
+        let figures = |health| {
+            let node = ClusterNode {
+                node: NodeId(2),
+                name: "n2".into(),
+                peer: "n2:4043".into(),
+                client: None,
+                state: response::NodeState::Active,
+                incarnation: 1,
+                connected: false,
+                health,
+                vnodes: 1,
+                attributes: Vec::new(),
+            };
+            let view = NodeWithLoad::new(&node, &status, &RingPage::default(), &loads);
+            (view.leaders, view.load_bytes_per_s)
+        };
+        assert_eq!(figures(response::NodeHealth::Suspect), (Some(7), Some(2048)));
+        assert_eq!(figures(response::NodeHealth::Dead), (Some(7), Some(0)));
+    }
+}

@@ -102,6 +102,11 @@ fn status(cluster: &Cluster) -> Option<VnodeBalance> {
     cluster.nodes.iter().find_map(|node| node.node.control.vnode_balance(&node.node.ctx))
 }
 
+/// All that `explain balance` says.
+fn explanation(cluster: &Cluster) -> String {
+    format!("{:?}", cluster.nodes.iter().find_map(|node| node.node.explain_balance()))
+}
+
 fn keep_ring(config: &mut Config) {
     config.automatic_vnodes_max = 1;
 }
@@ -298,9 +303,26 @@ fn reshard_fixes_the_count_under_any_leader_until_it_is_automatic_again() {
     balanced.cluster.advance(Duration::from_secs(30));
     assert_eq!(balanced.sizes(), [3; 2]);
     assert!(status(&balanced.cluster).unwrap().is_count_fixed);
+    assert!(explanation(&balanced.cluster).contains("fixed by an operator until"));
     assert_eq!(as_resharding(balanced.call(reshard(AUTOMATIC_VNODES, false))).to, 3);
     balanced.wait_for_rest();
     assert_eq!(balanced.sizes(), [3; 3]);
+}
+
+#[test]
+fn split_is_explained_as_a_move_and_not_as_a_silent_vnode() {
+    let mut balanced = Balanced::new(3, 2, |_| {});
+    // The new vnode, which has the next id, elects no leader.
+    balanced.cluster.hold(|_, _, message| {
+        matches!(message, peer::Message::Raft(batch) if batch.iter().any(|it| it.vnode == VnodeId(2)))
+    });
+    balanced
+        .cluster
+        .wait_until("the split begins", |it| status(it).is_some_and(|it| it.resharding.is_some()));
+    balanced.cluster.advance(DELAY / 2);
+    let text = explanation(&balanced.cluster);
+    assert!(text.contains("the metadata of vnode") && text.contains("splits are left"), "{text}");
+    assert!(!text.contains("no leader has answered"), "{text}");
 }
 
 #[test]
@@ -314,6 +336,8 @@ fn split_waits_for_an_hour_after_a_rollback() {
     balanced.cluster.advance(3 * DELAY);
     assert_eq!(balanced.sizes(), [3; 2]);
     assert!(matches!(status(&balanced.cluster).unwrap().waits, Some(Wait::RolledBack { .. })));
+    let expected = "was rolled back (topic_too_large), and the next waits for 60 more minute(s)";
+    assert!(explanation(&balanced.cluster).contains(expected), "{}", explanation(&balanced.cluster));
     for node in &mut balanced.cluster.nodes {
         node.wall = WallTime(node.wall.0 + 3_600_000);
     }
