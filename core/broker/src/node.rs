@@ -287,6 +287,9 @@ impl Node {
             Event::Request { id, session, request } => self.on_request_received(id, session, request),
             Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
+            Event::InputFlushed { connection, before } => {
+                self.kafka.produces.switches.on_flushed(connection, before)
+            }
             Event::ClientClosed(connection) => ctx.rt.abandonment.on_closed(connection),
             Event::Disconnected(connection) => {
                 ctx.rt.abandonment.on_closed(connection);
@@ -479,7 +482,7 @@ impl Node {
             Some(Rpc::Write(tag)) => self.writer.on_rpc(ctx, rpc, tag, response),
             Some(Rpc::Newcomer(tag)) => self.writer.on_newcomer_rpc(ctx, tag, response),
             Some(Rpc::Switch(tag)) => {
-                self.kafka.produces.on_switch_answer(deps!(self, kafka), tag, response.as_ref())
+                self.kafka.produces.on_switch_answer(deps!(self, kafka), node, tag, response.as_ref())
             }
             Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), tag, response),

@@ -32,7 +32,7 @@ pub use api::session::{LockedUser, Operation, Permissions, Role, Session, UserIn
 pub use api::settings::OverriddenSetting;
 pub use api::stats::{
     AbandonedStats, ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StateHash,
-    StorageFailures, TopicStats,
+    StorageFailures, SwitchStats, TopicStats,
 };
 pub use api::task::{Priority, Task, TaskOutput};
 pub use api::tier::{TierConfig, TierGauges, TierLog, TierStats};

@@ -17,8 +17,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, SwitchBarrier, TraceParent,
-        UnknownOutcome, WatermarkReply, WatermarkRequest,
+        Append, AppendReply, BarrierState, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, SwitchBarrier,
+        TraceParent, UnknownOutcome, WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -407,8 +407,11 @@ fn message() -> impl Strategy<Value = Message> {
             Kind::SwitchBarrier => Message::SwitchBarrier(SwitchBarrier {
                 range: RangeId { topic: TopicId(a.into()), seq: RangeSeq(b) },
                 started_at: types::WallTime(a),
+                user: types::UserTag(b),
             }),
-            Kind::SwitchBarrierReply => Message::SwitchBarrierReply { is_in_use: a < b },
+            Kind::SwitchBarrierReply => {
+                Message::SwitchBarrierReply(if a < b { BarrierState::Clear } else { BarrierState::Waiting })
+            }
             Kind::ConfirmClosedReply => Message::ConfirmClosedReply(a < b),
             Kind::KafkaGroup => Message::KafkaGroup {
                 group: key(a, &short).group,

@@ -17,8 +17,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, SwitchBarrier, TraceParent,
-        TransactionRefusal, UnknownOutcome, WatermarkReply, WatermarkRequest,
+        Append, AppendReply, BarrierState, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, SwitchBarrier,
+        TraceParent, TransactionRefusal, UnknownOutcome, WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -546,10 +546,14 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         ),
         (Message::NewcomerReply(true), "01".to_owned()),
         (
-            Message::SwitchBarrier(SwitchBarrier { range: RANGE, started_at: WallTime(2) }),
-            format!("{RANGE_HEX}{:016x}", 2),
+            Message::SwitchBarrier(SwitchBarrier {
+                range: RANGE,
+                started_at: WallTime(2),
+                user: types::UserTag(3),
+            }),
+            format!("{RANGE_HEX}{:016x}{:016x}", 2, 3),
         ),
-        (Message::SwitchBarrierReply { is_in_use: true }, "01".to_owned()),
+        (Message::SwitchBarrierReply(BarrierState::Waiting), "02".to_owned()),
         (Message::ConfirmClosedReply(true), "01".to_owned()),
         (Message::Readers(key()), key_hex.clone()),
         (Message::ReadersReply(true), "01".to_owned()),

@@ -19,9 +19,9 @@ pub struct CoreClient {
     pub(crate) inbox: Inbox<ClientEvent>,
 }
 
-/// Inbox slots for messages that are not replies: one push and one end per stream, a session renewal and a
-/// revocation.
-const UNSOLICITED_MAX: usize = 2 * types::limits::STREAMS_PER_CONNECTION_MAX + 3;
+/// Inbox slots for messages that are not replies: one push and one end per stream, a session renewal, a
+/// revocation and a flush.
+const UNSOLICITED_MAX: usize = 2 * types::limits::STREAMS_PER_CONNECTION_MAX + 4;
 
 impl CoreClient {
     /// Registers a client with the core. Returns `None` if the core has stopped.
@@ -48,6 +48,7 @@ impl CoreClient {
                 ClientEvent::Push { .. }
                 | ClientEvent::StreamEnded { .. }
                 | ClientEvent::PasswordHashed { .. }
+                | ClientEvent::FlushInput { .. }
                 | ClientEvent::SessionRenewed(_) => {}
             }
         }

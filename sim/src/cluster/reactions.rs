@@ -155,6 +155,11 @@ impl Host for World {
         Ok(())
     }
 
+    fn asked_for_input(&mut self, id: broker::ConnectionId, before: types::Instant) -> Result<(), Violation> {
+        self.flush_kafka_input(id, before);
+        Ok(())
+    }
+
     fn requested_object(
         &mut self,
         id: NodeId,

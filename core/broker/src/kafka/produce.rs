@@ -20,12 +20,14 @@ use peer::message::primary::TransactionStep;
 use peer::message::transaction::Answer;
 use types::collections::SortedMap;
 use types::settings::TopicConfig;
-use types::{Instant, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, TopicName, WallTime, limits};
+use types::{
+    Instant, NodeId, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, TopicName, WallTime, limits,
+};
 use wire::Reason;
 
 use super::Deps;
 use super::kinds::Kinds;
-use super::switches::Switches;
+use super::switches::{Admission, Switches};
 use crate::api::append::{Appended, Cause, Failure, Outcome, TransactionRefusal};
 use crate::api::event::RequestId;
 use crate::api::kafka::produce::{Error, Reply, Request, Stored};
@@ -164,12 +166,15 @@ impl Produces {
                 continue;
             }
             let range = RangeId { topic, seq: RangeSeq(number.into()) };
-            let barrier =
-                batch.arrival.and_then(|arrival| self.switches.on_batch(deps.ctx, id, range, arrival));
+            let admission = match batch.arrival {
+                Some(arrival) => self.switches.on_batch(deps.ctx, id, session, range, arrival),
+                None => Admission::Pass,
+            };
             let records = batch.into_records(&session.user);
-            match barrier {
-                Some(queue) => queue.push(Held::new(deps.ctx.rt.now, id, records, session)),
-                None => self.submit_or_hold(deps, (topic, number), id, records, session),
+            match admission {
+                Admission::Pass => self.submit_or_hold(deps, (topic, number), id, records, session),
+                Admission::Hold(queue) => queue.push(Held::new(deps.ctx.rt.now, id, records, session)),
+                Admission::Refuse => self.complete(deps.ctx, id, Err(UNAVAILABLE)),
             }
         }
     }
@@ -177,12 +182,14 @@ impl Produces {
     pub(crate) fn on_switch_answer(
         &mut self,
         deps: &mut Deps<'_>,
+        node: NodeId,
         rpc: SwitchRpc,
         response: Option<&Message>,
     ) {
         let number = u32::try_from(rpc.range.seq.0).expect("the range was named by a partition's number");
-        for Held { id, records, session, .. } in self.switches.on_answer(rpc, response) {
-            if deps.ctx.rt.is_serving() {
+        let Some(released) = self.switches.on_answer(deps.ctx, node, rpc, response) else { return };
+        for Held { id, records, session, .. } in released.batches {
+            if !released.is_refused && deps.ctx.rt.is_serving() {
                 self.submit_or_hold(deps, (rpc.range.topic, number), id, records, &session);
             } else {
                 self.complete(deps.ctx, id, Err(UNAVAILABLE));

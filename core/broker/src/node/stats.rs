@@ -34,6 +34,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         share_groups: node.share_groups.stats(),
         kafka_transactions: node.transactions.stats(),
         abandoned: rt.abandonment.stats(),
+        switches: node.kafka.produces.switches.stats(),
         table_refusals: rt.table_refusals(),
         orphan_replicas: node.maintenance.orphans().count(),
         compaction: node.maintenance.compactor().gauges(),

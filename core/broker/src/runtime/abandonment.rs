@@ -20,7 +20,7 @@ use crate::arrival::{Arrival, CLOSED_WAIT_MAX, PAUSE_THRESHOLD, READ_DELAY_MAX, 
 use crate::probe::probe;
 
 /// How long a batch may look for a primary. An ordinary failover is well within it.
-const ROUTING_TIME_MAX: Duration = Duration::from_secs(5);
+pub(crate) const ROUTING_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long after a refusal a batch can arrive that its client sent before it saw the refusal.
 const PIPELINE_TIME: Duration = READ_DELAY_MAX;
 /// By then, the batches that were held behind a refused one are too old to need its entry.

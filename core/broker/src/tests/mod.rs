@@ -100,6 +100,9 @@ struct TestBroker {
     /// Requests to the location. They run with the disks, unless `holds_objects` is set.
     objects: std::collections::VecDeque<(u64, archive::Request)>,
     holds_objects: bool,
+    /// The answers to [`Action::FlushInput`]. They come at once, unless their connection is in `unread`.
+    flushes: Vec<(ConnectionId, Instant)>,
+    unread: Vec<ConnectionId>,
     wake_at: Option<Instant>,
     /// Actions addressed to other nodes.
     outgoing: Vec<Action>,
@@ -157,6 +160,8 @@ impl TestBroker {
             holds_tasks: false,
             objects: Default::default(),
             holds_objects: false,
+            flushes: Vec::new(),
+            unread: Vec::new(),
             wake_at: None,
             outgoing: Vec::new(),
         };
@@ -247,6 +252,7 @@ impl TestBroker {
                 Action::Log(log_event) => self.log_events.push(log_event),
                 Action::Push { stream, fetched } => self.pushes.push((stream, fetched)),
                 Action::StreamEnded { stream, reason } => self.ended_streams.push((stream, reason)),
+                Action::FlushInput { connection, before } => self.flushes.push((connection, before)),
                 Action::UserSeeded { user } => self.seeded.push(user.to_string()),
                 Action::SessionRenewed { connection, session } => self.renewed.push((connection, session)),
                 Action::SessionsRevoked { user, revision } => self.revoked.push((user.to_string(), revision)),
@@ -258,6 +264,12 @@ impl TestBroker {
                     self.outgoing.push(action);
                 }
             }
+        }
+        while let Some(index) =
+            self.flushes.iter().position(|(connection, _)| !self.unread.contains(connection))
+        {
+            let (connection, before) = self.flushes.remove(index);
+            self.step(Event::InputFlushed { connection, before });
         }
         while !self.holds_tasks
             && let Some(task) = self.tasks.pop()

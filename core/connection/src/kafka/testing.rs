@@ -316,6 +316,11 @@ impl Broker {
                     self.connections.values_mut().filter(|it| it.1.user == user && it.1.revision < revision);
                 revoked.for_each(|(connection, _)| connection.on_event(ClientEvent::SessionRevoked));
             }
+            Action::FlushInput { connection, before } => {
+                if let Some((connection, _)) = self.connections.get_mut(&connection) {
+                    connection.on_event(ClientEvent::FlushInput { before });
+                }
+            }
             Action::Disk(_, job) => self.raft.jobs.push_back(job),
             Action::Compute { task, .. } => self.events.push_back(Event::Computed(task.run())),
             Action::WakeAt(at) => self.wake_at = Some(at),

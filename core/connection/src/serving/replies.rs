@@ -34,6 +34,10 @@ pub enum ClientEvent {
     SessionRenewed(Session),
     /// The user was modified or deleted, so the connection must close.
     SessionRevoked,
+    /// The node wants to know when it has all the batches that arrived before this time. Only for Kafka connections.
+    FlushInput {
+        before: Instant,
+    },
     /// Comes from the driver, and not from the node.
     PasswordHashed {
         number: u64,
@@ -51,6 +55,7 @@ impl<H: Host> Connection<H> {
             ClientEvent::PasswordHashed { number, hash } => self.on_password_hashed(number, hash, now),
             ClientEvent::SessionRenewed(session) => self.session.revision = session.revision,
             ClientEvent::SessionRevoked => self.revoked = true,
+            ClientEvent::FlushInput { .. } => {}
         }
     }
 

@@ -38,6 +38,8 @@ pub enum Action {
         stream: RequestId,
         reason: Reason,
     },
+    /// Ask a Kafka connection for [`Event::InputFlushed`](crate::Event::InputFlushed). It has one such question at a time.
+    FlushInput { connection: ConnectionId, before: types::Instant },
     /// Replace a connection's session after its user changed their own password. Emitted before the reply and
     /// before [`SessionsRevoked`](Action::SessionsRevoked), so this connection stays open.
     SessionRenewed { connection: ConnectionId, session: Session },

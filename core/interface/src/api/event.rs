@@ -56,6 +56,9 @@ pub enum Event {
         /// The request that opened the stream.
         stream: RequestId,
     },
+    /// The node has got all the batches that reached this machine over the connection before that time. Answers
+    /// [`Action::FlushInput`](crate::Action::FlushInput).
+    InputFlushed { connection: ConnectionId, before: types::Instant },
     /// A client has closed its side of the connection. Its pending requests still get their replies.
     ClientClosed(ConnectionId),
     /// A client connection closed. Its pending requests and streams are dropped without a reply.

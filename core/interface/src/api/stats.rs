@@ -61,6 +61,7 @@ pub struct Gauges {
     /// Idempotent produce counters since startup.
     pub dedup: DedupStats,
     pub abandoned: AbandonedStats,
+    pub switches: SwitchStats,
     /// Append outcomes since startup.
     pub quorums: QuorumStats,
     /// Segment store failures since startup.
@@ -94,6 +95,19 @@ pub struct AbandonedStats {
     pub closed: u64,
     /// They were sent behind a refused batch, and would have overtaken its retry.
     pub pipelined: u64,
+}
+
+/// The barriers behind which this node has held batches without a sequence number since startup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SwitchStats {
+    /// Every other node has confirmed that its earlier batches have their results.
+    pub confirmed: u64,
+    /// The batches went on without that.
+    pub unconfirmed: u64,
+    /// How long both kinds have lasted, in total.
+    pub waited: std::time::Duration,
+    /// The batches that were refused because their barrier took too long.
+    pub refused_batches: u64,
 }
 
 /// Outcomes of the appends for which this node was the primary.

@@ -125,10 +125,7 @@ pub enum Message {
     NewcomerReply(bool) = 0x30a7,
     /// Needs machine version 6.
     SwitchBarrier(primary::SwitchBarrier) = 0x20a8,
-    SwitchBarrierReply {
-        /// Whether the receiver has lately got such batches for the range.
-        is_in_use: bool,
-    } = 0x30a8,
+    SwitchBarrierReply(primary::BarrierState) = 0x30a8,
     /// A request from a job, such as an upload or a census. The broker defines the kinds and their bodies.
     Job {
         /// The Raft group that the receiver must lead.

@@ -31,6 +31,21 @@ pub struct SwitchBarrier {
     pub range: RangeId,
     /// Decides which of two barriers waits for the batches behind the other.
     pub started_at: WallTime,
+    /// The producer's user. The connections of other users are not waited for.
+    pub user: UserTag,
+}
+
+/// The answer to a [`SwitchBarrier`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum BarrierState {
+    /// The receiver has lately got no such batch for the range.
+    Unused = 0,
+    /// The earlier batches have their results.
+    Clear = 1,
+    /// Some have not, or may still be unread. The sender repeats its barrier.
+    Waiting = 2,
+    /// The receiver has stopped waiting for a connection's unread input, or had no room for the barrier.
+    Unconfirmed = 3,
 }
 
 /// The records of one produce request that belong to one range.

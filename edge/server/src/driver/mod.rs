@@ -575,6 +575,9 @@ impl Driver {
             Action::StreamEnded { stream, reason } => {
                 self.deliver(stream.connection, ClientEvent::StreamEnded { stream: stream.number, reason });
             }
+            Action::FlushInput { connection, before } => {
+                self.deliver(connection, ClientEvent::FlushInput { before });
+            }
             Action::SessionRenewed { connection, session } => {
                 if let Some(client) = self.connections.get_mut(&connection) {
                     // The renewed session lacks the certificate.

@@ -28,13 +28,15 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
     all.extend(TIER_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
     all.extend(FETCH_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
     all.extend(SHARE_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
-    let labelled: [(_, _, &[_]); 8] = [
+    all.extend(SWITCH_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
+    let labelled: [(_, _, &[_]); 9] = [
         (SHARE_ACKNOWLEDGED, "type", &ACKNOWLEDGEMENT_TYPES),
         (TABLE_REFUSALS, "table", &REFUSING_TABLES),
         (("malachi_tier_requests_total", "Requests to the object store"), "operation", &TIER_REQUESTS),
         (REBALANCES, "cause", &REBALANCE_CAUSES),
         (DEDUP, "outcome", &DEDUP_OUTCOMES),
         (ABANDONED, "cause", &ABANDONED_CAUSES),
+        (SWITCH_BARRIERS, "outcome", &SWITCH_OUTCOMES),
         (COMMITS, "result", &COMMIT_RESULTS),
         (FAILURES, "reason", &FAILURE_REASONS),
     ];
@@ -302,6 +304,22 @@ const ABANDONED_CAUSES: [(&str, CoreAccessor); 4] = [
     ("expired", |s| s.gauges.abandoned.expired),
     ("closed", |s| s.gauges.abandoned.closed),
     ("pipelined", |s| s.gauges.abandoned.pipelined),
+];
+
+const SWITCH_BARRIERS: (&str, &str) = (
+    "malachi_switch_barriers_total",
+    "Barriers behind which this node held a connection's batches without sequence numbers. `confirmed`: the \
+     other nodes had finished their earlier batches. `unconfirmed`: the wait ended without that, so a \
+     producer that changed its broker may have been reordered",
+);
+
+const SWITCH_OUTCOMES: [(&str, CoreAccessor); 2] =
+    [("confirmed", |s| s.gauges.switches.confirmed), ("unconfirmed", |s| s.gauges.switches.unconfirmed)];
+
+#[rustfmt::skip]
+const SWITCH_COUNTERS: &[Series] = &[
+    ("malachi_switch_barrier_wait_seconds_total", "Total duration of this node's switch barriers, in whole seconds", |s| s.gauges.switches.waited.as_secs()),
+    ("malachi_switch_refused_batches_total", "Batches that were refused with a retriable error, because another node had not finished its earlier ones within 5 s", |s| s.gauges.switches.refused_batches),
 ];
 
 const COMMITS: (&str, &str) = (

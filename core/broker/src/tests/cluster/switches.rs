@@ -3,15 +3,21 @@
 //! Each node has one connection, so the tests' producers differ only in the nodes that they use.
 
 use peer::Message;
+use peer::message::primary::BarrierState;
 
 use super::kafka_produce::{batch_of, offset, to};
 use super::moves::{When, assign, assigned};
 use super::*;
+use crate::api::kafka::produce::Error;
+use crate::api::stats::SwitchStats;
 use crate::arrival::Arrival;
 use crate::tests::topic_kinds::create_fixed;
 
 /// Longer than a barrier takes if nothing is in flight, and much shorter than its timeout.
 const A_WHILE: Duration = Duration::from_millis(300);
+const CLIENT: ConnectionId = ConnectionId(1);
+const SAME_USER: Permissions = Permissions { admin: true, produce: false, consume: false };
+const OTHER_USER: Permissions = Permissions { produce: true, ..SAME_USER };
 
 /// A batch without a result.
 struct Sent {
@@ -58,6 +64,35 @@ fn barrier_count(cluster: &Cluster) -> usize {
     cluster.rpc_log.iter().filter(|message| matches!(message, Message::SwitchBarrier(_))).count()
 }
 
+fn stats(cluster: &Cluster, node: usize) -> SwitchStats {
+    cluster.nodes[node].node.gauges().switches
+}
+
+/// A producer has written to node 0, and the leader has then moved to node 1.
+fn moved() -> Cluster {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    write(&mut cluster, 0);
+    move_to(&mut cluster, 1);
+    cluster
+}
+
+#[track_caller]
+fn assert_refused(cluster: &mut Cluster, sent: &Sent) {
+    let reply = cluster.nodes[sent.node].reply(sent.id).expect("the batch has its result");
+    assert_eq!(offset(reply), Err(Error::Transient(Reason::Unavailable)));
+}
+
+/// Opens another connection to node 0, which sends one batch and then has input that stays unread.
+fn clog(cluster: &mut Cluster, user: Permissions, partition: u32) {
+    let id = RequestId { connection: ConnectionId(99), number: 0 };
+    let mut batch = batch_of(None, &["other"]);
+    batch.arrival = Some(Arrival::default());
+    let session = cluster.nodes[0].session(&user_with(user));
+    cluster.nodes[0].step(Event::Request { id, session, request: to(partition, batch) });
+    assert!(offset(cluster.await_reply(0, id)).is_ok());
+    cluster.nodes[0].unread.push(id.connection);
+}
+
 #[test]
 fn batch_at_the_new_leader_waits_for_those_that_the_old_one_forwards() {
     let mut cluster = assigned(3, 1, &[0, 1, 2]);
@@ -75,18 +110,80 @@ fn batch_at_the_new_leader_waits_for_those_that_the_old_one_forwards() {
 
 #[test]
 fn batch_waits_for_those_that_lie_unread_at_the_old_leader() {
-    let mut cluster = assigned(3, 1, &[0, 1, 2]);
-    write(&mut cluster, 0);
-    move_to(&mut cluster, 1);
-    let arrived_at = cluster.nodes[0].now;
-    let mut batches = vec![send(&mut cluster, 0)];
-    let switched = send(&mut cluster, 1);
-    for _ in 0..10 {
-        cluster.advance(Duration::from_millis(20));
-        batches.push(send_arrived_at(&mut cluster, 0, arrived_at));
+    for delay in [A_WHILE, Duration::from_secs(3)] {
+        let mut cluster = moved();
+        let arrived_at = cluster.nodes[0].now;
+        cluster.nodes[0].unread.push(CLIENT);
+        let switched = send(&mut cluster, 1);
+        cluster.advance(delay);
+        let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+        cluster.nodes[0].unread.clear();
+        assert_stored_in_order(&mut cluster, &[earlier, switched]);
+        let stats = stats(&cluster, 1);
+        assert_eq!((stats.confirmed, stats.unconfirmed, stats.refused_batches), (1, 0, 0));
+        assert!(stats.waited >= delay);
     }
-    batches.push(switched);
+}
+
+#[test]
+fn batch_waits_for_seconds_while_the_old_leader_owes_a_result() {
+    let mut cluster = moved();
+    cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
+    let batches = [0, 1].map(|node| send(&mut cluster, node));
+    cluster.advance(Duration::from_secs(3));
+    cluster.release();
     assert_stored_in_order(&mut cluster, &batches);
+}
+
+#[test]
+fn batch_that_cannot_wait_any_longer_is_refused_with_those_behind_it() {
+    let mut cluster = moved();
+    let arrived_at = cluster.nodes[0].now;
+    cluster.nodes[0].unread.push(CLIENT);
+    let switched = send(&mut cluster, 1);
+    cluster.advance(Duration::from_secs(7));
+    assert_refused(&mut cluster, &switched);
+    let pipelined = send(&mut cluster, 1);
+    assert_refused(&mut cluster, &pipelined);
+    let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+    cluster.nodes[0].unread.clear();
+    cluster.advance(A_WHILE);
+    let retry = send(&mut cluster, 1);
+    assert_stored_in_order(&mut cluster, &[earlier, retry]);
+    assert_eq!(stats(&cluster, 1).refused_batches, 2);
+}
+
+#[test]
+fn connection_that_is_never_read_holds_up_its_range_only_once() {
+    let mut cluster = assigned(3, 2, &[0, 1, 2]);
+    clog(&mut cluster, SAME_USER, 0);
+    move_to(&mut cluster, 1);
+    let switched = send(&mut cluster, 1);
+    cluster.advance(Duration::from_secs(32));
+    assert_refused(&mut cluster, &switched);
+    write(&mut cluster, 1);
+    write(&mut cluster, 2);
+    assert_eq!([1, 2].map(|node| stats(&cluster, node).unconfirmed), [1, 1]);
+}
+
+#[test]
+fn slow_connection_of_another_range_fails_no_batch() {
+    let mut cluster = assigned(3, 2, &[0, 1, 2]);
+    write(&mut cluster, 0);
+    clog(&mut cluster, SAME_USER, 1);
+    move_to(&mut cluster, 1);
+    let switched = send(&mut cluster, 1);
+    cluster.advance(Duration::from_secs(2));
+    offsets(&mut cluster, &[switched]);
+    assert_eq!(stats(&cluster, 1).unconfirmed, 1);
+}
+
+#[test]
+fn slow_connection_of_another_user_holds_up_no_batch() {
+    let mut cluster = moved();
+    clog(&mut cluster, OTHER_USER, 0);
+    write(&mut cluster, 1);
+    assert_eq!(stats(&cluster, 1).unconfirmed, 0);
 }
 
 #[test]
@@ -147,12 +244,13 @@ fn old_leader_that_dies_holds_up_no_batch() {
     let old = (new + 1) % 3;
     move_to(&mut cluster, new);
     write(&mut cluster, old);
-    cluster.hold(|_, _, message| matches!(message, Message::SwitchBarrierReply { is_in_use: true }));
+    cluster.hold(|_, _, message| matches!(message, Message::SwitchBarrierReply(BarrierState::Clear)));
     let switched = send(&mut cluster, new);
     cluster.advance(A_WHILE);
     assert_eq!(cluster.nodes[new].reply(switched.id), None);
     cluster.isolate(old);
     offsets(&mut cluster, &[switched]);
+    assert_eq!(stats(&cluster, new).unconfirmed, 1);
 }
 
 #[test]

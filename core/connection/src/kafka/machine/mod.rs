@@ -68,6 +68,10 @@ pub struct Connection<H: Host> {
     login: Option<Login>,
     buffer: BytesMut,
     arrivals: Arrivals,
+    /// Set while the node waits for the batches that arrived before this time.
+    flush_before: Option<Instant>,
+    /// Whether the socket has input that is not in `buffer`. Valid only while `flush_before` is set.
+    has_unread_input: bool,
     /// Set while the buffer starts with an oversized Produce.
     trimmer: Option<kafka::Trimmer>,
     is_eof: bool,
@@ -158,6 +162,8 @@ impl<H: Host> Connection<H> {
             login: None,
             buffer: BytesMut::new(),
             arrivals: Arrivals::default(),
+            flush_before: None,
+            has_unread_input: false,
             trimmer: None,
             is_eof: false,
             next: None,
@@ -180,7 +186,13 @@ impl<H: Host> Connection<H> {
     /// Advances one request.
     pub fn step(&mut self, now: Instant) -> Step {
         self.now = now;
-        let ready = self.mailbox.lock().next_ready(now);
+        let step = self.advance();
+        self.confirm_flush();
+        step
+    }
+
+    fn advance(&mut self) -> Step {
+        let ready = self.mailbox.lock().next_ready(self.now);
         if let Some(task) = ready {
             self.poll_task(task);
             Step::Progress
@@ -194,6 +206,31 @@ impl<H: Host> Connection<H> {
                 Step::Blocked
             })
         }
+    }
+
+    /// Tells the node once it has the batches that it waits for. See `docs/internals/broker-switches.md`.
+    fn confirm_flush(&mut self) {
+        let (Some(before), Some(login)) = (self.flush_before, &self.login) else { return };
+        let is_sending = |task: &Task| task.header.key == ApiKey::Produce && !task.allows_overlap;
+        if self.tasks.back().is_some_and(is_sending) || !self.backlog.is_empty() {
+            return;
+        }
+        let has_input = self.next.is_some() || !self.buffer.is_empty() || self.has_unread_input;
+        let is_input_newer = self.arrivals.arrival().earliest.is_some_and(|earliest| earliest >= before);
+        if !has_input || is_input_newer {
+            self.flush_before = None;
+            self.events.push(Event::InputFlushed { connection: login.connection, before });
+        }
+    }
+
+    /// Whether the driver must call [`set_unread_input`](Self::set_unread_input) before it steps.
+    pub fn is_flushing(&self) -> bool {
+        self.flush_before.is_some()
+    }
+
+    /// Whether the socket has input that the driver has yet to read.
+    pub fn set_unread_input(&mut self, has_unread_input: bool) {
+        self.has_unread_input = has_unread_input;
     }
 
     /// When to step even without input. Valid while the connection is blocked.

@@ -242,6 +242,7 @@ impl<H: Host> Connection<H> {
         match event {
             ClientEvent::Reply { number, reply } => self.on_reply(number, reply),
             ClientEvent::SessionRevoked => self.close(Close::Revoked),
+            ClientEvent::FlushInput { before } => self.flush_before = Some(before),
             // No Kafka request leads to these.
             ClientEvent::SessionRenewed(_)
             | ClientEvent::Push { .. }

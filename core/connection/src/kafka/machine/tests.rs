@@ -66,6 +66,8 @@ struct Client {
     credential: Option<Credential>,
     /// The numbers of the node requests so far, except permission checks, which get `permission` at once.
     asked: Vec<u64>,
+    /// How many of them the node had at each [`Event::InputFlushed`].
+    flushed: Vec<usize>,
     permission: Reply,
     table: interface::payload::RouteTable,
 }
@@ -78,7 +80,17 @@ impl Client {
         let (jobs, asked) = Default::default();
         let table = crate::tests::route_table();
         let permission = Reply::Routes(table.share());
-        Self { connection, now, last_id: 0, jobs, credential: None, asked, permission, table }
+        Self {
+            connection,
+            now,
+            last_id: 0,
+            jobs,
+            credential: None,
+            asked,
+            flushed: Vec::new(),
+            permission,
+            table,
+        }
     }
 
     fn logged_in(expires_at: Option<Instant>) -> Self {
@@ -93,12 +105,16 @@ impl Client {
     fn run(&mut self) {
         loop {
             match self.connection.step(self.now) {
-                Step::Blocked => return,
-                Step::Progress => {}
+                Step::Blocked if self.connection.events().is_empty() => return,
+                Step::Blocked | Step::Progress => {}
                 Step::Run(job) => self.jobs.push(job),
                 Step::Verify(credential) => self.credential = Some(credential),
             }
             for event in std::mem::take(self.connection.events()) {
+                if let Event::InputFlushed { .. } = event {
+                    self.flushed.push(self.asked.len());
+                    continue;
+                }
                 let Event::Request { id, request, .. } = event else {
                     assert!(matches!(event, Event::ClientClosed(_)), "{event:?}");
                     continue;
@@ -123,6 +139,13 @@ impl Client {
     fn send(&mut self, version: i16, request: impl client::Request) {
         self.last_id += 1;
         self.write(&client::request(version, self.last_id, &request));
+    }
+
+    /// Asks for the batches that have arrived so far.
+    fn flush(&mut self) {
+        self.now = self.now.plus(Duration::from_millis(1));
+        self.connection.on_event(ClientEvent::FlushInput { before: self.now });
+        self.run();
     }
 
     fn ping(&mut self) {
@@ -231,6 +254,38 @@ fn metadata_request_behind_a_produce_does_not_hold_up_the_next() {
     client.reply(2, Reply::Failed(Reason::Unavailable));
     assert!(client.answered().is_empty(), "the client would take the last response for the missing one");
     assert_eq!(client.connection.exit(), Some(Close::Stopped(Reason::Unavailable)));
+}
+
+#[test]
+fn flush_waits_for_a_produce_behind_a_request_of_another_kind() {
+    let mut client = Client::logged_in(None);
+    client.send(0, InitProducerIdRequest::default());
+    client.send(9, produce());
+    client.flush();
+    assert!(client.flushed.is_empty());
+    client.reply(0, Reply::Failed(Reason::Unavailable));
+    assert_eq!(client.flushed, [2], "the batch comes first, and needs no result");
+}
+
+#[test]
+fn flush_waits_for_a_produce_that_a_quota_holds_up() {
+    let mut client = Client::logged_in(None);
+    client.connection.host().quota_delay = SECOND;
+    client.send(9, produce());
+    client.flush();
+    assert!(client.flushed.is_empty());
+    client.wait_for_deadline();
+    assert_eq!(client.flushed, [1]);
+}
+
+#[test]
+fn flush_waits_for_the_socket_but_not_for_later_input() {
+    let mut client = Client::logged_in(None);
+    client.connection.set_unread_input(true);
+    client.flush();
+    assert!(client.flushed.is_empty());
+    client.send(9, produce());
+    assert_eq!(client.flushed, [1]);
 }
 
 #[test]

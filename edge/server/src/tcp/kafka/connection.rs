@@ -114,6 +114,9 @@ impl Driver<'_> {
             if self.connection.needs_hangup_check() && self.socket.has_peer_closed() {
                 self.connection.on_hangup();
             }
+            if self.connection.is_flushing() {
+                self.connection.set_unread_input(!self.socket.is_drained(false));
+            }
             let step = self.dispatch(false);
             self.flush().await?;
             if !self.perform(step).await {

@@ -78,6 +78,8 @@ pub(super) struct Socket {
     hangs_up_at: u64,
     /// The client has closed it, and the node has yet to read that.
     has_unread_eof: bool,
+    /// An [`Action::FlushInput`](broker::Action::FlushInput) that the connection has yet to get.
+    flush_before: Option<Instant>,
 }
 
 impl Socket {
@@ -177,6 +179,7 @@ impl World {
             stalled_until: 0,
             hangs_up_at: u64::MAX,
             has_unread_eof: false,
+            flush_before: None,
         };
         self.kafka().sockets.insert(id, socket);
         Some(id)
@@ -323,7 +326,16 @@ impl World {
         let now = self.clock(node);
         if self.clock.now < resumes_at {
             self.clock.schedule_at(resumes_at, SimEvent::KafkaServe(id));
+            // What the network still holds has not arrived, although it is in the connection's buffer.
+            if self.nodes[&node].paused_until <= self.clock.now
+                && let Some(before) = self.socket(id).flush_before.take()
+            {
+                return self.step(node, Event::InputFlushed { connection: id, before });
+            }
             return Ok(());
+        }
+        if let Some(before) = self.socket(id).flush_before.take() {
+            self.socket(id).connection.on_event(ClientEvent::FlushInput { before });
         }
         let session = self.process(node).node.session(ADMIN);
         let connection = &mut self.socket(id).connection;
@@ -363,6 +375,13 @@ impl World {
             None => Ok(()),
             Some(Close::Finished | Close::Stopped(_) | Close::LateRequest) => self.hang_up(id),
             Some(cause) => unexpected(&cause),
+        }
+    }
+
+    pub(in crate::cluster) fn flush_kafka_input(&mut self, id: ConnectionId, before: Instant) {
+        if let Some(socket) = self.kafka().sockets.get_mut(&id) {
+            socket.flush_before = Some(before);
+            self.clock.schedule_in(0, SimEvent::KafkaServe(id));
         }
     }
 

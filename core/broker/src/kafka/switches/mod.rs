@@ -8,53 +8,86 @@
 //! - Every node that begins to get a range's batches tells the others by its barrier. A node that has found no other
 //!   therefore needs no barrier until it has answered one.
 //! - A barrier waits for batches behind other barriers only if those have a lower rank, so there is no cycle.
-//! - No batch fails here. It goes on if a node does not answer in time, or if a table is full.
+//! - A batch that cannot wait any longer is refused. It goes on unconfirmed only if a node is gone, a table is full,
+//!   or the input that is still unread is unlikely to matter.
+//! - Only the connections of a barrier's own user can hold it up, and for [`BARRIER_TIME_MAX`] at most.
+
+mod questions;
 
 use std::time::Duration;
 
 use metadata::machine::Version;
 use peer::Message;
-use peer::message::primary::SwitchBarrier;
-use types::collections::{SharedSort, SortedMap};
-use types::{Instant, NodeId, Offset, RangeId, WallTime, limits};
+use peer::message::primary::{BarrierState, SwitchBarrier};
+use types::collections::{SortedMap, SortedSet};
+use types::{Instant, NodeId, Offset, RangeId, UserTag, limits};
 
+use self::questions::Question;
 use super::produce::{BatchId, Held};
-use crate::api::event::{CallId, ConnectionId};
+use crate::api::event::ConnectionId;
+use crate::api::session::Session;
+use crate::api::stats::SwitchStats;
 use crate::arrival::Arrival;
 use crate::context::Context;
-use crate::probe::probe;
 use crate::runtime::InternalEvent;
+use crate::runtime::abandonment::ROUTING_TIME_MAX;
 use crate::runtime::tags::write::{SwitchRpc, SwitchTimer};
 use crate::write::placement::preferred_primary;
 
-/// How much later than a barrier an earlier batch may reach a node. Also how long a connection must be idle to show
-/// that it has no unread requests.
+/// How much later than a barrier an earlier batch may reach a node.
 const GRACE: Duration = Duration::from_millis(50);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Leaves a batch half of the time that it has to find a primary.
-const ANSWER_DELAY_MAX: Duration = Duration::from_secs(2);
-const RPC_TIMEOUT: Duration = Duration::from_millis(2500);
-/// A node that has had no batch of a range for this long answers at once.
-const IN_USE_TIME: Duration = Duration::from_secs(60);
+/// The writer refuses the batches that have waited for this long, so a silent node lets none of them overtake.
+const RPC_TIMEOUT: Duration = ROUTING_TIME_MAX;
+/// The default request timeout of Java and librdkafka. By then, a producer has given its earlier batches up.
+const BARRIER_TIME_MAX: Duration = Duration::from_secs(30);
 /// After this time without a batch, a range costs another barrier.
 const RETENTION: Duration = Duration::from_secs(10 * 60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The limit on this node's barriers, and that on the ones it has yet to answer.
 const BARRIERS_MAX: usize = 4096;
-const PASSES_PER_CLIENT_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
+const RANGES_PER_CLIENT_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Switches {
     ranges: SortedMap<RangeId, Usage>,
     clients: SortedMap<ConnectionId, Client>,
-    /// When the batches arrived that are behind no barrier, and have no result yet.
-    in_flight: SortedMap<BatchId, Instant>,
+    /// The batches that are behind no barrier, and have no result yet.
+    in_flight: SortedMap<BatchId, InFlight>,
     barriers: SortedMap<(ConnectionId, RangeId), Barrier>,
     /// The barriers of other nodes that this one has yet to answer.
     questions: Vec<Question>,
     last_step: Step,
     /// When a peer last connected. Its barriers may have been lost before.
     connected_at: Step,
+    stats: SwitchStats,
+}
+
+/// What becomes of a new batch.
+pub(super) enum Admission<'a> {
+    Pass,
+    /// It must be added to this queue.
+    Hold(&'a mut Vec<Held>),
+    Refuse,
+}
+
+/// The batches that leave a barrier, in order.
+pub(super) struct Released {
+    pub(super) batches: Vec<Held>,
+    pub(super) is_refused: bool,
+}
+
+/// The batches that may be of one producer, and so have an order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Flow {
+    user: UserTag,
+    range: RangeId,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct InFlight {
+    flow: Flow,
+    /// When the node got the batch, or the first one behind the same barrier.
+    received_at: Instant,
 }
 
 /// Orders this node's barriers and answers, several of which can have the same time.
@@ -75,6 +108,13 @@ struct Usage {
 
 #[derive(Debug, Default)]
 struct Client {
+    user: UserTag,
+    /// The ranges that it has sent batches for.
+    ranges: SortedSet<RangeId>,
+    /// The node has got all its batches that reached this machine before this time.
+    read_before: Instant,
+    /// Set while the node waits for the connection to say that of a later time.
+    flushing_since: Option<Instant>,
     unanswered: usize,
     /// When a batch last came or got its result.
     active_at: Instant,
@@ -101,29 +141,15 @@ struct Leadership {
 #[derive(Debug)]
 struct Barrier {
     pass: Pass,
-    started_at: WallTime,
-    /// When the first of `batches` arrived.
-    arrived_at: Instant,
+    message: SwitchBarrier,
+    held_since: Instant,
     batches: Vec<Held>,
     unanswered: usize,
     /// Whether another node gets the range's batches too, or has not said.
     is_shared: bool,
-}
-
-/// A barrier waits for the batches behind those of a lower rank. Producers switch to leaders, so theirs come last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    is_leader: bool,
-    started_at: WallTime,
-    node: NodeId,
-}
-
-#[derive(Debug)]
-struct Question {
-    node: NodeId,
-    call: CallId,
-    barrier: SwitchBarrier,
-    asked_at: Instant,
+    is_confirmed: bool,
+    /// Whether it has refused its batches. Later ones are then refused at once, or they would overtake the retries.
+    is_overdue: bool,
 }
 
 impl Step {
@@ -140,56 +166,66 @@ impl Leadership {
     }
 }
 
-impl Rank {
-    /// By the present leader, because `node` may not have known of a move when it started the barrier.
-    fn of(ctx: &Context, node: NodeId, SwitchBarrier { range, started_at }: SwitchBarrier) -> Self {
-        let is_leader = ctx.meta.is_range_active(range) && preferred_primary(ctx, range) == node;
-        Self { is_leader, started_at, node }
+impl Flow {
+    fn of(barrier: SwitchBarrier) -> Self {
+        Self { user: barrier.user, range: barrier.range }
     }
 }
 
 impl Client {
-    fn is_active(&self, now: Instant) -> bool {
-        now.since(self.active_at) < GRACE
-    }
-
-    /// Returns when the batch arrived. Only that of a busy connection can have lain unread.
-    fn on_batch(&mut self, now: Instant, arrival: Arrival) -> Instant {
-        let is_busy = self.unanswered > 0 || self.is_active(now);
-        let arrived_at = arrival.earliest.filter(|_| is_busy).unwrap_or(arrival.received_at);
-        self.arrived_at = self.arrived_at.max(arrived_at);
+    fn on_batch(&mut self, now: Instant, range: RangeId, arrival: Arrival) {
+        // Only the batch of a busy connection can have lain unread.
+        let is_busy =
+            self.unanswered > 0 || self.flushing_since.is_some() || now.since(self.active_at) < GRACE;
+        let earliest = arrival.earliest.unwrap_or(arrival.received_at);
+        self.arrived_at = self.arrived_at.max(if is_busy { earliest } else { arrival.received_at });
+        self.read_before = self.read_before.max(earliest);
         self.active_at = now;
         self.unanswered += 1;
-        self.arrived_at
+        if !self.ranges.contains(&range) {
+            if self.ranges.len() >= RANGES_PER_CLIENT_MAX {
+                self.ranges.pop_first();
+            }
+            self.ranges.insert(range);
+        }
     }
 }
 
 /// This node's own batches.
 impl Switches {
-    /// Takes each valid batch without a sequence number. If that has to wait, returns the queue to add it to.
+    /// Takes each valid batch without a sequence number.
     pub(super) fn on_batch(
         &mut self,
         ctx: &mut Context,
         id: BatchId,
+        session: &Session,
         range: RangeId,
         arrival: Arrival,
-    ) -> Option<&mut Vec<Held>> {
+    ) -> Admission<'_> {
         if ctx.meta.cluster().version() < Version::RELEASE_0_6 {
-            return None;
+            return Admission::Pass;
         }
         let connection = id.0.connection;
         let key = (connection, range);
-        let arrived_at = self.clients.entry(connection).or_default().on_batch(ctx.rt.now, arrival);
+        let new_client = || Client { user: UserTag::of(&session.user), ..Client::default() };
+        let client = self.clients.entry(connection).or_insert_with(new_client);
+        client.on_batch(ctx.rt.now, range, arrival);
+        let flow = Flow { user: client.user, range };
         let may_have_switched = self.may_have_switched(ctx, connection, range);
         self.note_use(ctx, range);
-        if may_have_switched && !self.barriers.contains_key(&key) && self.barriers.len() < BARRIERS_MAX {
-            self.start_barrier(ctx, key, arrived_at);
+        if may_have_switched && !self.barriers.contains_key(&key) {
+            self.start_barrier(ctx, connection, flow);
         }
-        let barrier = self.barriers.get_mut(&key);
-        if barrier.is_none() {
-            self.in_flight.insert(id, arrived_at);
-        }
-        barrier.map(|barrier| &mut barrier.batches)
+        let admission = match self.barriers.get_mut(&key) {
+            None => Admission::Pass,
+            Some(barrier) if barrier.is_overdue => {
+                self.stats.refused_batches += 1;
+                Admission::Refuse
+            }
+            Some(barrier) => return Admission::Hold(&mut barrier.batches),
+        };
+        self.in_flight.insert(id, InFlight { flow, received_at: ctx.rt.now });
+        admission
     }
 
     /// Whether the connection's producer may have sent the range's previous batch to another node.
@@ -221,11 +257,14 @@ impl Switches {
         usage.used_at = now;
     }
 
-    fn start_barrier(&mut self, ctx: &mut Context, key: (ConnectionId, RangeId), arrived_at: Instant) {
-        let (connection, range) = key;
+    fn start_barrier(&mut self, ctx: &mut Context, connection: ConnectionId, Flow { user, range }: Flow) {
+        if self.barriers.len() >= BARRIERS_MAX {
+            self.stats.unconfirmed += 1;
+            return;
+        }
         let local = ctx.rt.config.node;
         let pass = Pass { started_at: self.last_step.advance(), leadership: Leadership::of(ctx, range) };
-        let started_at = ctx.rt.wall;
+        let message = SwitchBarrier { range, started_at: ctx.rt.wall, user };
         let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
         let peers: Vec<NodeId> =
             nodes.filter(|node| *node != local && ctx.rt.liveness.is_up(*node)).collect();
@@ -233,13 +272,19 @@ impl Switches {
             return self.note_alone(range, pass);
         }
         for peer in &peers {
-            let message = Message::SwitchBarrier(SwitchBarrier { range, started_at });
-            ctx.rt.call(*peer, SwitchRpc { connection, range }, message, RPC_TIMEOUT);
+            ctx.rt.call(*peer, SwitchRpc { connection, range }, Message::SwitchBarrier(message), RPC_TIMEOUT);
         }
-        let unanswered = peers.len();
-        let barrier =
-            Barrier { pass, started_at, arrived_at, batches: Vec::new(), unanswered, is_shared: false };
-        self.barriers.insert(key, barrier);
+        let barrier = Barrier {
+            pass,
+            message,
+            held_since: ctx.rt.now,
+            batches: Vec::new(),
+            unanswered: peers.len(),
+            is_shared: false,
+            is_confirmed: true,
+            is_overdue: false,
+        };
+        self.barriers.insert((connection, range), barrier);
     }
 
     fn note_alone(&mut self, range: RangeId, pass: Pass) {
@@ -248,27 +293,61 @@ impl Switches {
         }
     }
 
-    /// Returns the batches that may go on now, in order.
-    pub(super) fn on_answer(&mut self, rpc: SwitchRpc, response: Option<&Message>) -> Vec<Held> {
-        let SwitchRpc { connection, range } = rpc;
-        let key = (connection, range);
+    /// Takes `node`'s answer to a barrier. `response` is `None` if the RPC failed.
+    pub(super) fn on_answer(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        rpc: SwitchRpc,
+        response: Option<&Message>,
+    ) -> Option<Released> {
+        let key = (rpc.connection, rpc.range);
         let barrier = self.barriers.get_mut(&key).expect("a barrier stays until its last answer");
-        barrier.is_shared |= !matches!(response, Some(Message::SwitchBarrierReply { is_in_use: false }));
-        barrier.unanswered -= 1;
-        if barrier.unanswered > 0 {
-            return Vec::new();
+        let state = match response {
+            Some(Message::SwitchBarrierReply(state)) => *state,
+            _ => BarrierState::Unconfirmed,
+        };
+        let waited = ctx.rt.now.since(barrier.held_since);
+        if state == BarrierState::Waiting && waited < BARRIER_TIME_MAX {
+            ctx.rt.call(node, rpc, Message::SwitchBarrier(barrier.message), RPC_TIMEOUT);
+            barrier.is_overdue = waited >= ROUTING_TIME_MAX;
+        } else {
+            barrier.is_shared |= state != BarrierState::Unused;
+            barrier.is_confirmed &= matches!(state, BarrierState::Unused | BarrierState::Clear);
+            barrier.unanswered -= 1;
         }
-        let barrier = self.barriers.remove(&key).expect("it was just found");
+        let is_refused = barrier.unanswered > 0;
+        if is_refused && !barrier.is_overdue {
+            return None;
+        }
+        let batches = std::mem::take(&mut barrier.batches);
+        let in_flight = InFlight { flow: Flow::of(barrier.message), received_at: barrier.held_since };
+        self.in_flight.extend(batches.iter().map(|batch| (batch.id, in_flight)));
+        if is_refused {
+            self.stats.refused_batches += batches.len() as u64;
+        } else {
+            self.end_barrier(rpc, waited);
+        }
+        Some(Released { batches, is_refused })
+    }
+
+    fn end_barrier(&mut self, SwitchRpc { connection, range }: SwitchRpc, waited: Duration) {
+        let barrier = self.barriers.remove(&(connection, range)).expect("it has just had its last answer");
+        self.stats.confirmed += u64::from(barrier.is_confirmed);
+        self.stats.unconfirmed += u64::from(!barrier.is_confirmed);
+        self.stats.waited += waited;
         if !barrier.is_shared {
             self.note_alone(range, barrier.pass);
         } else if let Some(client) = self.clients.get_mut(&connection) {
-            if client.passes.len() >= PASSES_PER_CLIENT_MAX {
+            if client.passes.len() >= RANGES_PER_CLIENT_MAX {
                 client.passes.pop_first();
             }
             client.passes.insert(range, barrier.pass);
         }
-        self.in_flight.extend(barrier.batches.iter().map(|batch| (batch.id, barrier.arrived_at)));
-        barrier.batches
+    }
+
+    pub(crate) fn stats(&self) -> SwitchStats {
+        self.stats
     }
 
     /// Takes every batch that has got its result.
@@ -303,80 +382,5 @@ impl Switches {
         if !self.ranges.is_empty() || !self.clients.is_empty() {
             ctx.rt.after(EXPIRY_INTERVAL, SwitchTimer::Expire);
         }
-    }
-}
-
-/// The barriers of other nodes.
-impl Switches {
-    pub(crate) fn on_barrier(
-        &mut self,
-        ctx: &mut Context,
-        node: NodeId,
-        call: CallId,
-        barrier: SwitchBarrier,
-    ) {
-        let now = ctx.rt.now;
-        let question = Question { node, call, barrier, asked_at: now };
-        let usage = self.ranges.get_mut(&barrier.range);
-        let Some(usage) = usage.filter(|usage| now.since(usage.used_at) < IN_USE_TIME) else {
-            // The next batch here then starts a barrier, which the sender relies on.
-            self.ranges.remove(&barrier.range);
-            return ctx.rt.respond(node, call, Message::SwitchBarrierReply { is_in_use: false });
-        };
-        usage.asked_at.get_or_insert((now, self.last_step.advance()));
-        if self.questions.len() >= BARRIERS_MAX {
-            return self.answer(ctx, &question);
-        }
-        self.questions.push(question);
-        ctx.rt.timers.set_earliest(SwitchTimer::Answer, now.plus(GRACE));
-    }
-
-    fn answer_due(&mut self, ctx: &mut Context) {
-        let now = ctx.rt.now;
-        let mut questions = Vec::new();
-        for question in self.questions.drain(..) {
-            questions.push((Rank::of(ctx, question.node, question.barrier), question));
-        }
-        questions.shared_sort_by_key(|(rank, _)| *rank);
-        let mut held = Vec::new();
-        for (&(_, range), barrier) in self.barriers.iter() {
-            let own = SwitchBarrier { range, started_at: barrier.started_at };
-            held.push((Rank::of(ctx, ctx.rt.config.node, own), barrier.arrived_at));
-        }
-        held.shared_sort_by_key(|(rank, _)| *rank);
-        let mut held = held.into_iter().peekable();
-        let mut finished_before = self.finished_before(now);
-        for (rank, question) in questions {
-            while let Some((_, arrived_at)) = held.next_if(|(own, _)| *own < rank) {
-                finished_before = finished_before.min(arrived_at);
-            }
-            let is_clear = finished_before >= question.asked_at.plus(GRACE);
-            if is_clear || now.since(question.asked_at) >= ANSWER_DELAY_MAX {
-                probe!("kafka: a barrier has waited for a node's earlier batches", is_clear);
-                self.answer(ctx, &question);
-            } else {
-                self.questions.push(question);
-            }
-        }
-        if !self.questions.is_empty() {
-            ctx.rt.after(POLL_INTERVAL, SwitchTimer::Answer);
-        }
-    }
-
-    /// Every batch that arrived before this time has its result, or is behind a barrier.
-    ///
-    /// It covers all ranges, because a batch can lie unread behind those of any other.
-    fn finished_before(&self, now: Instant) -> Instant {
-        let unread =
-            self.clients.values().filter(|client| client.is_active(now)).map(|client| client.arrived_at);
-        self.in_flight.values().copied().chain(unread).fold(now, Instant::min)
-    }
-
-    fn answer(&mut self, ctx: &mut Context, question: &Question) {
-        if let Some(usage) = self.ranges.get_mut(&question.barrier.range) {
-            usage.shared_at = self.last_step.advance();
-            usage.asked_at = None;
-        }
-        ctx.rt.respond(question.node, question.call, Message::SwitchBarrierReply { is_in_use: true });
     }
 }

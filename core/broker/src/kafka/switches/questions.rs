@@ -1,0 +1,241 @@
+//! Answers the barriers of other nodes.
+//!
+//! An answer waits first until the user's connections have handed over what had arrived, and then for the results of
+//! the range's batches. Meanwhile the sender hears once a second that the wait goes on, and asks again.
+
+use std::time::Duration;
+
+use peer::Message;
+use peer::message::primary::{BarrierState, SwitchBarrier};
+use types::collections::{SharedSort, SortedMap};
+use types::{Instant, NodeId, UserTag, WallTime};
+
+use super::{BARRIER_TIME_MAX, BARRIERS_MAX, Barrier, Flow, GRACE, RPC_TIMEOUT, Switches};
+use crate::api::action::Action;
+use crate::api::event::{CallId, ConnectionId};
+use crate::context::Context;
+use crate::probe::probe;
+use crate::runtime::tags::write::SwitchTimer;
+use crate::write::placement::preferred_primary;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How soon the sender hears that it has to wait. That tells a slow node from a dead one.
+const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
+/// How long a barrier waits for the unread input of a connection that has never sent a batch for its range.
+const OTHER_RANGES_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A node that has had no batch of a range for this long answers at once.
+const IN_USE_TIME: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Question {
+    node: NodeId,
+    barrier: SwitchBarrier,
+    /// `None` from an answer that says to wait until the sender asks again.
+    call: Option<CallId>,
+    /// When `call` last changed.
+    called_at: Instant,
+    /// The producer's earlier batches have reached this machine before this time.
+    arrived_before: Instant,
+    /// `None` while they may still be unread.
+    read: Option<Read>,
+}
+
+/// The end of the wait for unread input.
+#[derive(Clone, Copy, Debug)]
+struct Read {
+    at: Instant,
+    /// `false` if a connection was given up.
+    is_complete: bool,
+}
+
+/// A barrier waits for the batches behind those of a lower rank. Producers switch to leaders, so theirs come last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_leader: bool,
+    started_at: WallTime,
+    node: NodeId,
+}
+
+/// The connections that may have earlier batches unread, by user. Those that are furthest behind come first.
+type Lagging = SortedMap<UserTag, Vec<(Instant, ConnectionId)>>;
+
+/// This node's batches of one flow that have no result.
+#[derive(Default)]
+struct Unfinished {
+    /// When the node got the oldest one that is behind no barrier.
+    oldest: Option<Instant>,
+    /// The same for each barrier.
+    held: Vec<(Rank, Instant)>,
+}
+
+impl Rank {
+    /// By the present leader, because `node` may not have known of a move when it started the barrier.
+    fn of(ctx: &Context, node: NodeId, SwitchBarrier { range, started_at, .. }: SwitchBarrier) -> Self {
+        let is_leader = ctx.meta.is_range_active(range) && preferred_primary(ctx, range) == node;
+        Self { is_leader, started_at, node }
+    }
+
+    fn of_own(ctx: &Context, barrier: &Barrier) -> Self {
+        Self::of(ctx, ctx.rt.config.node, barrier.message)
+    }
+}
+
+impl Unfinished {
+    fn holds_up(&self, rank: Rank, read: Read) -> bool {
+        self.oldest.is_some_and(|received_at| received_at <= read.at)
+            || self.held.iter().any(|(own, held_since)| *own < rank && *held_since <= read.at)
+    }
+}
+
+impl Switches {
+    pub(crate) fn on_barrier(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        call: CallId,
+        barrier: SwitchBarrier,
+    ) {
+        let now = ctx.rt.now;
+        let is_repeated = |it: &&mut Question| it.call.is_none() && it.node == node && it.barrier == barrier;
+        if let Some(question) = self.questions.iter_mut().find(is_repeated) {
+            question.call = Some(call);
+            question.called_at = now;
+            return;
+        }
+        let usage = self.ranges.get_mut(&barrier.range);
+        let Some(usage) = usage.filter(|usage| now.since(usage.used_at) < IN_USE_TIME) else {
+            // The next batch here then starts a barrier, which the sender relies on.
+            self.ranges.remove(&barrier.range);
+            return ctx.rt.respond(node, call, Message::SwitchBarrierReply(BarrierState::Unused));
+        };
+        usage.asked_at.get_or_insert((now, self.last_step.advance()));
+        let arrived_before = now.plus(GRACE);
+        let question =
+            Question { node, barrier, call: Some(call), called_at: now, arrived_before, read: None };
+        if self.questions.len() >= BARRIERS_MAX {
+            return self.finish(ctx, &question, BarrierState::Unconfirmed);
+        }
+        self.questions.push(question);
+        ctx.rt.timers.set_earliest(SwitchTimer::Answer, arrived_before);
+    }
+
+    /// The node has all the batches that reached this machine over `connection` before that time.
+    pub(crate) fn on_flushed(&mut self, connection: ConnectionId, before: Instant) {
+        if let Some(client) = self.clients.get_mut(&connection) {
+            client.read_before = client.read_before.max(before);
+            client.flushing_since = None;
+        }
+    }
+
+    pub(super) fn answer_due(&mut self, ctx: &mut Context) {
+        let now = ctx.rt.now;
+        let lagging = self.flush_connections(ctx);
+        let unfinished = self.unfinished(ctx);
+        for mut question in std::mem::take(&mut self.questions) {
+            let rank = Rank::of(ctx, question.node, question.barrier);
+            if question.read.is_none() && now >= question.arrived_before {
+                question.read = self.end_of_reading(ctx, &question, rank, &lagging);
+            }
+            let batches = unfinished.get(&Flow::of(question.barrier));
+            let finished = question.read.filter(|read| !batches.is_some_and(|it| it.holds_up(rank, *read)));
+            let silence = now.since(question.called_at);
+            match (question.call, finished) {
+                (Some(_), Some(Read { is_complete, .. })) => {
+                    probe!("kafka: a barrier has waited for a node's earlier batches", is_complete);
+                    let state = if is_complete { BarrierState::Clear } else { BarrierState::Unconfirmed };
+                    self.finish(ctx, &question, state);
+                }
+                (Some(call), None) if silence >= ANSWER_DELAY_MAX => {
+                    ctx.rt.respond(question.node, call, Message::SwitchBarrierReply(BarrierState::Waiting));
+                    self.questions.push(Question { call: None, called_at: now, ..question });
+                }
+                // The sender has given up.
+                (None, _) if silence >= RPC_TIMEOUT => self.finish(ctx, &question, BarrierState::Unconfirmed),
+                _ => self.questions.push(question),
+            }
+        }
+        if !self.questions.is_empty() {
+            ctx.rt.after(POLL_INTERVAL, SwitchTimer::Answer);
+        }
+    }
+
+    /// Asks the connections for the input that the questions wait for.
+    fn flush_connections(&mut self, ctx: &mut Context) -> Lagging {
+        let now = ctx.rt.now;
+        let mut wanted: SortedMap<UserTag, Instant> = SortedMap::new();
+        for question in self.questions.iter().filter(|it| it.read.is_none() && now >= it.arrived_before) {
+            let before = wanted.entry(question.barrier.user).or_default();
+            *before = question.arrived_before.max(*before);
+        }
+        let mut lagging = Lagging::new();
+        for (&connection, client) in self.clients.iter_mut() {
+            let Some(&before) = wanted.get(&client.user) else { continue };
+            if client.read_before >= before {
+                continue;
+            }
+            if client.flushing_since.is_none() {
+                client.flushing_since = Some(now);
+                ctx.rt.out.push(Action::FlushInput { connection, before });
+            }
+            lagging.entry(client.user).or_default().push((client.read_before, connection));
+        }
+        for connections in lagging.values_mut() {
+            connections.shared_sort_by_key(|(read_before, _)| *read_before);
+        }
+        lagging
+    }
+
+    /// Returns `None` while the question has to wait for a connection's unread input.
+    fn end_of_reading(
+        &self,
+        ctx: &Context,
+        question: &Question,
+        rank: Rank,
+        lagging: &Lagging,
+    ) -> Option<Read> {
+        let now = ctx.rt.now;
+        let SwitchBarrier { range, user, .. } = question.barrier;
+        let connections = lagging.get(&user).into_iter().flatten();
+        let mut is_complete = true;
+        for (_, connection) in
+            connections.take_while(|(read_before, _)| *read_before < question.arrived_before)
+        {
+            // Its batches for the range will go behind a barrier that waits for this one.
+            if self.barriers.get(&(*connection, range)).is_some_and(|own| Rank::of_own(ctx, own) > rank) {
+                continue;
+            }
+            let client = &self.clients[connection];
+            let is_stuck = client.flushing_since.is_some_and(|since| now.since(since) >= BARRIER_TIME_MAX);
+            let may_matter =
+                client.ranges.contains(&range) || now.since(question.arrived_before) < OTHER_RANGES_WAIT_MAX;
+            if may_matter && !is_stuck {
+                return None;
+            }
+            is_complete = false;
+        }
+        Some(Read { at: now, is_complete })
+    }
+
+    fn unfinished(&self, ctx: &Context) -> SortedMap<Flow, Unfinished> {
+        let mut flows: SortedMap<Flow, Unfinished> = SortedMap::new();
+        for batch in self.in_flight.values() {
+            let oldest = flows.entry(batch.flow).or_default().oldest.get_or_insert(batch.received_at);
+            *oldest = batch.received_at.min(*oldest);
+        }
+        for barrier in self.barriers.values().filter(|barrier| !barrier.is_overdue) {
+            let held = &mut flows.entry(Flow::of(barrier.message)).or_default().held;
+            held.push((Rank::of_own(ctx, barrier), barrier.held_since));
+        }
+        flows
+    }
+
+    fn finish(&mut self, ctx: &mut Context, question: &Question, state: BarrierState) {
+        if let Some(usage) = self.ranges.get_mut(&question.barrier.range) {
+            usage.shared_at = self.last_step.advance();
+            usage.asked_at = None;
+        }
+        if let Some(call) = question.call {
+            ctx.rt.respond(question.node, call, Message::SwitchBarrierReply(state));
+        }
+    }
+}
