@@ -9,6 +9,8 @@ pub struct NodeLoad {
     pub leaders: u64,
     /// The ranges of which it is the preferred leader or a follower.
     pub replicas: u64,
+    /// The part of `replicas` whose ranges [fill the disks](crate::plan::RangeLoad::fills_disks).
+    pub filling: u64,
     /// The bytes per second that it appends as a leader or a follower, and serves to clients, plus the requests' cost.
     pub load: u64,
     /// The part of `load` that comes from the ranges that it leads.

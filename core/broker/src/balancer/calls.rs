@@ -54,13 +54,16 @@ mod tests {
 
     const NODE: NodeId = NodeId(5);
     const RANGE: RangeId = RangeId { topic: TopicId(6), seq: RangeSeq(7) };
-    const LOAD: NodeLoad = NodeLoad { leaders: 1, replicas: 2, load: 3, leader_load: 4, disk: None };
+    const LOAD: NodeLoad =
+        NodeLoad { leaders: 1, replicas: 2, filling: 9, load: 3, leader_load: 4, disk: None };
     const RATE: Rate =
         Rate { average: Flow { appended: 1, served: 2 }, earlier_peak: Flow { appended: 3, served: 4 } };
 
     const ONE_NODE: &str = "00000001 00000000000000000000000000000005";
     const ONE_RANGE: &str = "00000001 00000000000000000000000000000006 0000000000000007";
     const ONE_TO_FOUR: &str = "0000000000000001 0000000000000002 0000000000000003 0000000000000004";
+    const LOAD_HEX: &str =
+        "0000000000000001 0000000000000002 0000000000000009 0000000000000003 0000000000000004 00";
     const NINE: &str = "0000000000000009";
 
     #[track_caller]
@@ -72,7 +75,7 @@ mod tests {
     #[test]
     fn survey_and_report_match_their_golden_bytes() {
         assert_eq!([Survey::KIND, Report::KIND, Plan::KIND], [210, 211, 212]);
-        let loads = format!("{ONE_NODE} {ONE_TO_FOUR} 00");
+        let loads = format!("{ONE_NODE} {LOAD_HEX}");
         let reassigned = format!("{ONE_NODE} {NINE} {ONE_NODE} 0000000000000008");
         let recent = format!("{reassigned} {ONE_NODE} {ONE_RANGE} {NINE}");
         let meter = MeterId { node: NODE, first_surveyed_at: WallTime(9) };
@@ -119,7 +122,7 @@ mod tests {
     fn plan_matches_its_golden_bytes() {
         let node = Node { load: LOAD, standing: Standing::Steady, is_full: true };
         let plan = Plan { vnode: VnodeId(9), nodes: [(NODE, node)].into(), time_ms: 8 };
-        assert_golden(&plan, &format!("{NINE} {ONE_NODE} {ONE_TO_FOUR} 00 01 01 00000008"));
+        assert_golden(&plan, &format!("{NINE} {ONE_NODE} {LOAD_HEX} 01 01 00000008"));
         let finding = Finding { topic: "t".into(), obstacle: Obstacle::Unsettled { node: NODE } };
         let outcome = Outcome {
             moved: [(Reason::Load, 9)].into(),
@@ -130,6 +133,6 @@ mod tests {
         };
         let planned = Planned { loads: [(NODE, LOAD)].into(), resting: vec![RANGE], outcome };
         let outcome = format!("00000001 08 {NINE} {NINE} {NINE} 01 00000001 0000000174 00 {:032x}", 5);
-        assert_golden(&planned, &format!("{ONE_NODE} {ONE_TO_FOUR} 00 {ONE_RANGE} {outcome}"));
+        assert_golden(&planned, &format!("{ONE_NODE} {LOAD_HEX} {ONE_RANGE} {outcome}"));
     }
 }

@@ -116,12 +116,11 @@ fn nodes_of(state: &Vnode, range: RangeId) -> Option<&[NodeId]> {
 }
 
 fn add_load(loads: &mut Loads, replicas: &[NodeId], range: RangeLoad) {
+    let follower =
+        NodeLoad { filling: range.fills_disks().into(), load: range.appended, ..NodeLoad::default() };
+    let leader = NodeLoad { load: range.of_leader(), leader_load: range.of_leader(), ..follower };
     for (position, node) in replicas.iter().enumerate() {
-        let part = match position {
-            0 => NodeLoad { load: range.of_leader(), leader_load: range.of_leader(), ..NodeLoad::default() },
-            _ => NodeLoad { load: range.appended, ..NodeLoad::default() },
-        };
-        add(loads, *node, part);
+        add(loads, *node, if position == 0 { leader } else { follower });
     }
 }
 
@@ -142,6 +141,7 @@ pub(super) fn subtract(loads: &mut Loads, node: NodeId, part: NodeLoad) {
 fn apply(sum: &mut NodeLoad, part: NodeLoad, operation: fn(u64, u64) -> u64) {
     sum.leaders = operation(sum.leaders, part.leaders);
     sum.replicas = operation(sum.replicas, part.replicas);
+    sum.filling = operation(sum.filling, part.filling);
     sum.load = operation(sum.load, part.load);
     sum.leader_load = operation(sum.leader_load, part.leader_load);
 }

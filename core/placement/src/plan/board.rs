@@ -39,6 +39,8 @@ pub(super) struct Board<'a> {
     pub(super) ranges: &'a [Range<'a>],
     /// Of the whole topic, of which `ranges` may be a part.
     pub(super) counts: &'a mut Counts,
+    /// Of those among `ranges` that fill the disks.
+    pub(super) filling: Counts,
     /// The settled, allowed nodes that have room. Sorted.
     pub(super) takers: Vec<NodeId>,
     /// Those of `takers` that meet the soft rule as well as any node does. Sorted.
@@ -75,7 +77,21 @@ impl<'a> Board<'a> {
         let mut movable: Vec<usize> = (0..ranges.len()).filter(|index| is_movable(&ranges[*index])).collect();
         movable.shared_sort_by_key(|index| Reverse(ranges[*index].load.of_leader()));
         let moves = SortedMap::new();
-        Self { cluster, topic, ranges, counts, takers, leaders, least_penalty, movable, moves, moves_max }
+        let filling = ranges.iter().filter(|range| range.load.fills_disks());
+        let filling = Counts::of(filling.map(|range| range.replicas));
+        Self {
+            cluster,
+            topic,
+            ranges,
+            counts,
+            filling,
+            takers,
+            leaders,
+            least_penalty,
+            movable,
+            moves,
+            moves_max,
+        }
     }
 
     pub(super) fn into_moves(mut self) -> Vec<Move> {
@@ -167,6 +183,10 @@ impl<'a> Board<'a> {
         self.cluster.shift(&old, &replicas, range.load);
         self.counts.remove(&old);
         self.counts.add(&replicas);
+        if range.load.fills_disks() {
+            self.filling.remove(&old);
+            self.filling.add(&replicas);
+        }
         let reason = self.moves.get(&index).map_or(reason, |earlier| earlier.reason);
         self.moves
             .insert(index, Move { range: range.seq, replicas, reason, is_urgent: reason != Reason::Disk });

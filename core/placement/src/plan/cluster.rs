@@ -117,6 +117,7 @@ impl Cluster {
         for (position, id) in replicas.iter().enumerate() {
             let Some(Node { load: total, .. }) = self.nodes.get_mut(id) else { continue };
             total.replicas = apply(total.replicas, 1);
+            total.filling = apply(total.filling, load.fills_disks().into());
             total.load = apply(total.load, load.appended);
             if position == 0 {
                 total.leaders = apply(total.leaders, 1);

@@ -7,10 +7,10 @@ use std::slice;
 
 use types::NodeId;
 
+use super::Reason;
 use super::board::{Board, Handover, Sweep, ranked};
 use super::choice::Role;
 use super::effect::{Effect, Measure};
-use super::{RangeLoad, Reason};
 use crate::load::{DiskUse, FULL_LEVEL, level};
 
 /// Levels that differ by this much always count as unequal. On emptier disks, closer ones do.
@@ -20,8 +20,7 @@ const MARGIN_MAX: u128 = FULL_LEVEL * 3 / 100;
 const DIFFERENCE_BYTES_MIN: u64 = 64 << 10;
 
 pub(super) fn even_out(board: &mut Board<'_>) {
-    let fills_disks = |index: &usize| board.ranges[*index].load.appended >= RangeLoad::BUSY_MIN;
-    let busy: Vec<usize> = board.awake().filter(fills_disks).collect();
+    let busy: Vec<usize> = board.awake().filter(|index| board.ranges[*index].load.fills_disks()).collect();
     let rule = Sweep { role: Role::Follower, reason: Reason::Disk, takers: &emptier, approves: &is_harmless };
     board.sweep(&busy, &rule);
 }
@@ -34,7 +33,7 @@ fn emptier(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
 
 fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {
     let effect = Effect::of(board, Measure::Load, slice::from_ref(&handover.change));
-    effect.trades_places() || effect.is_harmless(board)
+    effect.trades_places() || (effect.is_harmless(board) && effect.keeps_margin(board))
 }
 
 /// Whether a busy replica can go from `giver` to `taker` without working against this rule, as it can to a new node.

@@ -139,6 +139,11 @@ impl Effect {
         (stay_near || self.unevenness() <= 0) && self.excess(board) <= 0
     }
 
+    /// Whether the change takes no two nodes closer to where noise would make one exceed the other.
+    pub(super) fn keeps_margin(&self, board: &Board<'_>) -> bool {
+        self.change_over_pairs(board, |high, low| board.topic.tolerance.beyond_near(high, low)) <= 0
+    }
+
     /// Whether the figures become no less even, as far as they can be measured. A change that noise forbids would
     /// only come later, when the noise allows it.
     pub(super) fn is_even(&self, tolerance: Tolerance) -> bool {
@@ -155,7 +160,12 @@ impl Effect {
 
     /// The change of the excess.
     fn excess(&self, board: &Board<'_>) -> i128 {
-        let between = |one: u64, other: u64| board.topic.tolerance.excess(one.max(other), one.min(other));
+        self.change_over_pairs(board, |high, low| board.topic.tolerance.excess(high, low))
+    }
+
+    /// The change of the sum of `distance` over all pairs of nodes. That takes the higher figure first.
+    fn change_over_pairs(&self, board: &Board<'_>, distance: impl Fn(u64, u64) -> i128) -> i128 {
+        let between = |one: u64, other: u64| distance(one.max(other), one.min(other));
         let mut change = 0;
         for (position, shift) in self.shifts.iter().enumerate() {
             for other in &self.shifts[..position] {

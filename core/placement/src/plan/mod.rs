@@ -101,6 +101,12 @@ impl RangeLoad {
     pub fn is_busy(self) -> bool {
         self.of_leader() >= Self::BUSY_MIN
     }
+
+    /// Whether so much is written that its followers move to emptier disks.
+    #[must_use]
+    pub fn fills_disks(self) -> bool {
+        self.appended >= Self::BUSY_MIN
+    }
 }
 
 /// A range's new assignment.

@@ -2,6 +2,9 @@
 //!
 //! Numbers have no noise, so their tolerance is small. Quiet ranges move first. A busy one moves only if no load
 //! becomes measurably less even, and only to a much emptier disk.
+//!
+//! Rule 4 rotates some followers for as long as records are written. The other ranges would forever move the opposite
+//! way, so a follower of theirs moves only if the numbers are also uneven without the rotating ones.
 
 use std::slice;
 
@@ -21,7 +24,13 @@ pub(super) fn even_out(board: &mut Board<'_>) {
         board.sweep(&quiet_first, &leaders);
     }
     let role = Role::Follower;
+    let approves = &|board: &Board<'_>, handover: &Handover| {
+        is_due(board, handover, |node| (board.counts.replicas(node), board.filling.replicas(node)))
+    };
     board.sweep(&quiet_first, &Sweep { role, reason: Reason::Followers, takers: &short_in_topic, approves });
+    let approves = &|board: &Board<'_>, handover: &Handover| {
+        is_due(board, handover, |node| (board.load(node).replicas, board.load(node).filling))
+    };
     board.sweep(
         &quiet_first,
         &Sweep { role, reason: Reason::RangeCount, takers: &short_of_replicas, approves },
@@ -60,6 +69,17 @@ fn short_of_replicas(board: &Board<'_>, giver: NodeId) -> Vec<NodeId> {
             && !outweighs(board.topic.tolerance, board.load(node), total)
     };
     ranked(&board.takers, is_short, |node| board.load(node).replicas)
+}
+
+/// Whether a follower should move. `counts` gives a node's replicas, and how many of them rotate.
+fn is_due(board: &Board<'_>, handover: &Handover, counts: impl Fn(NodeId) -> (u64, u64)) -> bool {
+    let (given, given_rotating) = counts(handover.giver);
+    let (taken, taken_rotating) = counts(handover.taker);
+    // A range at the threshold counts as rotating in one round, and not in the next.
+    let doubtful = u64::from(given_rotating > 0);
+    let staying = given.saturating_sub(given_rotating).saturating_sub(doubtful);
+    let is_uneven = outnumbers(staying, taken.saturating_sub(taken_rotating));
+    (is_uneven || board.ranges[handover.change.index].load.fills_disks()) && is_harmless(board, handover)
 }
 
 fn is_harmless(board: &Board<'_>, handover: &Handover) -> bool {

@@ -40,7 +40,12 @@ impl Tolerance {
 
     /// Whether `high` is far enough from exceeding `low` that noise will not make it.
     pub(super) fn is_near(self, high: u64, low: u64) -> bool {
-        high.saturating_sub(low) <= (low / 6).max(self.slack / 2)
+        self.beyond_near(high, low) == 0
+    }
+
+    /// By how much `high` is too high to be [near](Self::is_near) `low`.
+    pub(super) fn beyond_near(self, high: u64, low: u64) -> i128 {
+        i128::from(high.saturating_sub(low).saturating_sub((low / 6).max(self.slack / 2)))
     }
 
     /// Whether one range is really busier than another. Two with the same load would otherwise be exchanged after

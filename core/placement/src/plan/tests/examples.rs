@@ -337,8 +337,14 @@ fn absurd_figures_do_not_overflow() {
     world.topics.push(vec![row(&[0, 1, 2], u64::MAX, u64::MAX); 5]);
     world.topics[0].push(row(&[], u64::MAX, 0));
     let disk = Some(DiskUse { used_bytes: u64::MAX / 2, capacity_bytes: u64::MAX, stored_bytes: u64::MAX });
-    let load =
-        NodeLoad { leaders: u64::MAX, replicas: u64::MAX, load: u64::MAX, leader_load: u64::MAX, disk };
+    let load = NodeLoad {
+        leaders: u64::MAX,
+        replicas: u64::MAX,
+        filling: 0,
+        load: u64::MAX,
+        leader_load: u64::MAX,
+        disk,
+    };
     let loads = [load, load, NodeLoad::default(), NodeLoad::default()];
     let nodes = loads.map(|load| Node { load, standing: Standing::Settled, is_full: false });
     let mut cluster = Cluster::new((0..).map(NodeId).zip(nodes));

@@ -57,9 +57,24 @@ fn replay(world: &mut World, sources: &[Source], seed: u64, rounds: usize) -> Ve
             row.is_resting = round < rests_until[index];
             row.load = sources[index].lasting_load(seed << 40 | (index as u64) << 20, round);
         }
+        write_for_a_round(world);
         all.push(world.round());
     }
     all
+}
+
+/// Retention removes a part of what each node stores.
+fn write_for_a_round(world: &mut World) {
+    for row in world.topics.iter().flatten() {
+        for node in &row.replicas {
+            let Some(disk) = world.disks.get_mut(node) else { continue };
+            disk.stored_bytes += row.load.appended * DELAY_SECONDS / ROUNDS_PER_DELAY as u64;
+        }
+    }
+    for disk in world.disks.values_mut() {
+        disk.stored_bytes -= disk.stored_bytes / 16;
+        disk.used_bytes = disk.stored_bytes;
+    }
 }
 
 /// The moves from the 20th to the 50th delay after three nodes have grown to one for each of the zones' `letters`.
@@ -95,4 +110,30 @@ fn few_ranges_move_while_nodes_are_at_the_edge_of_the_band() {
         let moves = late_moves(letters, seed, small, HOT);
         assert!(moves.len() <= 10, "{letters} {moves:?}");
     }
+}
+
+/// Followers rotate over the disks for as long as records are written. That must give the rules for loads and numbers
+/// nothing to do.
+#[test]
+fn followers_that_rotate_over_the_disks_cause_no_other_moves() {
+    let mut rotations = 0;
+    for seed in 0..20 {
+        let mut world = World::new(5);
+        let disk = DiskUse { used_bytes: 0, capacity_bytes: 100 << 20, stored_bytes: 0 };
+        world.disks = (0..5).map(|node| (NodeId(node), disk)).collect();
+        world.segment_bytes = 100 * KB;
+        world.create(9, 2);
+        let source = |index: u64| match xxh64(&index.to_be_bytes(), seed) % 8 {
+            0 | 1 | 3 => QUIET,
+            2 => Source { batches_per_delay: 8, batch_bytes: 25 * KB, is_regular: true },
+            size => Source { batches_per_delay: 20, batch_bytes: 60 << size, is_regular: true },
+        };
+        let sources: Vec<Source> = (0..18).map(source).collect();
+        let moves = replay(&mut world, &sources, seed, 10 * REST_ROUNDS)[3 * REST_ROUNDS..].concat();
+        let (for_disks, others): (Vec<Move>, _) =
+            moves.into_iter().partition(|late| late.reason == Reason::Disk);
+        assert_eq!(others, [], "{seed}");
+        rotations += for_disks.len();
+    }
+    assert!(rotations > 100, "{rotations}");
 }

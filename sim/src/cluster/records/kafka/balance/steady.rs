@@ -131,12 +131,18 @@ impl World {
         None
     }
 
-    /// Rule 2. Nothing keeps a quiet range's follower from moving within its zone.
+    /// Rule 2. Nothing keeps a quiet range's follower from moving within its zone, unless the surplus may be of
+    /// followers that rotate over the disks.
     fn find_uneven_followers(&self) -> Option<String> {
         let lists = &state(self).watch.lists;
         let busy = self.busy_partitions();
         let count = |topic: usize, node: NodeId| {
             lists.iter().filter(|(it, list)| it.topic == topic && list.replicas.contains(&node)).count()
+        };
+        let staying = |topic: usize, node: NodeId| {
+            let rotating =
+                busy.keys().filter(|it| it.topic == topic && lists[*it].replicas.contains(&node)).count();
+            (count(topic, node) - rotating).saturating_sub(usize::from(rotating > 0))
         };
         let is_quiet =
             |partition: &Partition| partition.topic != MANUAL_TOPIC && !busy.contains_key(partition);
@@ -144,7 +150,7 @@ impl World {
             for taker in self.roomy_nodes().into_iter().filter(|node| !list.replicas.contains(node)) {
                 let has_more = |giver: &&NodeId| {
                     rack(**giver) == rack(taker)
-                        && count(partition.topic, **giver) > count(partition.topic, taker) + 1
+                        && staying(partition.topic, **giver) > count(partition.topic, taker) + 1
                 };
                 if let Some(giver) = list.replicas[1..].iter().find(has_more) {
                     return Some(format!(
