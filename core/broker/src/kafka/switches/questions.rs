@@ -8,7 +8,7 @@ use std::time::Duration;
 use peer::Message;
 use peer::message::primary::{BarrierState, SwitchBarrier};
 use types::collections::{SharedSort, SortedMap};
-use types::{Instant, NodeId, UserTag, WallTime};
+use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, UserTag, WallTime};
 
 use super::{BARRIER_TIME_MAX, BARRIERS_MAX, Barrier, Flow, GRACE, RPC_TIMEOUT, Switches};
 use crate::api::action::Action;
@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How long a barrier waits for the unread input of a connection that has never sent a batch for its range.
 const OTHER_RANGES_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A connection with held batches counts as blocked by them once it has had no batch and no result for this long.
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 /// A node that has had no batch of a range for this long answers at once.
 const IN_USE_TIME: Duration = Duration::from_secs(60);
 
@@ -208,12 +210,24 @@ impl Switches {
             let is_stuck = client.flushing_since.is_some_and(|since| now.since(since) >= BARRIER_TIME_MAX);
             let may_matter =
                 client.ranges.contains(&range) || now.since(question.arrived_before) < OTHER_RANGES_WAIT_MAX;
-            if may_matter && !is_stuck {
+            // It may read on only after its own barrier, which may be waiting for this one in the same way.
+            let is_blocked =
+                now.since(client.active_at) >= BLOCKED_AFTER && self.is_held_above(ctx, *connection, rank);
+            if may_matter && !is_stuck && !is_blocked {
                 return None;
             }
             is_complete = false;
         }
         Some(Read { at: now, is_complete })
+    }
+
+    /// Whether the connection has batches, of any range, behind a barrier that ranks above `rank`.
+    fn is_held_above(&self, ctx: &Context, connection: ConnectionId, rank: Rank) -> bool {
+        let first_range = RangeId { topic: TopicId(0), seq: RangeSeq(0) };
+        self.barriers
+            .range((connection, first_range)..)
+            .take_while(|((owner, _), _)| *owner == connection)
+            .any(|(_, barrier)| !barrier.is_overdue && Rank::of_own(ctx, barrier) > rank)
     }
 
     fn unfinished(&self, ctx: &Context) -> SortedMap<Flow, Unfinished> {

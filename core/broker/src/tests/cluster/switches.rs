@@ -35,6 +35,12 @@ fn send(cluster: &mut Cluster, node: usize) -> Sent {
     send_arrived_at(cluster, node, cluster.nodes[node].now)
 }
 
+fn send_to_partition(cluster: &mut Cluster, node: usize, partition: u32) -> Sent {
+    let mut batch = batch_of(None, &["x"]);
+    batch.arrival = Some(Arrival::default());
+    Sent { node, id: cluster.nodes[node].send(to(partition, batch)) }
+}
+
 /// Returns the batches' offsets, which must come without a timeout.
 #[track_caller]
 fn offsets(cluster: &mut Cluster, batches: &[Sent]) -> Vec<u64> {
@@ -207,6 +213,24 @@ fn barriers_that_cross_put_the_leader_last() {
         let batches = [(leader + 1) % 3, leader].map(|node| send(&mut cluster, node));
         assert_stored_in_order(&mut cluster, &batches);
     }
+}
+
+/// Each connection has reached its limit of requests behind a held batch, so it reads on only after its barrier.
+#[test]
+fn producer_that_swaps_the_nodes_of_two_ranges_is_not_refused() {
+    let mut cluster = assigned(3, 2, &[0, 1, 2]);
+    for (node, partition) in [(0, 0), (1, 1)] {
+        let sent = send_to_partition(&mut cluster, node, partition);
+        assert!(offset(cluster.await_reply(node, sent.id)).is_ok());
+        cluster.nodes[node].unread.push(CLIENT);
+    }
+    let at_leader = send_to_partition(&mut cluster, 0, 1);
+    let at_follower = send_to_partition(&mut cluster, 1, 0);
+    cluster.advance(Duration::from_secs(1));
+    offsets(&mut cluster, &[at_follower]);
+    assert_eq!(cluster.nodes[0].reply(at_leader.id), None, "only the lower barrier gives way");
+    cluster.nodes[1].unread.clear();
+    offsets(&mut cluster, &[at_leader]);
 }
 
 #[test]
