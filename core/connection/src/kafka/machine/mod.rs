@@ -40,6 +40,8 @@ use crate::serving::{KEPT_BUFFER_BYTES_MAX, READAHEAD_BYTES_MAX, grow_buffer};
 
 /// The most requests that a connection has at the node. Further ones wait for a reply.
 pub const NODE_REQUESTS_MAX: usize = 16 * 1024;
+/// How long a flush waits for the next byte of a half-sent request. The client's host may have died.
+const HALF_SENT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// What all connections of a port have in common.
 #[derive(Clone, Copy, Debug)]
@@ -187,7 +189,7 @@ impl<H: Host> Connection<H> {
     pub fn step(&mut self, now: Instant) -> Step {
         self.now = now;
         let step = self.advance();
-        self.confirm_flush();
+        self.confirm_flush(matches!(step, Step::Blocked));
         step
     }
 
@@ -209,13 +211,16 @@ impl<H: Host> Connection<H> {
     }
 
     /// Tells the node once it has the batches that it waits for. See `docs/internals/broker-switches.md`.
-    fn confirm_flush(&mut self) {
+    fn confirm_flush(&mut self, is_blocked: bool) {
         let (Some(before), Some(login)) = (self.flush_before, &self.login) else { return };
         let is_sending = |task: &Task| task.header.key == ApiKey::Produce && !task.allows_overlap;
         if self.tasks.back().is_some_and(is_sending) || !self.backlog.is_empty() {
             return;
         }
-        let has_input = self.next.is_some() || !self.buffer.is_empty() || self.has_unread_input;
+        let awaits_bytes = is_blocked && self.next.is_none() && !self.sasl.is_verifying();
+        let has_client_stalled = awaits_bytes && self.now >= self.last_read_at.plus(HALF_SENT_WAIT_MAX);
+        let has_buffered_input = !self.buffer.is_empty() && !has_client_stalled;
+        let has_input = self.next.is_some() || has_buffered_input || self.has_unread_input;
         let is_input_newer = self.arrivals.arrival().earliest.is_some_and(|earliest| earliest >= before);
         if !has_input || is_input_newer {
             self.flush_before = None;
@@ -237,7 +242,9 @@ impl<H: Host> Connection<H> {
     pub fn deadline(&self) -> Option<Instant> {
         let throttle = Some(self.throttled_until).filter(|until| *until > self.now);
         let alarm = self.mailbox.lock().next_alarm();
-        [throttle, alarm, self.times_out_at()].into_iter().flatten().min()
+        let stall = Some(self.last_read_at.plus(HALF_SENT_WAIT_MAX))
+            .filter(|at| self.is_flushing() && *at > self.now);
+        [throttle, alarm, stall, self.times_out_at()].into_iter().flatten().min()
     }
 
     fn times_out_at(&self) -> Option<Instant> {

@@ -279,6 +279,17 @@ fn flush_waits_for_a_produce_that_a_quota_holds_up() {
 }
 
 #[test]
+fn flush_waits_only_briefly_for_the_rest_of_a_half_sent_request() {
+    let mut client = Client::logged_in(None);
+    let request = client::request(9, 1, &produce());
+    client.write(&request[..request.len() / 2]);
+    client.flush();
+    assert!(client.flushed.is_empty());
+    assert!(client.wait_for_deadline() <= HALF_SENT_WAIT_MAX);
+    assert_eq!(client.flushed, [0]);
+}
+
+#[test]
 fn flush_waits_for_the_socket_but_not_for_later_input() {
     let mut client = Client::logged_in(None);
     client.connection.set_unread_input(true);
