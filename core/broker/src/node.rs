@@ -288,7 +288,8 @@ impl Node {
             Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
             Event::InputFlushed { connection, before } => {
-                self.kafka.produces.switches.on_flushed(connection, before)
+                let before = Some(before).filter(|_| !self.intake.holds_batch_of(connection));
+                self.kafka.produces.switches.on_flushed(connection, before);
             }
             Event::ClientClosed(connection) => ctx.rt.abandonment.on_closed(connection),
             Event::Disconnected(connection) => {

@@ -10,7 +10,7 @@ use peer::message::follow::TopicKey;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, limits};
 
-use crate::api::event::{CallId, RequestId};
+use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
@@ -78,6 +78,13 @@ impl Gate {
     /// Whether no request has to wait.
     pub(super) fn is_open(&self, ctx: &Context) -> bool {
         !ctx.follower.tracks_interest() && self.queues.is_empty()
+    }
+
+    pub(super) fn requests_of(&self, connection: ConnectionId) -> impl Iterator<Item = &Request> {
+        self.queues.values().flat_map(|queue| &queue.requests).filter_map(move |held| match held {
+            Inbound::Client(id, _, request) if id.connection == connection => Some(request),
+            _ => None,
+        })
     }
 
     /// Returns the request unless it has to wait.

@@ -7,6 +7,8 @@ use wire::Reason;
 
 use super::gate::{Gate, Inbound};
 use super::recheck::Recheck;
+use crate::api::event::ConnectionId;
+use crate::api::kafka;
 use crate::api::needs::Needs;
 use crate::api::request::Request;
 use crate::api::session::Session;
@@ -33,6 +35,14 @@ impl Intake {
         }
         let needs = request.needs();
         check(ctx, session, &needs).is_ok() && needs::lacks_name(ctx, session, &needs).is_none()
+    }
+
+    /// Whether a Kafka batch of the connection is waiting.
+    pub(super) fn holds_batch_of(&self, connection: ConnectionId) -> bool {
+        let mut held = (self.access.requests_of(connection))
+            .chain(self.gate.requests_of(connection))
+            .chain(self.names.requests_of(connection));
+        held.any(|it| matches!(it, Request::Kafka(kafka) if matches!(**kafka, kafka::Request::Produce(_))))
     }
 
     /// Returns the request unless it has to wait.

@@ -68,6 +68,11 @@ impl Recheck {
         self.queues.is_empty()
     }
 
+    pub(super) fn requests_of(&self, connection: ConnectionId) -> impl Iterator<Item = &Request> {
+        let queues = self.queues.range((connection, None)..).take_while(move |(key, _)| key.0 == connection);
+        queues.flat_map(|(_, queue)| queue.values()).map(|held| &held.request.2)
+    }
+
     /// Returns the request unless it has to wait.
     pub(super) fn admit(&mut self, ctx: &mut Context, inbound: Inbound) -> Option<Inbound> {
         let Inbound::Client(id, session, request) = inbound else { return Some(inbound) };

@@ -121,10 +121,11 @@ impl Switches {
         ctx.rt.timers.set_earliest(SwitchTimer::Answer, arrived_before);
     }
 
-    /// The node has all the batches that reached this machine over `connection` before that time.
-    pub(crate) fn on_flushed(&mut self, connection: ConnectionId, before: Instant) {
+    /// The node has all the batches that reached this machine over `connection` before that time. With `None`,
+    /// some of them still wait for metadata, and the connection is asked again.
+    pub(crate) fn on_flushed(&mut self, connection: ConnectionId, before: Option<Instant>) {
         if let Some(client) = self.clients.get_mut(&connection) {
-            client.read_before = client.read_before.max(before);
+            client.read_before = client.read_before.max(before.unwrap_or_default());
             client.flushing_since = None;
         }
     }

@@ -6,7 +6,9 @@ use peer::Message;
 use peer::message::primary::BarrierState;
 
 use super::kafka_produce::{batch_of, offset, to};
+use super::members::coordinator;
 use super::moves::{When, assign, assigned};
+use super::races::make_leader;
 use super::*;
 use crate::api::kafka::produce::Error;
 use crate::api::stats::SwitchStats;
@@ -129,6 +131,21 @@ fn batch_waits_for_those_that_lie_unread_at_the_old_leader() {
         assert_eq!((stats.confirmed, stats.unconfirmed, stats.refused_batches), (1, 0, 0));
         assert!(stats.waited >= delay);
     }
+}
+
+#[test]
+fn batch_waits_for_those_that_wait_for_metadata_at_the_old_leader() {
+    let mut cluster = moved();
+    if coordinator(&cluster) == 0 {
+        make_leader(&mut cluster, FIRST_VNODE, 1);
+    }
+    cluster.hold(|from, _, message| from == 0 && matches!(message, Message::ReadIndex { .. }));
+    let missing_partition = 7;
+    send_to_partition(&mut cluster, 0, missing_partition);
+    let batches = [0, 1].map(|node| send(&mut cluster, node));
+    cluster.advance(A_WHILE);
+    cluster.release();
+    assert_stored_in_order(&mut cluster, &batches);
 }
 
 #[test]
