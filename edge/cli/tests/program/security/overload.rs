@@ -4,36 +4,54 @@ use std::net::TcpStream;
 
 use client::{Compression, Produce, Record, batch_codec};
 use wire::request::Acl;
-use wire::{Reason, Request};
+use wire::response::Reply;
+use wire::{Reason, Request, Response};
 
 use crate::http::client::{enable_console, with_console};
 use crate::process::hostile::{create_nobody, metric};
-use crate::process::node::{Node, wait_converged};
+use crate::process::node::{Node, create_topic, runtime, wait_converged};
 use crate::process::raw::{RawClient, create, frame, produce, text};
 use crate::process::{Fixture, wait_for};
+
+/// A node that stands still for a second refuses the produces that waited, and its proposals may time out. That
+/// happens on a loaded machine. Any error that a client would not retry fails the test.
+#[track_caller]
+fn has_succeeded(reply: Reply) -> bool {
+    if reply.ok {
+        return true;
+    }
+    let error = reply.decode_error().unwrap();
+    assert!(matches!(error, Response::Error(reason) if reason.is_retriable()), "{error:?}");
+    false
+}
 
 #[test]
 fn a_busy_node_commits_with_its_peer_while_pipelined_produces_still_wait() {
     const REQUESTS: usize = 1000;
     // Each range adds to the core's work for a request. With 16, the core was as fast as the connection.
-    const RANGES: u64 = 128;
+    const RANGES: u32 = 128;
     let a = Node::new("a");
     let b = Node::new("b").with_seeds(&a.seed_entry());
     let _brokers = [a.start(), b.start()];
     wait_converged(&[&a, &b]);
+    let runtime = runtime();
+    create_topic(&a, "t", &runtime);
+    wait_for("the splits", || {
+        runtime.block_on(async { a.admin().await.split_topic("t", RANGES).await.is_ok() })
+    });
     let [mut busy, mut other] = [(); 2].map(|()| RawClient::logged_in(&a.fixture, "admin"));
-    other.must(&create("t"));
-    for range in 0..RANGES - 1 {
-        other.must(&Request::SplitRange { topic: text("t"), range });
-    }
     let record =
         |n: u32| Record { key: text(&n.to_string()), value: "v".into(), timestamp: 0, headers: vec![] };
     // A request below 4 KiB is partitioned by the core, so it costs the core more than its connection.
     let records: Vec<_> = (0..150).map(record).collect();
     let request =
         Request::ProduceBatch(batch_codec::compress(Produce::new(b"t", &records), Compression::None));
-    busy.must(&request);
-    let mut sent = 1;
+    let mut sent = 0;
+    wait_for("the first produce", || {
+        busy.request(1, &request);
+        sent += 1;
+        has_succeeded(busy.reply())
+    });
     // An attempt shows nothing if the core finishes the produces before the test gets to run.
     wait_for("a Raft commit to overtake the produces", || {
         busy.send(&frame(1, &request).repeat(REQUESTS));
@@ -41,10 +59,14 @@ fn a_busy_node_commits_with_its_peer_while_pipelined_produces_still_wait() {
         wait_for("the produces to be queued", || {
             metric(&a.fixture, "malachi_requests_total{operation=\"produce_batch\"}") == sent
         });
-        other.must(&create(&format!("after-{sent}")));
+        other.request(1, &create(&format!("after-{sent}")));
+        let has_committed = has_succeeded(other.reply());
         let waiting = metric(&a.fixture, "malachi_core_requests_waiting");
-        (0..REQUESTS).for_each(|_| assert!(busy.reply().ok));
-        waiting >= REQUESTS / 8
+        let mut stored = 0;
+        for _ in 0..REQUESTS {
+            stored += usize::from(has_succeeded(busy.reply()));
+        }
+        has_committed && waiting >= REQUESTS / 8 && stored > 0
     });
 }
 
