@@ -53,7 +53,10 @@ impl Node {
     }
 
     async fn start_at(settings: Settings, address: &str) -> Self {
-        let listener = TcpListener::bind(address).await.unwrap();
+        Self::start_on(settings, TcpListener::bind(address).await.unwrap())
+    }
+
+    fn start_on(settings: Settings, listener: TcpListener) -> Self {
         let address = listener.local_addr().unwrap();
         let (sender, events) = mpsc::channel(16);
         let (peers, tasks) = Peers::start(settings, listener, sender);
@@ -223,16 +226,19 @@ async fn unexpected_node_at_a_known_address_is_refused() {
 
 #[tokio::test]
 async fn dialer_reconnects_to_a_restarted_node() {
+    // The socket outlives the node. Another test could take a released port, or its child could inherit it.
+    let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let listener = || TcpListener::from_std(socket.try_clone().unwrap()).unwrap();
     let mut a = Node::start(settings(1)).await;
-    let mut b = Node::start(settings(2)).await;
+    let mut b = Node::start_on(settings(2), listener());
     a.dial(&[&b]);
     both_up(&mut a, &mut b).await;
-    let address = b.address.to_string();
     b.stop().await;
     a.expect_down().await;
     let mut restarted = settings(2);
     restarted.claim.incarnation = Incarnation(2);
-    let mut b = Node::start_at(restarted, &address).await;
+    let mut b = Node::start_on(restarted, listener());
     assert_eq!(a.expect_up().await.identity.incarnation, Incarnation(2));
     b.expect_up().await;
     send(&a.peers, NodeId(2), Command::Send(raft(3, "hello"))).unwrap();
