@@ -255,10 +255,15 @@ fn three_members_share_six_ranges_as_evenly_as_their_widths_allow() {
     let topic = Topic::create(&fixture, 6);
     let members = [MEMBER; 3].map(|line| Process::start(&fixture, line));
     wait_for("the assignment", || {
-        members.iter().all(|it| !it.ranges().is_empty())
-            && members.iter().flat_map(Process::ranges).count() == 6
+        // A member's last report may still name a range that it has handed over.
+        let owned = members.each_ref().map(Process::ranges);
+        let all = owned.concat();
+        owned.iter().all(|ranges| !ranges.is_empty())
+            && all.len() == 6
+            && BTreeSet::from_iter(&all).len() == 6
     });
     topic.produce(0..4000);
+    wait_for("all records", || all_numbers(&members).len() >= 4000);
     topic.wait_for_lag(0);
     let shares = members.each_ref().map(|member| member.numbers().len());
     assert!(shares.iter().all(|share| (850..1650).contains(share)), "not 2/8, 3/8 and 3/8: {shares:?}");
