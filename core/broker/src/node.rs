@@ -395,6 +395,10 @@ impl Node {
 
     fn on_peer_event(&mut self, node: NodeId, event: PeerEvent) {
         let ctx = &mut self.ctx;
+        if matches!(event, PeerEvent::Message(Message::ReplicasAudited)) && !ctx.rt.liveness.is_audited(node)
+        {
+            ctx.emit(InternalEvent::PeerRecovered);
+        }
         ctx.rt.liveness.on_event(node, &event, ctx.rt.now);
         match event {
             // A new connection also means that the previous one is gone.

@@ -41,6 +41,8 @@ pub(crate) enum InternalEvent {
         node: NodeId,
         is_up: bool,
     },
+    /// A peer has said, for the first time on its connection, that it serves its replicas and has audited them.
+    PeerRecovered,
     /// This node or a peer should hand over its primaries and Raft leaderships.
     NodeBecameSlow,
     /// This node or a peer should give up its ranges, before its disk is full.

@@ -302,7 +302,7 @@ impl Failover {
         }
     }
 
-    /// Makes all retries due now, because a peer has reconnected or a leader was elected.
+    /// Makes all retries due now, because a peer has reconnected or recovered, or a leader was elected.
     pub(super) fn expedite_retries(&mut self, ctx: &mut Context) {
         for (segment, (at, _)) in &mut self.retries {
             *at = ctx.rt.now;

@@ -166,6 +166,8 @@ impl Repair {
                 self.failover.expedite_retries(ctx);
                 self.queue.recheck_replicas_on(node);
             }
+            // A restarted node refuses the attempt that its connection has caused.
+            InternalEvent::PeerRecovered => self.failover.expedite_retries(ctx),
             InternalEvent::PeerConnection { node, is_up: false } => {
                 self.disconnected.entry(node).or_insert(now);
                 self.pulls.on_disconnected(node);

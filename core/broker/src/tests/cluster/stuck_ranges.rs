@@ -3,6 +3,7 @@
 use peer::Message;
 
 use super::kafka_produce::{batch_of, numbered, offset, to};
+use super::moves::assigned;
 use super::write_order::with_primary;
 use super::*;
 use crate::api::kafka::fetch::{PartitionFetch, Target};
@@ -101,4 +102,25 @@ fn only_the_first_write_waits_for_a_failover_that_does_not_end() {
     cluster.release();
     cluster.advance(Duration::from_secs(6));
     assert_eq!(offset(cluster.call(node, numbered(1, &["b"]))), Ok(2));
+}
+
+/// The replica's node connects first, and serves only after its recovery.
+#[test]
+fn stuck_range_recovers_as_soon_as_a_restarted_replica_serves() {
+    for seconds in [60, 62] {
+        let mut cluster = assigned(5, 1, &[0, 3, 4]);
+        assert_eq!(offset(cluster.call(0, write(0, 0))), Ok(0));
+        cluster.isolate(3);
+        cluster.isolate(4);
+        assert!(offset(cluster.call(0, write(0, 1))).is_err());
+        cluster.advance(Duration::from_secs(seconds));
+        cluster.stalled_disk = Some(3);
+        cluster.restart_without_recovery(3);
+        cluster.disconnect(3, 4);
+        cluster.advance(Duration::from_millis(300));
+        cluster.stalled_disk = None;
+        cluster.wait_until("the node serves", |it| it.nodes[0].node.ctx.rt.liveness.is_audited(id(3)));
+        cluster.advance(Duration::from_millis(300));
+        assert_eq!(offset(at_once(&mut cluster, 0, write(0, 1))), Ok(1));
+    }
 }
