@@ -66,12 +66,23 @@ impl Change<'_> {
         })
     }
 
-    /// For the members of a vnode, while some of them are `absent`.
+    /// For the members of a vnode, while some of them are `absent`. Taking the majority away from a zone is a repair
+    /// too, and does not wait for them.
     pub(crate) fn replaces_only(self, absent: &[NodeId], subject: impl Debug) -> Result<(), Violation> {
-        let keeps_others = self.before.iter().all(|node| absent.contains(node) || self.after.contains(node));
+        let mut dropped =
+            self.before.iter().filter(|node| !absent.contains(node) && !self.after.contains(node));
+        let keeps_others =
+            dropped.next().is_none_or(|node| self.relieves_zone_of(*node)) && dropped.next().is_none();
         ensure(keeps_others && self.after.len() == self.before.len(), SAFE, || {
             format!("{subject:?} takes a step while {absent:?} are down: {self:?}")
         })
+    }
+
+    /// Whether the node's zone had half of the members or more, and the change lowers the largest zone's share.
+    fn relieves_zone_of(self, node: NodeId) -> bool {
+        let beside = |members: &[NodeId], node| members.iter().filter(|it| rack(**it) == rack(node)).count();
+        let had = beside(self.before, node);
+        2 * had >= self.before.len() && self.after.iter().all(|member| beside(self.after, *member) < had)
     }
 
     pub(crate) fn spares(self, flapping: NodeId, subject: impl Debug) -> Result<(), Violation> {
