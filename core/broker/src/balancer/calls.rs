@@ -44,7 +44,7 @@ mod tests {
     use placement::plan::{Node, Obstacle, Reason, Standing};
     use types::{Codec, RangeId, RangeSeq, TopicId, VnodeId, WallTime};
 
-    use super::super::holds::Sightings;
+    use super::super::holds::{Named, Sightings};
     use super::super::meter::{MeterId, Rate};
     use super::super::plan::{Finding, Outcome, Planned};
     use super::super::survey::{Answer, OtherWork};
@@ -77,16 +77,15 @@ mod tests {
         assert_eq!([Survey::KIND, Report::KIND, Plan::KIND], [210, 211, 212]);
         let loads = format!("{ONE_NODE} {LOAD_HEX}");
         let reassigned = format!("{ONE_NODE} {NINE} {ONE_NODE} 0000000000000008");
-        let recent = format!("{reassigned} {ONE_NODE} {ONE_RANGE} {NINE}");
+        let recent = format!("{reassigned} {ONE_RANGE} {NINE}");
         let meter = MeterId { node: NODE, first_surveyed_at: WallTime(9) };
         let meters = format!("{ONE_NODE} {NINE} {NINE}");
         let survey = Survey {
             loads: [(NODE, LOAD)].into(),
             reassigned: Sightings {
                 removed: [(NODE, WallTime(9))].into(),
-                targets: [(NODE, WallTime(8))].into(),
+                kept: [(NODE, WallTime(8))].into(),
             },
-            assigned_by_hand: [NODE].into(),
             moved: [(RANGE, WallTime(9))].into(),
             leaders: [(VnodeId(9), NODE)].into(),
             ends_interval: true,
@@ -97,7 +96,7 @@ mod tests {
             measured: [(NODE, LOAD)].into(),
             lasting: [(NODE, LOAD)].into(),
             has_reports: true,
-            assigned_by_hand: [NODE].into(),
+            named_by_hand: Named { removed: [NODE].into(), listed: [].into() },
         };
         let answer = Answer {
             disk: Some(DiskUse { used_bytes: 9, capacity_bytes: 9, stored_bytes: 9 }),
@@ -108,7 +107,7 @@ mod tests {
             meter,
             busy_meters: survey.busy_meters,
         };
-        let tallies = format!("00000001 {NINE} {loads} {loads} 01 {ONE_NODE}");
+        let tallies = format!("00000001 {NINE} {loads} {loads} 01 {ONE_NODE} 00000000");
         let rest = format!("{tallies} {:032x} {NINE} {meters}", 5);
         assert_golden(
             &answer,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use placement::load::{DiskUse, NodeLoad};
 use placement::plan::{Cluster, Node, Standing, Tolerance};
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, VnodeId};
+use types::{Instant, NodeId, VnodeId, WallTime};
 
 use super::calls::TIMEOUT;
 use super::meter::Rate;
@@ -54,6 +54,8 @@ struct Coordinator {
     tallies: SortedMap<VnodeId, Tally>,
     leaders: SortedMap<VnodeId, NodeId>,
     interval_ended_at: Option<Instant>,
+    /// When the latest survey was sent. Its tallies all count as of then, whatever their nodes' clocks say.
+    surveyed_at: WallTime,
     /// The vnodes take turns to be first, because the first one takes the moves that any of them could make.
     rounds: usize,
     /// For how many rounds in a row some vnode's load has been unknown. Each split or merge starts the count again.
@@ -161,11 +163,11 @@ impl Coordinator {
         if ends_interval {
             self.interval_ended_at = Some(now);
         }
+        self.surveyed_at = ctx.rt.wall;
         balancer.holds.publish(ctx);
         Survey {
             loads: self.loads_to_publish(ctx),
             reassigned: balancer.holds.sightings(),
-            assigned_by_hand: balancer.holds.assigned_by_hand.clone(),
             moved: balancer.moved.times().clone(),
             leaders: self.leaders.clone(),
             ends_interval,
@@ -193,6 +195,7 @@ impl Coordinator {
                 } else {
                     *progress = Progress::Measuring;
                 }
+                balancer.holds.note_tally(&tally.named_by_hand, self.surveyed_at);
                 self.note_tally(vnode, node, tally);
             }
         }
@@ -206,8 +209,6 @@ impl Coordinator {
                 vnodes.insert(vnode, Progress::Measuring);
             }
         }
-        let assigned_by_hand = self.tallies.values().flat_map(|tally| &tally.assigned_by_hand);
-        balancer.holds.assigned_by_hand = assigned_by_hand.copied().collect();
         balancer.holds.publish(ctx);
 
         let lasting = self.lasting_loads();

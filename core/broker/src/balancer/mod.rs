@@ -128,6 +128,10 @@ impl Balancer {
                 self.jobs.spawn(coordinator::run);
             }
             E::Reassigned(topic) => self.hold_removed_nodes(ctx, *topic),
+            E::NodeUndrained(node) => {
+                self.holds.keep(*node, ctx.rt.wall);
+                self.holds.publish(ctx);
+            }
             E::ClusterChanged
             | E::TopicConfigured(_)
             | E::TopicCreated(_)
@@ -155,7 +159,7 @@ impl Balancer {
         for assignment in assignments {
             named.add(assignment);
         }
-        self.holds.note(&named, ctx.rt.wall);
+        self.holds.note_change(&named, ctx.rt.wall);
         self.holds.publish(ctx);
     }
 

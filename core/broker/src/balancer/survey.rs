@@ -1,7 +1,7 @@
 //! The first step of a round, on each node: it learns the cluster's loads, and says what it knows.
 
 use placement::load::{DiskUse, NodeLoad};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::SortedMap;
 use types::{Codec, NodeId, RangeId, VnodeId, WallTime, limits};
 
 use super::holds::Sightings;
@@ -19,8 +19,6 @@ pub(super) struct Survey {
     #[codec(len = ..=limits::NODES_MAX)]
     pub(super) loads: SortedMap<NodeId, NodeLoad>,
     pub(super) reassigned: Sightings,
-    #[codec(len = ..=limits::NODES_MAX)]
-    pub(super) assigned_by_hand: SortedSet<NodeId>,
     pub(super) moved: SortedMap<RangeId, WallTime>,
     /// Where the next reports go.
     #[codec(len = ..=limits::VNODES_MAX)]
@@ -116,7 +114,6 @@ impl Survey {
         }
         if !self.loads.is_empty() {
             ctx.rt.loads.nodes = self.loads;
-            balancer.holds.assigned_by_hand = self.assigned_by_hand;
         }
         balancer.holds.merge(ctx, self.reassigned);
         balancer.holds.publish(ctx);

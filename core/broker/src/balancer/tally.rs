@@ -6,7 +6,7 @@
 use metadata::vnode::Vnode;
 use placement::load::NodeLoad;
 use placement::plan::RangeLoad;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::SortedMap;
 use types::{Codec, NodeId, RangeId, TopicId, VnodeId, limits};
 
 use super::holds::Named;
@@ -31,9 +31,7 @@ pub(super) struct Tally {
     pub(super) lasting: Loads,
     /// False until the nodes have had a round in which to report to this leader.
     pub(super) has_reports: bool,
-    /// The nodes that some manual assignment lists.
-    #[codec(len = ..=limits::NODES_MAX)]
-    pub(super) assigned_by_hand: SortedSet<NodeId>,
+    pub(super) named_by_hand: Named,
 }
 
 /// What the vnode's own counts of automatic assignments leave out or include wrongly. It takes a scan to find.
@@ -42,7 +40,7 @@ pub(super) struct Corrections {
     found_at: Revision,
     manual: Loads,
     trashed: Loads,
-    reassigned: Named,
+    named_by_hand: Named,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -165,8 +163,7 @@ fn complete(env: &mut Env<'_>, vnode: VnodeId, Booked { mut tally, busy }: Booke
     }
     tally.has_reports = led.is_announced;
     led.busy = busy;
-    tally.assigned_by_hand = corrections.manual.keys().copied().collect();
-    env.balancer.holds.note(&corrections.reassigned, env.ctx.rt.wall);
+    tally.named_by_hand = corrections.named_by_hand.of_current_nodes(&env.ctx.meta);
     Some(tally)
 }
 
@@ -225,7 +222,7 @@ impl Search {
         self.manual.step(&mut budget, assignments, |range, assigned| {
             if !state.is_trashed(range.topic) {
                 count(&mut found.manual, &assigned.replicas);
-                found.reassigned.add(assigned);
+                found.named_by_hand.add(assigned);
             }
             Visit::Cost(1)
         })

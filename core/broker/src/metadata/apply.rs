@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use metadata::cluster;
-use metadata::machine::Version;
+use metadata::machine::{Envelope, Version};
 use metadata::vnode::{AssignmentChange, Audience, Command, Reply, TrashStep, Vnode};
 use peer::Message;
 use peer::message::follow::Changes;
@@ -13,7 +13,7 @@ use peer::message::group::GroupKey;
 use peer::message::{ObserveReply, ProposeReply};
 use raft::{Entry, ProposalId};
 use types::codec::Codec;
-use types::{GroupName, RaftIndex, TopicId, VnodeId};
+use types::{GroupName, NodeId, RaftIndex, TopicId, VnodeId};
 
 use super::catalog::Catalog;
 use super::follower::Follower;
@@ -139,6 +139,12 @@ impl Applier<'_> {
         {
             self.rt
                 .report_metadata(InternalEvent::SessionsRevoked { user: user.shared(), revision: *revision });
+        }
+        if !is_replay
+            && matches!(reply, R::NodesChanged(_))
+            && let Some(node) = undrained_node(command)
+        {
+            self.rt.report_metadata(InternalEvent::NodeUndrained(node));
         }
         if matches!(reply, R::UserChanged | R::UserDeleted { .. } | R::Granted | R::Revoked) {
             self.rt.report_metadata(InternalEvent::AccessChanged);
@@ -498,4 +504,10 @@ fn decode_entry(entry: &Entry) -> (Option<Origin>, Bytes, bool) {
         Ok((origin, command)) => (Some(origin), command, origin.has_stale_term(entry.term)),
         Err(_) => (None, Bytes::new(), false),
     }
+}
+
+/// `None` unless the cluster's command is an undrain.
+fn undrained_node(command: &Bytes) -> Option<NodeId> {
+    let change = cluster::ChangeNode::from_bytes(Envelope::decode(command).ok()?.body).ok()?;
+    (cluster::Command::UndrainNode(change).encode() == *command).then_some(change.node)
 }

@@ -83,6 +83,8 @@ pub(crate) enum InternalEvent {
     SegmentsReplaced(Vec<SegmentId>),
     /// A backup needs the segments of this topic to stay.
     CompactionPaused(TopicId),
+    /// An operator has undrained the node, which need not have been draining.
+    NodeUndrained(NodeId),
     /// Some partitions of the topic are assigned to other nodes than before.
     Reassigned(TopicId),
     /// The automatic assignments of these ranges may have changed.

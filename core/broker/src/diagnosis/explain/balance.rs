@@ -303,8 +303,9 @@ impl Report<'_> {
             waits.push(Cause::waiting("node_not_settled", text, NO_ACTION));
         }
         if let Some(nodes) = self.nodes_that_are(&[Standing::Held]) {
-            let text = format!("given no work until an hour after a reassignment that removed it: {nodes}");
-            waits.push(Cause::waiting("node_held", text, "drain the node if it is to leave the cluster"));
+            let text = format!("given no work until an hour after a reassignment that emptied it: {nodes}");
+            let next = "if a node stays, run `malachi cluster undrain NODE`; if it is to leave, drain it";
+            waits.push(Cause::waiting("node_held", text, next));
         }
     }
 

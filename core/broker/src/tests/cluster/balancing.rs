@@ -2,11 +2,11 @@
 
 use metadata::cluster::NodeState;
 use types::{RangeId, RangeSeq};
-use wire::request::{ConfigScope, Routing, Subject};
+use wire::request::{ConfigScope, NodeChange, Routing, Subject};
 use wire::response::Explanation;
 
 use super::explain::{as_explanation, text};
-use super::operator::{as_resharding, reshard};
+use super::operator::{as_resharding, change_node, reshard};
 use super::*;
 use crate::api::event::VolumeSpace;
 use crate::api::maintenance_config::LogEvent as MaintenanceEvent;
@@ -523,14 +523,69 @@ fn reassignment_holds_only_the_nodes_that_it_does_not_go_on_using() {
     );
     assert_eq!(cluster.call(0, create_fixed("u", 20, Vec::new())), Reply::DONE);
     super::reassignment::reassign_all(&mut cluster, &first, &rotated);
-    let held_after_a_delay = |cluster: &mut Cluster| {
-        cluster.advance(DELAY);
-        SortedSet::from_iter(cluster.nodes.iter().flat_map(|node| node.node.ctx.rt.loads.held.clone()))
-    };
     assert_eq!(held_after_a_delay(&mut cluster), SortedSet::new());
     let fifth = add_node(&mut cluster);
     cluster.wait_until("the new node gets its share", |cluster| led_by(&lists(cluster), fifth) == 4);
 
     super::reassignment::reassign_all(&mut cluster, &rotated, &[[0, 1, 2]; 4]);
     assert_eq!(held_after_a_delay(&mut cluster), [id(3)].into(), "although it has lately been a target");
+}
+
+/// The nodes that any node holds.
+fn held_after_a_delay(cluster: &mut Cluster) -> SortedSet<NodeId> {
+    cluster.advance(DELAY);
+    cluster.nodes.iter().flat_map(|node| node.node.ctx.rt.loads.held.clone()).collect()
+}
+
+/// Six nodes, and the topic `t` with these manual assignments.
+fn assigned_by_hand(lists: &[[usize; 3]]) -> Cluster {
+    let mut cluster = settled(6, 1);
+    cluster.use_topics(&["t"]);
+    let assignments = lists.iter().map(|list| list.map(id).into()).collect();
+    assert_eq!(cluster.call(0, create_fixed("t", lists.len() as u32, assignments)), Reply::DONE);
+    cluster.advance(DELAY + TICK);
+    cluster
+}
+
+fn reassignment_count(cluster: &Cluster) -> usize {
+    cluster.nodes[0].node.ctx.meta.vnode_state(FIRST_VNODE).reassignment_count()
+}
+
+#[test]
+fn nodes_that_traded_partitions_are_not_held_once_the_topic_is_handed_back() {
+    let mut cluster = assigned_by_hand(&[[0, 1, 2], [3, 4, 5]]);
+    super::reassignment::reassign_all(&mut cluster, &[[0, 1, 2], [3, 4, 5]], &[[3, 4, 5], [0, 1, 2]]);
+    cluster.wait_until("the reassignment ends", |cluster| reassignment_count(cluster) == 0);
+    let hand_back = wire::Request::AutoAssign { topic: Some(Bytes::from_static(b"t")) };
+    assert!(matches!(cluster.call(0, hand_back), Reply::Ok(_)));
+    assert_eq!(held_after_a_delay(&mut cluster), SortedSet::new());
+}
+
+#[test]
+fn node_that_keeps_a_manual_partition_of_another_topic_is_not_held() {
+    let mut cluster = assigned_by_hand(&[[0, 1, 2]]);
+    assert_eq!(cluster.call(0, create_fixed("u", 1, vec![vec![id(0), id(1), id(3)]])), Reply::DONE);
+    cluster.advance(TICK);
+    super::reassignment::reassign_all(&mut cluster, &[[0, 1, 2]], &[[3, 4, 5]]);
+    assert_eq!(held_after_a_delay(&mut cluster), [id(2)].into());
+    let hand_back = wire::Request::AutoAssign { topic: Some(Bytes::from_static(b"u")) };
+    assert!(matches!(cluster.call(0, hand_back), Reply::Ok(_)));
+    assert_eq!(held_after_a_delay(&mut cluster), [id(2)].into());
+}
+
+#[test]
+fn undrain_ends_a_hold_also_during_the_reassignment() {
+    let mut cluster = assigned_by_hand(&[[0, 1, 2]]);
+    write(&mut cluster, &[100], TICK);
+    cluster.isolate(5);
+    super::reassignment::reassign_all(&mut cluster, &[[0, 1, 2]], &[[3, 4, 5]]);
+    assert_eq!(held_after_a_delay(&mut cluster), [0, 1, 2].map(id).into());
+    assert!(matches!(cluster.call(0, change_node(1, NodeChange::Undrain, false)), Reply::Ok(_)));
+    cluster.advance(DELAY);
+    assert_eq!(reassignment_count(&cluster), 1);
+    cluster.restart(5);
+    cluster.wait_until("the reassignment ends", |cluster| reassignment_count(cluster) == 0);
+    assert_eq!(held_after_a_delay(&mut cluster), [0, 2].map(id).into());
+    wait_for_cause(&mut cluster, "node_held");
+    assert!(format!("{:?}", verdict(&cluster)).contains("malachi cluster undrain"));
 }
