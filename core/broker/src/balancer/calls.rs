@@ -127,11 +127,12 @@ mod tests {
             moved: [(Reason::Load, 9)].into(),
             moves_left: 9,
             displaced: 9,
+            unelected: 9,
             is_unfinished: true,
             findings: vec![finding],
         };
         let planned = Planned { loads: [(NODE, LOAD)].into(), resting: vec![RANGE], outcome };
-        let outcome = format!("00000001 08 {NINE} {NINE} {NINE} 01 00000001 0000000174 00 {:032x}", 5);
+        let outcome = format!("00000001 08 {NINE} {NINE} {NINE} {NINE} 01 00000001 0000000174 00 {:032x}", 5);
         assert_golden(&planned, &format!("{ONE_NODE} {LOAD_HEX} {ONE_RANGE} {outcome}"));
     }
 }

@@ -52,6 +52,8 @@ pub(crate) struct Outcome {
     pub(crate) moves_left: u64,
     /// The ranges that stay because a stand-in leads them.
     pub(crate) displaced: u64,
+    /// The other ranges that a stand-in leads, if only an election returns them.
+    pub(crate) unelected: u64,
     /// Whether some topics have not been examined since the last change.
     pub(crate) is_unfinished: bool,
     pub(crate) findings: Vec<Finding>,

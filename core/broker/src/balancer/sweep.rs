@@ -41,6 +41,8 @@ pub(super) struct Sweeps {
     obstacles: Vec<(TopicId, Obstacle)>,
     /// For the topics that have any, the number of ranges that a stand-in leads.
     displaced: SortedMap<TopicId, u64>,
+    /// The same for those that only an election returns. They need no further sweep, because that changes their rows.
+    unelected: SortedMap<TopicId, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -131,6 +133,10 @@ impl Sweeps {
             0 => self.displaced.remove(&topic),
             count => self.displaced.insert(topic, count),
         };
+        match plan.unelected {
+            0 => self.unelected.remove(&topic),
+            count => self.unelected.insert(topic, count),
+        };
         self.obstacles.retain(|(other, _)| *other != topic);
         for obstacle in &plan.obstacles {
             let alike = self.obstacles.iter().filter(|(_, other)| other.name() == obstacle.name());
@@ -144,8 +150,10 @@ impl Sweeps {
     pub(super) fn describe(&mut self, meta: &Catalog, vnode: VnodeId, outcome: &mut Outcome) {
         let state = meta.vnode_state(vnode);
         self.displaced.retain(|topic, _| state.stored(*topic).is_some());
+        self.unelected.retain(|topic, _| state.stored(*topic).is_some());
         self.obstacles.retain(|(topic, _)| state.stored(*topic).is_some());
         outcome.displaced = self.displaced.values().sum();
+        outcome.unelected = self.unelected.values().sum();
         outcome.is_unfinished = !self.is_idle() || self.fruitless.is_none();
         for (topic, obstacle) in &self.obstacles {
             outcome.findings.push(Finding { topic: meta.topic_display_name(*topic), obstacle: *obstacle });

@@ -30,6 +30,8 @@ pub(super) struct TopicPlan {
     pub(super) obstacles: Vec<Obstacle>,
     /// The ranges that stay because a stand-in leads them.
     pub(super) displaced: u64,
+    /// The other ranges that a stand-in leads, if only an election returns them.
+    pub(super) unelected: u64,
     /// The ranges whose primary has yet to give way for an earlier move.
     pub(super) still_moving: u64,
 }
@@ -78,7 +80,7 @@ impl Planning {
     pub(super) fn new(topic: TopicId, moves_max: usize) -> Self {
         let moves = TopicMoves { topic, changes: SortedMap::new() };
         Self {
-            plan: TopicPlan { moves, obstacles: Vec::new(), displaced: 0, still_moving: 0 },
+            plan: TopicPlan { moves, obstacles: Vec::new(), displaced: 0, unelected: 0, still_moving: 0 },
             moves_max,
             scan: Some(Scan::default()),
             shown: VecDeque::new(),
@@ -135,6 +137,11 @@ impl Planning {
                 lacks_assignment = true;
                 return Visit::Finish;
             };
+            let is_led_by_stand_in = match &range.assignment {
+                Some(manual) => manual.leader != manual.preferred_leader(),
+                None => shown.freedom == Freedom::Movable && shown.stand_in.is_some(),
+            };
+            self.plan.unelected += u64::from(is_led_by_stand_in && !may_move_leaders);
             self.counts.add(&shown.replicas);
             self.shown.push_back(shown);
             Visit::Cost(1)

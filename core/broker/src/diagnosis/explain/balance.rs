@@ -111,7 +111,12 @@ pub(crate) fn explain(
         first.clone()
     } else if let Some(first) = obstacles.first() {
         let text = format!("the cluster is as even as it can be: {first}");
-        Cause::progressing("limited", text, "no move would help; each `obstacle` says why")
+        let next = if report.sum(|outcome| outcome.unelected) > 0 {
+            "run `kafka-leader-election.sh --election-type preferred --all-topic-partitions`"
+        } else {
+            "no move would help; each `obstacle` says why"
+        };
+        Cause::progressing("limited", text, next)
     } else {
         Cause::progressing("balanced", "leaders, load and disks are balanced", NO_ACTION)
     };
@@ -124,6 +129,16 @@ pub(crate) fn explain(
     }
     facts.extend(ctx.rt.config.balance_delay().map(|delay| ("delay_ms", delay.as_millis().to_string())));
     cause.into_explanation(ctx.rt.config.node, facts)
+}
+
+/// What has not begun yet. `None` if that is nothing.
+fn vnode_work_left(moves: u64, splits: u64) -> Option<String> {
+    match (moves, splits) {
+        (0, 0) => None,
+        (_, 0) => Some(format!("{moves} change(s) of members or leaders have yet to begin")),
+        (0, _) => Some(format!("{splits} split(s) are left")),
+        _ => Some(format!("{moves} change(s) of members or leaders and {splits} split(s) are left")),
+    }
 }
 
 struct Report<'a> {
@@ -216,13 +231,13 @@ impl Report<'_> {
 
     fn vnode_moves(&self) -> Option<String> {
         let VnodeBalance { moving, resharding, moves_left, splits_left, waits, .. } = &self.vnodes;
-        let left = format!("{moves_left} changes of members or leaders and {splits_left} splits are left");
+        let left = vnode_work_left(*moves_left, *splits_left);
         let changing = raft_group_names(moving.iter().chain(resharding).copied());
         if !changing.is_empty() {
-            return Some(format!("the metadata of {changing} is moving; {left}"));
+            let after_that = left.map(|left| format!("; {left}")).unwrap_or_default();
+            return Some(format!("the metadata of {changing} is moving{after_that}"));
         }
-        let has_work = *moves_left > 0 || *splits_left > 0;
-        (has_work && waits.is_none()).then(|| format!("the vnodes are being spread; {left}"))
+        left.filter(|_| waits.is_none()).map(|left| format!("the vnodes are being spread; {left}"))
     }
 
     /// Whether a node has come, gone or settled since the round.
@@ -319,6 +334,13 @@ impl Report<'_> {
             self.describe(shown, *obstacle)
         });
         let mut texts = Vec::new();
+        let unelected = self.sum(|outcome| outcome.unelected);
+        if unelected > 0 {
+            texts.push(format!(
+                "{unelected} ranges have a stand-in as their leader until a preferred election, \
+                 because `auto.leader.rebalance.enable` is false"
+            ));
+        }
         if self.round.other_work.waiting_vnodes > 0 {
             texts.push(
                 "some ranges need another node for their factor, their rules or free space, and none fits"

@@ -589,3 +589,24 @@ fn undrain_ends_a_hold_also_during_the_reassignment() {
     wait_for_cause(&mut cluster, "node_held");
     assert!(format!("{:?}", verdict(&cluster)).contains("malachi cluster undrain"));
 }
+
+#[test]
+fn stand_ins_are_reported_until_an_election_while_returns_are_off() {
+    let mut cluster = settled(3, 1);
+    cluster.use_topics(&["t"]);
+    let returns = |value| {
+        crate::tests::settings::set(ConfigScope::Cluster, types::settings::AUTO_LEADER_REBALANCE, value)
+    };
+    assert_eq!(cluster.call(0, returns("false")), Reply::DONE);
+    assert_eq!(cluster.call(0, create_fixed("t", 6, Vec::new())), Reply::DONE);
+    cluster.isolate(2);
+    cluster.wait_until("its ranges have stand-ins", |cluster| {
+        cluster.nodes[0].node.ctx.meta.vnode_state(FIRST_VNODE).displaced_after(None).count() == 2
+    });
+    cluster.restart(2);
+    cluster.advance(4 * DELAY);
+    let text = format!("{:?}", verdict(&cluster));
+    assert!(text.contains("2 ranges have a stand-in") && text.contains("kafka-leader-election"), "{text}");
+    super::reassignment::elect_all(&mut cluster, 6);
+    wait_for_cause(&mut cluster, "balanced");
+}

@@ -77,6 +77,12 @@ pub(super) fn reassign_all(cluster: &mut Cluster, old: &[[usize; 3]], new: &[[us
     assert!(matches!(answer, Answer::Obstacles(obstacles) if obstacles.is_empty()));
 }
 
+/// Asks for a preferred election in the first partitions of the topic.
+pub(super) fn elect_all(cluster: &mut Cluster, partitions: u32) {
+    let changes = (0..partitions).map(|partition| (partition, Change::ElectPreferred));
+    ask(cluster, Ask::Place(topic(), changes.collect()));
+}
+
 /// What Metadata says, in the nodes' indexes.
 struct Described {
     leader: Option<usize>,

@@ -321,7 +321,8 @@ fn split_is_explained_as_a_move_and_not_as_a_silent_vnode() {
         .wait_until("the split begins", |it| status(it).is_some_and(|it| it.resharding.is_some()));
     balanced.cluster.advance(DELAY / 2);
     let text = explanation(&balanced.cluster);
-    assert!(text.contains("the metadata of vnode") && text.contains("splits are left"), "{text}");
+    assert!(text.contains("the metadata of vnode") && text.contains("split(s) are left"), "{text}");
+    assert!(!text.contains(" 0 change") && !text.contains(" 0 split"), "{text}");
     assert!(!text.contains("no leader has answered"), "{text}");
 }
 
