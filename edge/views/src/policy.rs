@@ -104,6 +104,23 @@ pub struct TopicPolicy {
     /// What needs attention, such as a constraint that no node satisfies. Absent if nothing does.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// For `malachi doctor`. A node of release 0.5 reports none.
+    #[serde(default, skip_serializing)]
+    #[schema(ignore)]
+    pub zone_risks: Vec<ZoneRisk>,
+}
+
+/// The partitions of one topic that the loss of a zone would stop.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ZoneRisk {
+    /// `None` for the nodes that have no zone.
+    pub zone: Option<String>,
+    /// Whether their manual assignments are the cause.
+    #[serde(rename = "manual")]
+    pub is_manual: bool,
+    pub count: usize,
+    /// The first few.
+    pub partitions: Vec<u32>,
 }
 
 impl TopicPolicy {

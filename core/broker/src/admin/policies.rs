@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use metadata::cluster::{Command, Policy, PolicyName};
 use metadata::vnode::{self, Topic};
-use types::limits;
 use types::settings::{self, Binding, Definition, Scope, Source, Sourced};
+use types::{TopicId, limits};
 use wire::{Payload, Reason, Str};
 
 use super::{Outcome, PENDING, finish, propose, propose_cluster, ready, resolve_topic};
@@ -23,7 +23,7 @@ use crate::api::policy::{self, ListedPolicy, TopicPolicy};
 use crate::api::reply::Reply;
 use crate::api::settings::ReportedSetting;
 use crate::context::Context;
-use crate::metadata::{Catalog, placement_rules};
+use crate::metadata::{Catalog, placement_rules, zone_loss};
 use crate::runtime::tags::admin::{AdminProposal, ClusterChange, TopicChange};
 use crate::runtime::{ProposalError, VnodeResult};
 
@@ -102,9 +102,9 @@ pub(crate) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -
 }
 
 pub(crate) fn get(meta: &Catalog, topic: &Str) -> Outcome {
-    let topic = resolve_topic(meta, topic)?;
-    let topic = meta.stored(topic).ok_or(Reason::NoSuchTopic)?;
-    ready(Reply::Policy(Box::new(effective_policy(meta, topic))))
+    let id = resolve_topic(meta, topic)?;
+    let topic = meta.stored(id).ok_or(Reason::NoSuchTopic)?;
+    ready(Reply::Policy(Box::new(effective_policy(meta, id, topic))))
 }
 
 pub(crate) fn list(ctx: &Context) -> Outcome {
@@ -130,7 +130,7 @@ pub(super) fn bindable_policy(meta: &Catalog, name: &[u8]) -> Result<PolicyName,
     name.filter(|name| meta.cluster().is_policy_bindable(name.as_str())).ok_or(Reason::NoSuchPolicy)
 }
 
-fn effective_policy(meta: &Catalog, topic: &Topic) -> TopicPolicy {
+fn effective_policy(meta: &Catalog, id: TopicId, topic: &Topic) -> TopicPolicy {
     let layers = meta.layers(topic);
     let name = topic.policy.as_ref().map_or("", PolicyName::as_str);
     let is_defined = matches!(layers.policy, Binding::Defined(_));
@@ -157,6 +157,7 @@ fn effective_policy(meta: &Catalog, topic: &Topic) -> TopicPolicy {
         settings: settings::of_scope(Scope::Policy).map(report).collect(),
         warnings,
         overridden,
+        zone_risks: zone_loss::risks(meta, id),
     }
 }
 

@@ -58,6 +58,7 @@ pub(crate) mod summaries;
 mod transaction_recovery;
 pub(crate) mod transaction_row;
 mod version_mismatch;
+pub(crate) mod zone_loss;
 
 use types::VnodeId;
 

@@ -25,6 +25,19 @@ pub struct TopicPolicy {
     pub warnings: Vec<String>,
     /// One sentence for each of the topic's own settings that its policy overrides.
     pub overridden: Vec<String>,
+    pub zone_risks: Vec<ZoneRisk>,
+}
+
+/// The partitions of one topic that the loss of a zone would stop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ZoneRisk {
+    /// `None` for the nodes that have no zone.
+    pub zone: Option<String>,
+    /// Whether their manual assignments are the cause.
+    pub is_manual: bool,
+    pub count: usize,
+    /// The first few.
+    pub partitions: Vec<u32>,
 }
 
 /// A policy's definition.
@@ -96,13 +109,19 @@ pub(super) fn encode_effective(policy: TopicPolicy) -> Payload {
         };
         settings.insert(key.to_owned(), json!({ "value": to_json(definition, &value), "from": from }));
     }
+    let zone_risks: Vec<Value> = policy.zone_risks.iter().map(encode_risk).collect();
     to_payload(&json!({
         "policy": policy.name,
         "defined": policy.is_defined,
         "warnings": policy.warnings,
         "overridden": policy.overridden,
+        "zone_risks": zone_risks,
         "settings": settings,
     }))
+}
+
+fn encode_risk(risk: &ZoneRisk) -> Value {
+    json!({ "zone": risk.zone, "manual": risk.is_manual, "count": risk.count, "partitions": risk.partitions })
 }
 
 /// Encodes all policy definitions.

@@ -15,6 +15,7 @@ use crate::source::Remote;
 
 /// The fewest voters that survive two failures.
 const LARGE_GROUP: usize = 5;
+const PARTITIONS_NAMED_MAX: usize = 5;
 
 /// Has no finding unless the nodes are in several zones.
 pub(super) async fn check(client: &Client, status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
@@ -39,6 +40,7 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, topics: &Topi
     let mut dispensable = Vec::new();
     for zone in &zones {
         let groups_survive = check_groups(&mut check, zone, zones.len());
+        let partitions_survive = check_partitions(&mut check, zone, topics);
         let nodes_left = nodes_outside(zone, status);
         let unmet =
             demands.iter().filter(|demand| demand.nodes > nodes_left || demand.zones >= zones.len() as u64);
@@ -48,7 +50,7 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, topics: &Topi
             let fix =
                 "add nodes in other zones, or lower those topics' factor, min.insync.replicas or min domains";
             check.add(Warn, detail, fix);
-        } else if groups_survive {
+        } else if groups_survive && partitions_survive {
             dispensable.push(zone.title());
         }
     }
@@ -89,6 +91,45 @@ fn check_groups(check: &mut Check, zone: &Zone, zone_count: usize) -> bool {
         check.add(Warn, detail, "bring back the missing nodes");
     }
     zone.crowded_groups.is_empty() && zone.degraded_groups.is_empty()
+}
+
+/// Returns whether every partition could fail over without `zone`.
+fn check_partitions(check: &mut Check, zone: &Zone, topics: &Topics) -> bool {
+    let manual = name_stopped_partitions(zone, topics, true);
+    let automatic = name_stopped_partitions(zone, topics, false);
+    if let Some(names) = &manual {
+        let detail = format!("losing {} would stop manually assigned partitions: {names}", zone.title());
+        let fix = "reassign them so that no zone has most of their replicas, or run `malachi topic alter TOPIC \
+                   --auto-assign`";
+        check.add(Warn, detail, fix);
+    }
+    if let Some(names) = &automatic {
+        let detail =
+            format!("losing {} would stop partitions that the cluster has not spread: {names}", zone.title());
+        let fix = "the cluster spreads them by itself once it has healthy nodes in three zones; if this stays, add \
+                   nodes in other zones, or check those topics' factor and placement rules";
+        check.add(Warn, detail, fix);
+    }
+    manual.is_none() && automatic.is_none()
+}
+
+/// Lists the first partitions that need `zone`, and counts the others. `None` if there are none.
+fn name_stopped_partitions(zone: &Zone, topics: &Topics, is_manual: bool) -> Option<String> {
+    let mut names = Vec::new();
+    let mut count = 0;
+    for (topic, policy) in topics.iter().flatten() {
+        for risk in
+            policy.zone_risks.iter().filter(|risk| risk.zone == zone.name && risk.is_manual == is_manual)
+        {
+            let room = PARTITIONS_NAMED_MAX - names.len();
+            names.extend(risk.partitions.iter().take(room).map(|number| format!("{topic}-{number}")));
+            count += risk.count;
+        }
+    }
+    match count.saturating_sub(names.len()) {
+        0 => (!names.is_empty()).then(|| names.join(", ")),
+        more => Some(format!("{} and {more} more", names.join(", "))),
+    }
 }
 
 /// What a topic needs to accept writes.
