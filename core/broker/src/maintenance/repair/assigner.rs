@@ -201,13 +201,18 @@ fn rewrite(meta: &Catalog, view: &NodeView, range: RangeId, assignment: &Assignm
     candidates.extend(kept.iter().copied());
     let item = Item::Segment(SegmentId { range, seq: SegmentSeq(0) });
     let filled = repaired_set(item, &kept, &candidates, factor, rules.domains.as_ref());
-    let mut successors = filled.into_iter().skip(kept.len());
-    let mut new = Vec::new();
-    for node in old {
-        let successor = if stays(node) { None } else { successors.next() };
-        new.extend(successor.or(Some(*node).filter(|node| !is_removed(*node))));
+    let mut new = old.clone();
+    for successor in filled.into_iter().skip(kept.len()) {
+        // There may be too few successors, and then a node that has none should keep its zone in the list.
+        let zones = rules.domains.as_ref();
+        let is_elsewhere = |node: NodeId| zones.is_some_and(|zones| zones.of(node) != zones.of(successor));
+        let leaving = new.iter_mut().filter(|node| !stays(node));
+        match leaving.min_by_key(|node| is_elsewhere(**node) && !is_removed(**node)) {
+            Some(place) => *place = successor,
+            None => new.push(successor),
+        }
     }
-    new.extend(successors);
+    new.retain(|node| !is_removed(*node));
     new.truncate(factor);
     while !rules.accepts(&new)
         && let Some(better) = rules.improve(item, &new, &candidates)

@@ -10,6 +10,7 @@ use wire::request::{ConfigScope, NodeChange};
 use super::explain::{as_explanation, explain_range, text};
 use super::moves::is_metadata;
 use super::operator::{as_changed, change_node};
+use super::placement::RackedCluster;
 use super::repair::node_index;
 use super::*;
 use crate::api::kafka::admin::{Reply as Answer, Request as Ask};
@@ -30,7 +31,10 @@ fn topic() -> TopicName {
 
 /// A topic `t` with one partition. Without `replicas`, it has no assignment.
 fn assigned(nodes: usize, replicas: &[usize], records: usize) -> Cluster {
-    let mut cluster = Cluster::with_nodes(nodes);
+    assigned_in(Cluster::with_nodes(nodes), replicas, records)
+}
+
+fn assigned_in(mut cluster: Cluster, replicas: &[usize], records: usize) -> Cluster {
     for node in &mut cluster.nodes {
         node.node.ctx.rt.config.segment_bytes = 150;
     }
@@ -261,6 +265,38 @@ fn drain_rewrites_an_assignment_and_hard_rules_refuse_one() {
         );
         assert_eq!(reassign(&mut cluster, &[0]), Some(Obstacle::Invalid));
     }
+}
+
+fn in_zones(zones: &[&'static str], replicas: &[usize]) -> Cluster {
+    let racked = RackedCluster::new(zones, |config| config.set("replication.factor", 3));
+    assigned_in(racked.cluster, replicas, 1)
+}
+
+#[track_caller]
+fn drain_and_rewrite(cluster: &mut Cluster, node: usize) -> Vec<usize> {
+    as_changed(cluster.call(0, change_node(node, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    described(cluster).all
+}
+
+#[test]
+fn drain_keeps_the_zones_of_an_assignment_while_a_node_allows_it() {
+    let mut cluster = in_zones(&["a", "b", "c", "a", "b", "c"], &[3, 4, 5]);
+    assert_eq!(drain_and_rewrite(&mut cluster, 5), [3, 4, 2]);
+    assert_eq!(drain_and_rewrite(&mut cluster, 4), [3, 1, 2]);
+    assert_eq!(drain_and_rewrite(&mut cluster, 3), [0, 1, 2]);
+}
+
+#[test]
+fn only_successor_replaces_the_draining_node_of_its_own_zone() {
+    let mut cluster = in_zones(&["a", "b", "c", "c"], &[0, 1, 2]);
+    cluster.isolate(3);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(drain_and_rewrite(&mut cluster, 1), [0, 1, 2]);
+    assert_eq!(drain_and_rewrite(&mut cluster, 2), [0, 1, 2]);
+    cluster.reconnect(3);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(described(&mut cluster).all, [0, 1, 3]);
 }
 
 #[test]
