@@ -508,6 +508,8 @@ fn decode_entry(entry: &Entry) -> (Option<Origin>, Bytes, bool) {
 
 /// `None` unless the cluster's command is an undrain.
 fn undrained_node(command: &Bytes) -> Option<NodeId> {
-    let change = cluster::ChangeNode::from_bytes(Envelope::decode(command).ok()?.body).ok()?;
-    (cluster::Command::UndrainNode(change).encode() == *command).then_some(change.node)
+    match cluster::Command::decode(Envelope::decode(command).ok()?) {
+        Ok(cluster::Command::UndrainNode(change)) => Some(change.node),
+        _ => None,
+    }
 }

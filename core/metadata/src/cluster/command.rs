@@ -235,7 +235,10 @@ impl Command {
     }
 
     /// Decodes the command in an envelope that passed the version gate.
-    pub(super) fn decode(Envelope { version, kind, body }: Envelope) -> Result<Self, Refusal> {
+    ///
+    /// # Errors
+    /// If the command is unknown, malformed or under another version than its own.
+    pub fn decode(Envelope { version, kind, body }: Envelope) -> Result<Self, Refusal> {
         let kind = Kind::from_number(kind).filter(|_| version >= Version::FIRST);
         match Self::decode_fields(kind.ok_or(Refusal::UnknownCommand)?, body) {
             Ok(Self::Noop { .. }) => Ok(Self::Noop { version }),
