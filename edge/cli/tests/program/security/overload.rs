@@ -13,7 +13,7 @@ use crate::process::node::{Node, create_topic, runtime, wait_converged};
 use crate::process::raw::{RawClient, create, frame, produce, text};
 use crate::process::{Fixture, wait_for};
 
-/// A node that stands still for a second refuses the produces that waited, and its proposals may time out. That
+/// A node that is paused for a second refuses the produces that waited, and its proposals may time out. That
 /// happens on a loaded machine. Any error that a client would not retry fails the test.
 #[track_caller]
 fn has_succeeded(reply: Reply) -> bool {
