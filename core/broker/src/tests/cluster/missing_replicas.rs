@@ -138,10 +138,12 @@ fn all_replicas_corrupt_seals_at_the_true_end() {
     for node in 0..3 {
         assert_eq!(cluster.read_all(node, "t"), ["a", "b", "c", "d", "e"]);
     }
-    let status = cluster.nodes[replica_nodes[1]].node.ctx.replicas.local(segment);
-    assert!(
-        matches!(status, Some(Status::Present(extent)) if matches!(extent.state, State::Quarantined(_) | State::Sealed))
-    );
+    cluster.wait_until("every replica is repaired", |cluster| {
+        cluster.nodes.iter().all(|node| {
+            matches!(node.node.ctx.replicas.local(segment),
+                Some(Status::Present(extent)) if extent.state == State::Sealed && extent.end == Offset(4))
+        })
+    });
 }
 
 /// Regression: seed 3215 of the `loss` world.
