@@ -8,7 +8,7 @@ use peer::message::primary::BarrierState;
 use super::kafka_produce::{batch_of, offset, to};
 use super::members::coordinator;
 use super::moves::{When, assign, assigned};
-use super::races::make_leader;
+use super::races::{carries_entries, make_leader};
 use super::*;
 use crate::api::kafka::produce::Error;
 use crate::api::stats::SwitchStats;
@@ -230,6 +230,24 @@ fn barriers_that_cross_put_the_leader_last() {
         let batches = [(leader + 1) % 3, leader].map(|node| send(&mut cluster, node));
         assert_stored_in_order(&mut cluster, &batches);
     }
+}
+
+#[test]
+fn batch_waits_for_those_behind_a_barrier_of_a_leader_that_has_missed_the_move() {
+    let mut cluster = assigned(3, 1, &[0, 1, 2]);
+    if coordinator(&cluster) == 0 {
+        make_leader(&mut cluster, FIRST_VNODE, 1);
+    }
+    cluster.hold(|from, to, message| match message {
+        Message::SwitchBarrier(_) => (from, to) == (0, 2),
+        _ => to == 0 && carries_entries(message),
+    });
+    let earlier = send(&mut cluster, 0);
+    move_to(&mut cluster, 1);
+    let switched = send(&mut cluster, 1);
+    cluster.advance(A_WHILE);
+    cluster.release();
+    assert_stored_in_order(&mut cluster, &[earlier, switched]);
 }
 
 /// Each connection has reached its limit of requests behind a held batch, so it reads on only after its barrier.
