@@ -382,6 +382,27 @@ fn failover_stores_a_stand_in_only_for_an_open_segment_and_it_returns_after_the_
 }
 
 #[test]
+fn stand_in_that_leaves_the_list_does_not_hand_back_to_a_node_that_is_down() {
+    let mut cluster = with_topic(5, 10);
+    let lost = (0..5).find(|node| !cluster.nodes[*node].node.ctx.raft.hosts_group(FIRST_VNODE)).unwrap();
+    let busy = leaders(&cluster).iter().position(|node| *node == lost).unwrap();
+    let via = cluster.leader(FIRST_VNODE).unwrap();
+    write(&mut cluster, via, busy);
+    cluster.isolate(lost);
+    cluster.wait_until("a stand-in is stored", |it| leaders(it)[busy] != lost);
+    let stand_in = leaders(&cluster)[busy];
+    as_changed(cluster.call(via, change_node(stand_in, NodeChange::Drain, false)));
+    cluster.wait_until("the stand-in has left", |it| !lists(it)[busy].contains(&stand_in));
+    let leads_lost = |event: &LogEvent| match event {
+        LogEvent::Maintenance(MaintenanceEvent::RangeMoved { range, leader, .. }) => {
+            range.seq.0 as usize == busy && *leader == id(lost)
+        }
+        _ => false,
+    };
+    assert!(!cluster.nodes.iter().flat_map(|node| &node.log_events).any(leads_lost));
+}
+
+#[test]
 fn stand_in_that_opens_a_quiet_range_is_stored() {
     let mut cluster = with_topic(3, 3);
     configure(&mut cluster, |config| config.set_balance_delay(DELAY));

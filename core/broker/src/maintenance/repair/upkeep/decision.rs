@@ -210,8 +210,12 @@ impl<'a> Batch<'a> {
             self.found.waiting.insert(vnode);
             return None;
         };
-        // A stand-in goes on leading until the preferred leader, old or new, takes over by the rule for returns.
-        let leader = stand_in.filter(|node| replicas.contains(node)).or(replicas.first().copied())?;
+        let leader = match stand_in {
+            None => *replicas.first()?,
+            // It goes on leading until the preferred leader, old or new, takes over by the rule for returns.
+            Some(node) if replicas.contains(&node) => node,
+            Some(_) => healthiest(ctx, &replicas)?,
+        };
         let change = AutoChange { expected: Some(row.clone()), replicas, leader, is_urgent: true };
         Some(Planned { change, reason: Some(reason), cause: Cause::Changed })
     }
@@ -276,6 +280,14 @@ impl<'a> Batch<'a> {
         let counts = self.counts.entry(topic).or_insert_with(|| assignments::counts_of(state, topic));
         (&mut self.found.cluster, counts)
     }
+}
+
+/// The first of the replicas that is settled, or else the first that is up. The preferred leader may be neither.
+fn healthiest(ctx: &Context, replicas: &[NodeId]) -> Option<NodeId> {
+    replicas
+        .iter()
+        .copied()
+        .min_by_key(|node| (!nodes::is_settled(&ctx.rt, &ctx.meta, *node), !ctx.rt.liveness.is_usable(*node)))
 }
 
 /// The nodes that a range without an assignment uses, with its leader first.
