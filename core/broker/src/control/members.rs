@@ -40,13 +40,14 @@ pub(super) struct RaftMembers {
     frozen_until: Instant,
     /// Each vnode's preferred leader.
     preferred: SortedMap<VnodeId, Preferred>,
+    has_seen_ring: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Preferred {
     node: NodeId,
-    /// When this node first saw it in that place.
-    named_at: Instant,
+    /// When this node saw it get that place. `None` if it had it before this process started.
+    named_at: Option<Instant>,
 }
 
 impl RaftMembers {
@@ -79,9 +80,11 @@ impl RaftMembers {
         self.preferred.retain(|vnode, preferred| {
             topology.placements.get(vnode).and_then(|members| members.first()) == Some(&preferred.node)
         });
+        let named_at = self.has_seen_ring.then_some(ctx.rt.now);
+        self.has_seen_ring = true;
         for (vnode, members) in &topology.placements {
             if let Some(&node) = members.first() {
-                self.preferred.entry(*vnode).or_insert(Preferred { node, named_at: ctx.rt.now });
+                self.preferred.entry(*vnode).or_insert(Preferred { node, named_at });
             }
         }
     }
@@ -93,7 +96,8 @@ impl RaftMembers {
         let Some(delay) = ctx.rt.config.balance_delay().filter(|_| is_finalized(&ctx.meta)) else {
             return Some(node);
         };
-        let period = delay.min(ctx.rt.now.since(named_at).saturating_sub(CONNECT_TIME));
+        let period =
+            named_at.map_or(delay, |at| delay.min(ctx.rt.now.since(at).saturating_sub(CONNECT_TIME)));
         ctx.rt.liveness.is_healthy_for(node, ctx.rt.now, period).then_some(node)
     }
 }

@@ -261,6 +261,26 @@ fn leader_returns_only_after_the_delay() {
 }
 
 #[test]
+fn leader_that_has_restarted_also_hands_back_only_after_the_delay() {
+    let mut balanced = Balanced::new(3, 3, |_| {});
+    balanced.cluster.advance(2 * DELAY);
+    balanced.wait_for_rest();
+    let cluster = &mut balanced.cluster;
+    let vnode = VnodeId(1);
+    let preferred = cluster.leader(vnode).unwrap();
+    cluster.isolate(preferred);
+    for other in (0..3).filter(|node| *node != preferred) {
+        cluster.restart(other);
+    }
+    cluster.isolate(preferred);
+    cluster.wait_until("another node leads", |it| it.leader(vnode).is_some_and(|node| node != preferred));
+    cluster.reconnect(preferred);
+    cluster.advance(DELAY - Duration::from_secs(1));
+    assert_ne!(cluster.leader(vnode), Some(preferred));
+    cluster.wait_until("the leader is back", |it| it.leader(vnode) == Some(preferred));
+}
+
+#[test]
 fn members_wait_for_a_request_if_auto_rebalance_is_off() {
     let mut balanced = Balanced::new(3, 4, |config| config.auto_rebalance = Some(false));
     balanced.wait_for_rest();
