@@ -4,7 +4,7 @@
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use bytes::Bytes;
-use metadata::cluster::{ChangeRing, Cluster, Command, CreateUser, PasswordHash, RingAction};
+use metadata::cluster::{ChangeRing, Cluster, Command, CreateUser, NodeState, PasswordHash, RingAction};
 use metadata::vnode::CreateTopic;
 use rand::Rng;
 use types::{FenceToken, NodeId, Term, TopicId, VnodeId, WallTime};
@@ -32,12 +32,17 @@ pub(super) struct Probes {
 
 impl Probes {
     /// Checks one node's cluster metadata.
-    pub(super) fn check(&self, state: &Cluster) -> Result<(), Violation> {
+    pub(super) fn check(&mut self, state: &Cluster) -> Result<(), Violation> {
         control::unchanged(state.users().map(|(name, _)| name.as_str()))?;
         for (id, node) in state.nodes().filter(|(_, node)| node.incarnation.0 > 0) {
             control::attributes_are_current(id, boot_id_of(node.incarnation), &node.attributes)?;
         }
         let Some(topology) = state.topology() else { return Ok(()) };
+        // The real holder puts a draining member last, which can give the same order.
+        let is_draining = |id: &NodeId| state.node(*id).is_some_and(|node| node.state == NodeState::Draining);
+        self.stale.retain(|change| {
+            topology.version > change.version || !change.nodes.last().is_some_and(is_draining)
+        });
         for StaleRingChange { fence, version, vnode, nodes } in &self.stale {
             if *version == topology.version
                 && let Some(placed) = topology.placements.get(vnode)
