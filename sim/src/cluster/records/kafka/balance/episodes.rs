@@ -6,7 +6,7 @@ use types::NodeId;
 use wire::Request;
 use wire::request::NodeChange;
 
-use super::{Checked, NODES_MAX, SECOND, state};
+use super::{Checked, MANUAL_TOPIC, NODES_MAX, SECOND, state};
 use crate::cluster::world::World;
 use crate::harness::shrink::FaultKind;
 use crate::invariants::balance::{FACTOR, SETTLES};
@@ -206,7 +206,7 @@ impl World {
         self.clock.log(|| "balance: a rolling restart begins".to_owned());
         self.balance().watch.is_restarting = true;
         for id in self.ids() {
-            self.restart_gracefully(id, self.busy_leaders().contains(&id))?;
+            self.restart_gracefully(id, self.is_surely_busy(id))?;
             self.recover()?;
         }
         // Nothing is planned for three delays after a restart, so the check must outlast those.
@@ -222,10 +222,11 @@ impl World {
             return Ok(());
         }
         let id = self.pick(&self.busy_leaders());
+        let was_busy = self.is_surely_busy(id);
         self.balance().watch.settled_leaders.clear();
         self.shift_load();
         self.pass(state(self).delay / 2)?;
-        self.restart_gracefully(id, true)?;
+        self.restart_gracefully(id, was_busy)?;
         self.run_until(state(self).watch.unmeasured.end.max(self.clock.now))?;
         self.recover()
     }
@@ -234,6 +235,13 @@ impl World {
     fn busy_leaders(&self) -> Vec<NodeId> {
         let lists = &state(self).watch.lists;
         self.busy_partitions().keys().map(|partition| lists[partition].replicas[0]).collect()
+    }
+
+    /// A manual partition's stand-in hands back at its own pace, so the first replica may not have had the load yet.
+    fn is_surely_busy(&self, id: NodeId) -> bool {
+        let lists = &state(self).watch.lists;
+        let mut automatic = self.busy_partitions().into_keys().filter(|it| it.topic != MANUAL_TOPIC);
+        automatic.any(|partition| lists[&partition].replicas[0] == id)
     }
 
     /// Returns once the node runs again.
