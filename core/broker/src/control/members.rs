@@ -40,6 +40,7 @@ pub(super) struct RaftMembers {
     frozen_until: Instant,
     /// Each vnode's preferred leader.
     preferred: SortedMap<VnodeId, Preferred>,
+    /// Whether `preferred` is from a current ring, and not from one that a restart is replaying.
     has_seen_ring: bool,
 }
 
@@ -81,7 +82,7 @@ impl RaftMembers {
             topology.placements.get(vnode).and_then(|members| members.first()) == Some(&preferred.node)
         });
         let named_at = self.has_seen_ring.then_some(ctx.rt.now);
-        self.has_seen_ring = true;
+        self.has_seen_ring = ctx.meta.is_cluster_recovered();
         for (vnode, members) in &topology.placements {
             if let Some(&node) = members.first() {
                 self.preferred.entry(*vnode).or_insert(Preferred { node, named_at });

@@ -8,7 +8,6 @@
 //! - Every node that begins to get a range's batches tells the others by its barrier. A node that has found no other
 //!   therefore needs no barrier until it has answered one.
 //! - A barrier waits for batches behind other barriers only if those have a lower rank, so there is no cycle.
-//!   The one exception lasts a second at most.
 //! - A batch that cannot wait any longer is refused. It goes on unconfirmed only if a node is gone, a table is full,
 //!   or the input that is still unread is unlikely to matter.
 //! - Only the connections of a barrier's own user can hold it up, and for [`BARRIER_TIME_MAX`] at most.
@@ -145,7 +144,7 @@ struct Barrier {
     message: SwitchBarrier,
     held_since: Instant,
     batches: Vec<Held>,
-    unanswered: SortedSet<NodeId>,
+    unanswered: usize,
     /// Whether another node gets the range's batches too, or has not said.
     is_shared: bool,
     is_confirmed: bool,
@@ -280,7 +279,7 @@ impl Switches {
             message,
             held_since: ctx.rt.now,
             batches: Vec::new(),
-            unanswered: peers.into_iter().collect(),
+            unanswered: peers.len(),
             is_shared: false,
             is_confirmed: true,
             is_overdue: false,
@@ -315,9 +314,9 @@ impl Switches {
         } else {
             barrier.is_shared |= state != BarrierState::Unused;
             barrier.is_confirmed &= matches!(state, BarrierState::Unused | BarrierState::Clear);
-            barrier.unanswered.remove(&node);
+            barrier.unanswered -= 1;
         }
-        let is_refused = !barrier.unanswered.is_empty();
+        let is_refused = barrier.unanswered > 0;
         if is_refused && !barrier.is_overdue {
             return None;
         }

@@ -63,10 +63,11 @@ type Lagging = SortedMap<UserTag, Vec<(Instant, ConnectionId)>>;
 
 /// This node's batches of one flow that have no result.
 #[derive(Default)]
-struct Unfinished<'a> {
+struct Unfinished {
     /// When the node got the oldest one that is behind no barrier.
     oldest: Option<Instant>,
-    held: Vec<(Rank, &'a Barrier)>,
+    /// The same for each barrier.
+    held: Vec<(Rank, Instant)>,
 }
 
 impl Rank {
@@ -81,19 +82,10 @@ impl Rank {
     }
 }
 
-impl Unfinished<'_> {
-    fn holds_up(&self, now: Instant, question: &Question, rank: Rank, read: Read) -> bool {
-        // This node may rank its own barrier too high, because it has yet to learn that the asker leads now. An older
-        // one that the asker has answered is not waiting for the asker's batches, except by way of a third node.
-        let may_precede = |own: Rank, barrier: &Barrier| {
-            own.started_at < rank.started_at
-                && !barrier.unanswered.contains(&question.node)
-                && now.since(read.at) < BLOCKED_AFTER
-        };
+impl Unfinished {
+    fn holds_up(&self, rank: Rank, read: Read) -> bool {
         self.oldest.is_some_and(|received_at| received_at <= read.at)
-            || (self.held.iter()).any(|&(own, barrier)| {
-                barrier.held_since <= read.at && (own < rank || may_precede(own, barrier))
-            })
+            || self.held.iter().any(|(own, held_since)| *own < rank && *held_since <= read.at)
     }
 }
 
@@ -141,19 +133,14 @@ impl Switches {
     pub(super) fn answer_due(&mut self, ctx: &mut Context) {
         let now = ctx.rt.now;
         let lagging = self.flush_connections(ctx);
-        let mut questions = std::mem::take(&mut self.questions);
         let unfinished = self.unfinished(ctx);
-        let mut finished = Vec::with_capacity(questions.len());
-        for question in &mut questions {
+        for mut question in std::mem::take(&mut self.questions) {
             let rank = Rank::of(ctx, question.node, question.barrier);
             if question.read.is_none() && now >= question.arrived_before {
-                question.read = self.end_of_reading(ctx, question, rank, &lagging);
+                question.read = self.end_of_reading(ctx, &question, rank, &lagging);
             }
             let batches = unfinished.get(&Flow::of(question.barrier));
-            let is_held_up = |read: Read| batches.is_some_and(|it| it.holds_up(now, question, rank, read));
-            finished.push(question.read.filter(|read| !is_held_up(*read)));
-        }
-        for (question, finished) in questions.into_iter().zip(finished) {
+            let finished = question.read.filter(|read| !batches.is_some_and(|it| it.holds_up(rank, *read)));
             let silence = now.since(question.called_at);
             match (question.call, finished) {
                 (Some(_), Some(Read { is_complete, .. })) => {
@@ -244,15 +231,15 @@ impl Switches {
             .any(|(_, barrier)| !barrier.is_overdue && Rank::of_own(ctx, barrier) > rank)
     }
 
-    fn unfinished(&self, ctx: &Context) -> SortedMap<Flow, Unfinished<'_>> {
-        let mut flows: SortedMap<Flow, Unfinished<'_>> = SortedMap::new();
+    fn unfinished(&self, ctx: &Context) -> SortedMap<Flow, Unfinished> {
+        let mut flows: SortedMap<Flow, Unfinished> = SortedMap::new();
         for batch in self.in_flight.values() {
             let oldest = flows.entry(batch.flow).or_default().oldest.get_or_insert(batch.received_at);
             *oldest = batch.received_at.min(*oldest);
         }
         for barrier in self.barriers.values().filter(|barrier| !barrier.is_overdue) {
             let held = &mut flows.entry(Flow::of(barrier.message)).or_default().held;
-            held.push((Rank::of_own(ctx, barrier), barrier));
+            held.push((Rank::of_own(ctx, barrier), barrier.held_since));
         }
         flows
     }
