@@ -163,7 +163,7 @@ impl World {
             ) => Err(Violation::new("READS", format!("node {id} failed a valid fetch with {reason:?}"))),
             Reply::Failed(reason) => {
                 self.summary.reads_failed += 1;
-                self.check_failed_read(self.records.readers[index].sent_at, *reason)
+                self.check_failed_read(id, self.records.readers[index].sent_at, *reason)
             }
             other => {
                 Err(Violation::new("REPLY", format!("unexpected fetch reply from node {id}: {other:?}")))

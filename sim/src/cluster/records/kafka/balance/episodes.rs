@@ -6,7 +6,7 @@ use types::NodeId;
 use wire::Request;
 use wire::request::NodeChange;
 
-use super::{Checked, MANUAL_TOPIC, NODES_MAX, SECOND, state};
+use super::{Checked, NODES_MAX, SECOND, state};
 use crate::cluster::world::World;
 use crate::harness::shrink::FaultKind;
 use crate::invariants::balance::{FACTOR, SETTLES};
@@ -237,11 +237,11 @@ impl World {
         self.busy_partitions().keys().map(|partition| lists[partition].replicas[0]).collect()
     }
 
-    /// A manual partition's stand-in hands back at its own pace, so the first replica may not have had the load yet.
+    /// The first replica need not have the load. A stand-in may have yet to hand back, or be refused after a stall.
     fn is_surely_busy(&self, id: NodeId) -> bool {
-        let lists = &state(self).watch.lists;
-        let mut automatic = self.busy_partitions().into_keys().filter(|it| it.topic != MANUAL_TOPIC);
-        automatic.any(|partition| lists[&partition].replicas[0] == id)
+        let balance = state(self);
+        let primaries = self.busy_partitions().into_keys().filter_map(|it| balance.watch.primaries.get(&it));
+        primaries.filter(|primary| primary.node == id).any(|it| it.since + balance.delay <= self.clock.now)
     }
 
     /// Returns once the node runs again.

@@ -219,9 +219,19 @@ impl World {
     }
 
     /// Takes a fetch that has failed, in any world.
-    pub(in crate::cluster::records) fn check_failed_read(&self, sent_at: u64, reason: Reason) -> Checked {
+    pub(in crate::cluster::records) fn check_failed_read(
+        &self,
+        id: NodeId,
+        sent_at: u64,
+        reason: Reason,
+    ) -> Checked {
         let balance = self.records.kafka.balance.as_ref();
         let is_calm = balance.is_some_and(|balance| balance.is_calm() && sent_at >= balance.calm_since);
-        ensure(!is_calm, SEAMLESS, || format!("a fetch fails with {reason:?}, although there is no fault"))
+        // A node that joins serves before it is connected to every primary, and Metadata sends nobody to it yet.
+        let is_new =
+            self.nodes[&id].process.as_ref().is_some_and(|it| sent_at < it.state.started_at + SECOND);
+        ensure(!is_calm || is_new, SEAMLESS, || {
+            format!("a fetch fails with {reason:?}, although there is no fault")
+        })
     }
 }

@@ -38,6 +38,13 @@ pub(super) struct List {
     leader: NodeId,
 }
 
+/// The node that has opened a partition's latest segments.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Primary {
+    pub(super) node: NodeId,
+    pub(super) since: u64,
+}
+
 /// A sealed segment with records.
 #[derive(Clone, Debug)]
 pub(super) struct Sealed {
@@ -48,6 +55,7 @@ pub(super) struct Sealed {
 #[derive(Default)]
 pub(super) struct Watch {
     pub(super) lists: SortedMap<Partition, List>,
+    pub(super) primaries: SortedMap<Partition, Primary>,
     pub(super) sealed: SortedMap<SegmentId, Sealed>,
     pub(super) vnodes: SortedMap<VnodeId, Vec<NodeId>>,
     /// The node that was last seen to lead each Raft group.
@@ -200,6 +208,11 @@ impl Watch {
     /// Returns the number of segments that have moved.
     fn on_segments(&mut self, vnode: &Vnode, partition: Partition, now: u64) -> Result<u64, Violation> {
         let range = self.lists[&partition].range;
+        if let Some(&node) = vnode.active_segment(range).and_then(|(_, row)| row.replicas.first())
+            && self.primaries.get(&partition).is_none_or(|primary| primary.node != node)
+        {
+            self.primaries.insert(partition, Primary { node, since: now });
+        }
         let mut moved = 0;
         for (segment, row) in vnode.segments_of(range).filter(|(_, row)| row.end() > Some(row.start)) {
             let sealed = self
