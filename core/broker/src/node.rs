@@ -636,6 +636,9 @@ impl Node {
                     self.kafka.ledgers.on_barrier(deps!(self, kafka), scope, confirmed)
                 }
                 Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
+                Barrier::Switch(vnode) => {
+                    self.kafka.produces.switches.on_metadata_refreshed(vnode, confirmed)
+                }
                 Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
                 Barrier::Report(scope) => requests::on_report_barrier(self, scope, confirmed),
                 Barrier::DeferredFetch(scope) => {

@@ -43,7 +43,7 @@ pub(crate) fn timeout(tag: Barrier) -> Duration {
     match tag {
         Barrier::TopicEnd(_) | Barrier::Quorum(_) => TOPIC_END_TIMEOUT,
         Barrier::Retention | Barrier::OrphanGc | Barrier::Permissions => BARRIER_TIMEOUT,
-        Barrier::Login(_) | Barrier::Report(_) => FALLBACK_TIMEOUT,
+        Barrier::Login(_) | Barrier::Report(_) | Barrier::Switch(_) => FALLBACK_TIMEOUT,
         _ => STALE_METADATA_TIMEOUT,
     }
 }

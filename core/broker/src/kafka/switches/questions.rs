@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use peer::Message;
 use peer::message::primary::{BarrierState, SwitchBarrier};
-use types::collections::{SharedSort, SortedMap};
-use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, UserTag, WallTime};
+use types::collections::{SharedSort, SortedMap, SortedSet};
+use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, UserTag, VnodeId, WallTime};
 
 use super::{BARRIER_TIME_MAX, BARRIERS_MAX, Barrier, Flow, GRACE, RPC_TIMEOUT, Switches};
 use crate::api::action::Action;
 use crate::api::event::{CallId, ConnectionId};
 use crate::context::Context;
 use crate::probe::probe;
+use crate::runtime::tags;
 use crate::runtime::tags::write::SwitchTimer;
 use crate::write::placement::preferred_primary;
 
@@ -40,6 +41,18 @@ pub(super) struct Question {
     arrived_before: Instant,
     /// `None` while they may still be unread.
     read: Option<Read>,
+    metadata: Metadata,
+}
+
+/// Whether this node knows of every move that the producer knew of. Ranks depend on that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Metadata {
+    Unchecked,
+    /// A read barrier of this vnode has started since the question came.
+    Refreshing(VnodeId),
+    Fresh,
+    /// The read barrier has failed.
+    Doubtful,
 }
 
 /// The end of the wait for unread input.
@@ -82,6 +95,18 @@ impl Rank {
     }
 }
 
+impl Question {
+    /// Ranks matter only if this node holds batches of the flow behind a barrier of its own.
+    fn awaits_metadata(&self, unfinished: &SortedMap<Flow, Unfinished>) -> bool {
+        let has_barrier = unfinished.get(&Flow::of(self.barrier)).is_some_and(|it| !it.held.is_empty());
+        has_barrier && matches!(self.metadata, Metadata::Unchecked | Metadata::Refreshing(_))
+    }
+
+    fn refreshed_vnode(&self) -> Option<VnodeId> {
+        if let Metadata::Refreshing(vnode) = self.metadata { Some(vnode) } else { None }
+    }
+}
+
 impl Unfinished {
     fn holds_up(&self, rank: Rank, read: Read) -> bool {
         self.oldest.is_some_and(|received_at| received_at <= read.at)
@@ -112,8 +137,15 @@ impl Switches {
         };
         usage.asked_at.get_or_insert((now, self.last_step.advance()));
         let arrived_before = now.plus(GRACE);
-        let question =
-            Question { node, barrier, call: Some(call), called_at: now, arrived_before, read: None };
+        let question = Question {
+            node,
+            barrier,
+            call: Some(call),
+            called_at: now,
+            arrived_before,
+            read: None,
+            metadata: Metadata::Unchecked,
+        };
         if self.questions.len() >= BARRIERS_MAX {
             return self.finish(ctx, &question, BarrierState::Unconfirmed);
         }
@@ -134,18 +166,22 @@ impl Switches {
         let now = ctx.rt.now;
         let lagging = self.flush_connections(ctx);
         let unfinished = self.unfinished(ctx);
+        self.refresh_metadata(ctx, &unfinished);
         for mut question in std::mem::take(&mut self.questions) {
             let rank = Rank::of(ctx, question.node, question.barrier);
-            if question.read.is_none() && now >= question.arrived_before {
+            let can_rank = !question.awaits_metadata(&unfinished);
+            if can_rank && question.read.is_none() && now >= question.arrived_before {
                 question.read = self.end_of_reading(ctx, &question, rank, &lagging);
             }
             let batches = unfinished.get(&Flow::of(question.barrier));
-            let finished = question.read.filter(|read| !batches.is_some_and(|it| it.holds_up(rank, *read)));
+            let is_held_up = |read: Read| batches.is_some_and(|it| it.holds_up(rank, read));
+            let finished = question.read.filter(|read| can_rank && !is_held_up(*read));
             let silence = now.since(question.called_at);
             match (question.call, finished) {
                 (Some(_), Some(Read { is_complete, .. })) => {
                     probe!("kafka: a barrier has waited for a node's earlier batches", is_complete);
-                    let state = if is_complete { BarrierState::Clear } else { BarrierState::Unconfirmed };
+                    let is_sure = is_complete && question.metadata != Metadata::Doubtful;
+                    let state = if is_sure { BarrierState::Clear } else { BarrierState::Unconfirmed };
                     self.finish(ctx, &question, state);
                 }
                 (Some(call), None) if silence >= ANSWER_DELAY_MAX => {
@@ -159,6 +195,36 @@ impl Switches {
         }
         if !self.questions.is_empty() {
             ctx.rt.after(POLL_INTERVAL, SwitchTimer::Answer);
+        }
+    }
+
+    /// A leader that has missed its range's move would rank its own barrier above that of the new one.
+    fn refresh_metadata(&mut self, ctx: &mut Context, unfinished: &SortedMap<Flow, Unfinished>) {
+        let refreshing: SortedSet<VnodeId> =
+            self.questions.iter().filter_map(Question::refreshed_vnode).collect();
+        let mut due = SortedSet::new();
+        for question in &mut self.questions {
+            if question.metadata != Metadata::Unchecked || !question.awaits_metadata(unfinished) {
+                continue;
+            }
+            match ctx.meta.owner_of(question.barrier.range.topic) {
+                // That read barrier may be older than the question, which waits for the next one.
+                Some(vnode) if refreshing.contains(&vnode) => {}
+                Some(vnode) => {
+                    question.metadata = Metadata::Refreshing(vnode);
+                    due.insert(vnode);
+                }
+                None => question.metadata = Metadata::Doubtful,
+            }
+        }
+        for vnode in due {
+            ctx.barriers.start(&mut ctx.rt, tags::Barrier::Switch(vnode), [vnode]);
+        }
+    }
+
+    pub(crate) fn on_metadata_refreshed(&mut self, vnode: VnodeId, confirmed: bool) {
+        for question in self.questions.iter_mut().filter(|it| it.refreshed_vnode() == Some(vnode)) {
+            question.metadata = if confirmed { Metadata::Fresh } else { Metadata::Doubtful };
         }
     }
 

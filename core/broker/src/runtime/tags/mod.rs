@@ -201,6 +201,8 @@ pub(crate) enum Barrier {
     Download(u64),
     /// A reply is about to report the end of a topic of this vnode.
     TopicEnd(VnodeId),
+    /// The switch barriers of a range of this vnode are about to be ranked by its leader.
+    Switch(VnodeId),
     /// The vnode may have lost its quorum.
     Quorum(VnodeId),
     /// Confirms the users and grants of open sessions, which expire otherwise.

@@ -234,20 +234,23 @@ fn barriers_that_cross_put_the_leader_last() {
 
 #[test]
 fn batch_waits_for_those_behind_a_barrier_of_a_leader_that_has_missed_the_move() {
-    let mut cluster = assigned(3, 1, &[0, 1, 2]);
-    if coordinator(&cluster) == 0 {
-        make_leader(&mut cluster, FIRST_VNODE, 1);
+    // The new leader has answered the old one's barrier, or the two cross.
+    for late_peer in [2, 1] {
+        let mut cluster = assigned(3, 1, &[0, 1, 2]);
+        if coordinator(&cluster) == 0 {
+            make_leader(&mut cluster, FIRST_VNODE, 1);
+        }
+        cluster.hold(move |from, to, message| match message {
+            Message::SwitchBarrier(_) => (from, to) == (0, late_peer),
+            _ => to == 0 && carries_entries(message),
+        });
+        let earlier = send(&mut cluster, 0);
+        move_to(&mut cluster, 1);
+        let switched = send(&mut cluster, 1);
+        cluster.advance(A_WHILE);
+        cluster.release();
+        assert_stored_in_order(&mut cluster, &[earlier, switched]);
     }
-    cluster.hold(|from, to, message| match message {
-        Message::SwitchBarrier(_) => (from, to) == (0, 2),
-        _ => to == 0 && carries_entries(message),
-    });
-    let earlier = send(&mut cluster, 0);
-    move_to(&mut cluster, 1);
-    let switched = send(&mut cluster, 1);
-    cluster.advance(A_WHILE);
-    cluster.release();
-    assert_stored_in_order(&mut cluster, &[earlier, switched]);
 }
 
 /// Each connection has reached its limit of requests behind a held batch, so it reads on only after its barrier.
