@@ -68,9 +68,11 @@ impl World {
                 if reported.error_code != 0 || reported.isr_nodes.len() < reported.replica_nodes.len() {
                     self.balance().isr.last_shrunk =
                         format!("node {node} reports {partition:?} as {reported:?}");
-                    ensure(!self.must_stay_full(partition), ISR, || {
-                        format!("only planned moves happen, but {}", state(self).isr.last_shrunk)
-                    })?;
+                    ensure(
+                        !self.must_stay_full(partition) || self.may_be_connecting(node, sent_at),
+                        ISR,
+                        || format!("only planned moves happen, but {}", state(self).isr.last_shrunk),
+                    )?;
                     self.summary.shrunk_isrs += 1;
                     continue;
                 }

@@ -218,6 +218,11 @@ impl World {
         ))
     }
 
+    /// A node serves before it is connected to every other. It takes those for unreachable meanwhile.
+    pub(super) fn may_be_connecting(&self, id: NodeId, at: u64) -> bool {
+        self.nodes[&id].process.as_ref().is_some_and(|process| at < process.state.started_at + SECOND)
+    }
+
     /// Takes a fetch that has failed, in any world.
     pub(in crate::cluster::records) fn check_failed_read(
         &self,
@@ -227,9 +232,7 @@ impl World {
     ) -> Checked {
         let balance = self.records.kafka.balance.as_ref();
         let is_calm = balance.is_some_and(|balance| balance.is_calm() && sent_at >= balance.calm_since);
-        // A node that joins serves before it is connected to every primary, and Metadata sends nobody to it yet.
-        let is_new =
-            self.nodes[&id].process.as_ref().is_some_and(|it| sent_at < it.state.started_at + SECOND);
+        let is_new = self.may_be_connecting(id, sent_at);
         ensure(!is_calm || is_new, SEAMLESS, || {
             format!("a fetch fails with {reason:?}, although there is no fault")
         })
