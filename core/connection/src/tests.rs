@@ -83,7 +83,7 @@ pub(crate) fn route_table() -> RouteTable {
 }
 
 fn is_permission_check(request: &broker::Request) -> bool {
-    matches!(request, broker::Request::CheckProduce { topic: Some(topic) } if topic == "t")
+    matches!(request, broker::Request::CheckProduce { topic: Some(topic), .. } if topic == "t")
 }
 
 #[test]

@@ -287,7 +287,7 @@ impl Caller {
     /// Refuses a produce of `bytes` before they are parsed, if it is denied or its topic's codec is unknown.
     pub(super) async fn check_produce(&mut self, topic: &str, bytes: usize) -> Result<(), ApiError> {
         self.activity.on_received(bytes);
-        let check = Request::CheckProduce { topic: Some(topic.to_owned().into()) };
+        let check = Request::CheckProduce { topic: Some(topic.to_owned().into()), is_kafka: false };
         let asked_at = Instant::now();
         let reply = self.send_cancellable(check).await;
         self.waited += asked_at.elapsed();

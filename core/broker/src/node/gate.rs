@@ -10,7 +10,7 @@ use peer::message::follow::TopicKey;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, limits};
 
-use crate::api::event::{CallId, ConnectionId, RequestId};
+use crate::api::event::{CallId, RequestId};
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
@@ -80,9 +80,9 @@ impl Gate {
         !ctx.follower.tracks_interest() && self.queues.is_empty()
     }
 
-    pub(super) fn requests_of(&self, connection: ConnectionId) -> impl Iterator<Item = &Request> {
-        self.queues.values().flat_map(|queue| &queue.requests).filter_map(move |held| match held {
-            Inbound::Client(id, _, request) if id.connection == connection => Some(request),
+    pub(super) fn requests(&self) -> impl Iterator<Item = (&RequestId, &Session, &Request)> {
+        self.queues.values().flat_map(|queue| &queue.requests).filter_map(|held| match held {
+            Inbound::Client(id, session, request) => Some((id, session, request)),
             _ => None,
         })
     }

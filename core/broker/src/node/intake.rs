@@ -37,12 +37,15 @@ impl Intake {
         check(ctx, session, &needs).is_ok() && needs::lacks_name(ctx, session, &needs).is_none()
     }
 
-    /// Whether a Kafka batch of the connection is waiting.
-    pub(super) fn holds_batch_of(&self, connection: ConnectionId) -> bool {
-        let mut held = (self.access.requests_of(connection))
-            .chain(self.gate.requests_of(connection))
-            .chain(self.names.requests_of(connection));
-        held.any(|it| matches!(it, Request::Kafka(kafka) if matches!(**kafka, kafka::Request::Produce(_))))
+    /// The sender of each Kafka batch that is waiting.
+    pub(super) fn batch_senders(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
+        let held = self.access.requests().chain(self.gate.requests()).chain(self.names.requests());
+        let has_batches = |request: &Request| match request {
+            Request::Kafka(request) => matches!(**request, kafka::Request::Produce(_)),
+            _ => matches!(request, Request::CheckProduce { is_kafka: true, .. }),
+        };
+        held.filter(move |(.., request)| has_batches(request))
+            .map(|(id, session, _)| (id.connection, session))
     }
 
     /// Returns the request unless it has to wait.

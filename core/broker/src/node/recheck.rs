@@ -68,9 +68,9 @@ impl Recheck {
         self.queues.is_empty()
     }
 
-    pub(super) fn requests_of(&self, connection: ConnectionId) -> impl Iterator<Item = &Request> {
-        let queues = self.queues.range((connection, None)..).take_while(move |(key, _)| key.0 == connection);
-        queues.flat_map(|(_, queue)| queue.values()).map(|held| &held.request.2)
+    pub(super) fn requests(&self) -> impl Iterator<Item = (&RequestId, &Session, &Request)> {
+        let held = self.queues.values().flat_map(SortedMap::values);
+        held.map(|Held { request: (id, session, request), .. }| (id, session, request))
     }
 
     /// Returns the request unless it has to wait.

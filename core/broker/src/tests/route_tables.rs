@@ -5,7 +5,7 @@ use super::*;
 use crate::payload::Routes;
 
 pub(super) fn routes(broker: &mut TestBroker) -> Routes {
-    match broker.call(Request::CheckProduce { topic: name("t") }) {
+    match broker.call(Request::CheckProduce { topic: name("t"), is_kafka: false }) {
         Reply::Routes(routes) => routes,
         reply => panic!("{reply:?}"),
     }

@@ -148,7 +148,9 @@ impl Call {
             return Ok(known);
         }
         let name = Bytes::copy_from_slice(topic.as_str().as_bytes());
-        let Reply::Routes(routes) = self.send(Request::CheckProduce { topic: Some(name) }).await? else {
+        let Reply::Routes(routes) =
+            self.send(Request::CheckProduce { topic: Some(name), is_kafka: true }).await?
+        else {
             // The topic takes no records, and the produce itself will learn why.
             return Ok(TopicCompression::Producer);
         };

@@ -87,7 +87,7 @@ impl<H: Host> Connection<H> {
             Next::Authorize(frame, topic) if self.in_flight.can_pipeline() => {
                 let slot = self.slot(frame.envelope, Charge::default()).then(Continuation::Parse);
                 let number = self.in_flight.start_internal(slot, true);
-                let check = Request::CheckProduce { topic: topic.clone() };
+                let check = Request::CheckProduce { topic: topic.clone(), is_kafka: false };
                 self.send(number, if frame.is_import() { Request::CheckAdmin } else { check });
                 self.next = Some(Next::Authorizing(frame, topic, self.now));
             }

@@ -59,6 +59,8 @@ pub enum Request {
     /// refuses the produce.
     CheckProduce {
         topic: Option<Bytes>,
+        /// Whether a Kafka connection asks. It has batches then, which those at other nodes must not overtake.
+        is_kafka: bool,
     },
     /// Makes the checks of [`wire::Request::DeleteGroup`], and deletes nothing. Success is
     /// [`Reply::GroupChecked`](crate::Reply::GroupChecked).

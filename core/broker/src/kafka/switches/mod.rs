@@ -51,6 +51,8 @@ const RANGES_PER_CLIENT_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 pub(crate) struct Switches {
     ranges: SortedMap<RangeId, Usage>,
     clients: SortedMap<ConnectionId, Client>,
+    /// The connections that have just checked a topic, and when. Their batches are on the way.
+    expected: SortedMap<ConnectionId, (UserTag, Instant)>,
     /// The batches that are behind no barrier, and have no result yet.
     in_flight: SortedMap<BatchId, InFlight>,
     barriers: SortedMap<(ConnectionId, RangeId), Barrier>,
@@ -193,6 +195,11 @@ impl Client {
 
 /// This node's own batches.
 impl Switches {
+    /// A connection checks a topic before it hands over its first batches for it.
+    pub(crate) fn expect_batches(&mut self, ctx: &Context, connection: ConnectionId, session: &Session) {
+        self.expected.insert(connection, (UserTag::of(&session.user), ctx.rt.now));
+    }
+
     /// Takes each valid batch without a sequence number.
     pub(super) fn on_batch(
         &mut self,
@@ -362,7 +369,10 @@ impl Switches {
 
     pub(super) fn on_event(&mut self, event: &InternalEvent) {
         match event {
-            InternalEvent::ClientDisconnected(connection) => _ = self.clients.remove(connection),
+            InternalEvent::ClientDisconnected(connection) => {
+                self.clients.remove(connection);
+                self.expected.remove(connection);
+            }
             InternalEvent::PeerConnection { is_up: true, .. } => self.connected_at = self.last_step.advance(),
             _ => {}
         }
@@ -378,7 +388,9 @@ impl Switches {
     fn expire(&mut self, ctx: &mut Context) {
         let now = ctx.rt.now;
         self.ranges.retain(|_, usage| now.since(usage.used_at) < RETENTION);
-        self.clients.retain(|_, client| now.since(client.active_at) < RETENTION);
+        self.clients.retain(|_, client| {
+            now.since(client.active_at) < if client.ranges.is_empty() { BARRIER_TIME_MAX } else { RETENTION }
+        });
         if !self.ranges.is_empty() || !self.clients.is_empty() {
             ctx.rt.after(EXPIRY_INTERVAL, SwitchTimer::Expire);
         }

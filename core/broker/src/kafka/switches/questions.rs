@@ -10,9 +10,12 @@ use peer::message::primary::{BarrierState, SwitchBarrier};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, UserTag, VnodeId, WallTime};
 
-use super::{BARRIER_TIME_MAX, BARRIERS_MAX, Barrier, Flow, GRACE, RPC_TIMEOUT, Switches};
+use super::{
+    BARRIER_TIME_MAX, BARRIERS_MAX, Barrier, Client, EXPIRY_INTERVAL, Flow, GRACE, RPC_TIMEOUT, Switches,
+};
 use crate::api::action::Action;
 use crate::api::event::{CallId, ConnectionId};
+use crate::api::session::Session;
 use crate::context::Context;
 use crate::probe::probe;
 use crate::runtime::tags;
@@ -26,6 +29,8 @@ const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
 const OTHER_RANGES_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A connection with held batches counts as blocked by them once it has had no batch and no result for this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
+/// How long a connection may take from the check of a topic until it has validated and handed over its batches.
+const HANDOVER_TIME_MAX: Duration = Duration::from_secs(1);
 /// A node that has had no batch of a range for this long answers at once.
 const IN_USE_TIME: Duration = Duration::from_secs(60);
 
@@ -115,12 +120,14 @@ impl Unfinished {
 }
 
 impl Switches {
+    /// `waiting` has the connections whose batches wait for metadata. Their ranges are not known yet.
     pub(crate) fn on_barrier(
         &mut self,
         ctx: &mut Context,
         node: NodeId,
         call: CallId,
         barrier: SwitchBarrier,
+        waiting: &SortedMap<ConnectionId, &Session>,
     ) {
         let now = ctx.rt.now;
         let is_repeated = |it: &&mut Question| it.call.is_none() && it.node == node && it.barrier == barrier;
@@ -129,13 +136,17 @@ impl Switches {
             question.called_at = now;
             return;
         }
+        let expects_batches = self.add_expected_clients(ctx, barrier.user, waiting);
         let usage = self.ranges.get_mut(&barrier.range);
-        let Some(usage) = usage.filter(|usage| now.since(usage.used_at) < IN_USE_TIME) else {
+        if let Some(usage) = usage.filter(|usage| now.since(usage.used_at) < IN_USE_TIME) {
+            usage.asked_at.get_or_insert((now, self.last_step.advance()));
+        } else {
             // The next batch here then starts a barrier, which the sender relies on.
             self.ranges.remove(&barrier.range);
-            return ctx.rt.respond(node, call, Message::SwitchBarrierReply(BarrierState::Unused));
-        };
-        usage.asked_at.get_or_insert((now, self.last_step.advance()));
+            if !expects_batches {
+                return ctx.rt.respond(node, call, Message::SwitchBarrierReply(BarrierState::Unused));
+            }
+        }
         let arrived_before = now.plus(GRACE);
         let question = Question {
             node,
@@ -151,6 +162,26 @@ impl Switches {
         }
         self.questions.push(question);
         ctx.rt.timers.set_earliest(SwitchTimer::Answer, arrived_before);
+    }
+
+    /// Has the questions flush the user's connections whose first batches are on the way. Returns whether there are any.
+    fn add_expected_clients(
+        &mut self,
+        ctx: &mut Context,
+        user: UserTag,
+        waiting: &SortedMap<ConnectionId, &Session>,
+    ) -> bool {
+        let now = ctx.rt.now;
+        self.expected.retain(|_, (_, checked_at)| now.since(*checked_at) < HANDOVER_TIME_MAX);
+        let checked = self.expected.iter().map(|(connection, (user, _))| (*connection, *user));
+        let waiting = waiting.iter().map(|(connection, session)| (*connection, UserTag::of(&session.user)));
+        let mut is_any = false;
+        for (connection, _) in checked.chain(waiting).filter(|(_, sender)| *sender == user) {
+            self.clients.entry(connection).or_insert(Client { user, active_at: now, ..Client::default() });
+            ctx.rt.timers.set_earliest(SwitchTimer::Expire, now.plus(EXPIRY_INTERVAL));
+            is_any = true;
+        }
+        is_any
     }
 
     /// The node has all the batches that reached this machine over `connection` before that time. With `None`,
@@ -181,7 +212,12 @@ impl Switches {
                 (Some(_), Some(Read { is_complete, .. })) => {
                     probe!("kafka: a barrier has waited for a node's earlier batches", is_complete);
                     let is_sure = is_complete && question.metadata != Metadata::Doubtful;
-                    let state = if is_sure { BarrierState::Clear } else { BarrierState::Unconfirmed };
+                    let state = match (is_sure, self.ranges.contains_key(&question.barrier.range)) {
+                        (false, _) => BarrierState::Unconfirmed,
+                        (true, true) => BarrierState::Clear,
+                        // The batches that waited for metadata were for other ranges.
+                        (true, false) => BarrierState::Unused,
+                    };
                     self.finish(ctx, &question, state);
                 }
                 (Some(call), None) if silence >= ANSWER_DELAY_MAX => {

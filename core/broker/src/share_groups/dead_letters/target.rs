@@ -68,7 +68,7 @@ impl Target {
         name: TopicName,
         source: TopicId,
     ) -> Result<Self, Cause> {
-        let check = Request::CheckProduce { topic: Some(bytes_of(&name)) };
+        let check = Request::CheckProduce { topic: Some(bytes_of(&name)), is_kafka: false };
         let routes = match job.request(session, check).await.map_err(cause_of)? {
             Reply::Routes(routes) => routes,
             _ => Routes::default(),

@@ -73,7 +73,7 @@ fn topic_requests() -> Vec<Request> {
     ];
     let others = [
         create("t"),
-        Request::CheckProduce { topic: t() },
+        Request::CheckProduce { topic: t(), is_kafka: false },
         produce("t", &["a"]),
         Request::Fetch(fetch("t")),
         Request::Fetch(Fetch { group: g(), ..fetch("t") }),
@@ -124,7 +124,7 @@ fn first_produce_learns_the_routes_of_a_topic_that_its_node_lacks() {
         let (mut cluster, leader, node) = cluster_of(count);
         lag(&mut cluster, node);
         assert_eq!(cluster.call(leader, create("new")), Reply::DONE);
-        let id = cluster.nodes[node].send(Request::CheckProduce { topic: name("new") });
+        let id = cluster.nodes[node].send(Request::CheckProduce { topic: name("new"), is_kafka: false });
         cluster.deliver_all();
         cluster.release();
         let reply = cluster.await_reply(node, id);

@@ -135,17 +135,32 @@ fn batch_waits_for_those_that_lie_unread_at_the_old_leader() {
 
 #[test]
 fn batch_waits_for_those_that_wait_for_metadata_at_the_old_leader() {
-    let mut cluster = moved();
-    if coordinator(&cluster) == 0 {
-        make_leader(&mut cluster, FIRST_VNODE, 1);
+    // In the second, they are the first batches of their connection and of the range.
+    for mut cluster in [moved(), assigned(3, 1, &[1, 2, 0])] {
+        if coordinator(&cluster) == 0 {
+            make_leader(&mut cluster, FIRST_VNODE, 1);
+        }
+        cluster.hold(|from, _, message| from == 0 && matches!(message, Message::ReadIndex { .. }));
+        let missing_partition = 7;
+        send_to_partition(&mut cluster, 0, missing_partition);
+        let batches = [0, 1].map(|node| send(&mut cluster, node));
+        cluster.advance(A_WHILE);
+        cluster.release();
+        assert_stored_in_order(&mut cluster, &batches);
     }
-    cluster.hold(|from, _, message| from == 0 && matches!(message, Message::ReadIndex { .. }));
-    let missing_partition = 7;
-    send_to_partition(&mut cluster, 0, missing_partition);
-    let batches = [0, 1].map(|node| send(&mut cluster, node));
+}
+
+#[test]
+fn batch_waits_for_first_ones_whose_connection_has_only_checked_their_topic() {
+    let mut cluster = assigned(3, 1, &[1, 2, 0]);
+    let arrived_at = cluster.nodes[0].now;
+    cluster.call(0, Request::CheckProduce { topic: name("t"), is_kafka: true });
+    cluster.nodes[0].unread.push(CLIENT);
+    let switched = send(&mut cluster, 1);
     cluster.advance(A_WHILE);
-    cluster.release();
-    assert_stored_in_order(&mut cluster, &batches);
+    let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+    cluster.nodes[0].unread.clear();
+    assert_stored_in_order(&mut cluster, &[earlier, switched]);
 }
 
 #[test]

@@ -23,7 +23,7 @@ impl Request {
             Self::Produce(produce) => {
                 on_topic(Write, &produce.topic).existing(Existing::Writable(Some(produce)))
             }
-            Self::CheckProduce { topic } => on_topic(Write, topic).existing(Existing::Writable(None)),
+            Self::CheckProduce { topic, .. } => on_topic(Write, topic).existing(Existing::Writable(None)),
             Self::CheckDeleteGroup { topic, group } | Self::DeleteCheckedGroup { topic, group, .. } => {
                 to_change_group(Access::DeleteGroup(bytes(group)), topic)
             }
