@@ -20,10 +20,12 @@ const IN_B: usize = 100;
 /// The repair must not wait for the periodic scrub, which could be days away.
 #[test]
 fn corruption_found_by_a_remote_reader_is_repaired() {
-    let (mut cluster, replica_nodes) = with_sealed_segment();
+    let (mut cluster, _) = with_sealed_segment();
     let reader = cluster.join();
     cluster.wait_until("the reader is ready", |cluster| cluster.nodes[reader].ready);
-    cluster.nodes[replica_nodes[0]].log.flip(".log", IN_B);
+    // The reader asks the first replica, and the restarts may have changed their order.
+    let first = node_index(cluster.segments(0, "t")[0].1.replicas[0]);
+    cluster.nodes[first].log.flip(".log", IN_B);
     assert_eq!(cluster.read_all(reader, "t"), ["a", "b"]);
     cluster.wait_until("the replica is repaired", |cluster| {
         cluster.scrub_results(crate::api::maintenance_config::ScrubResult::Repaired) == 1
