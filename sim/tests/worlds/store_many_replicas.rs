@@ -8,7 +8,8 @@ use storage::disk::Disk;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
 use storage::segment::layout;
 use storage::store::{Config, Reply, Request};
-use types::limits::OPEN_REPLICAS_DEFAULT;
+use types::collections::SortedSet;
+use types::limits::{BLOCK_BYTES, OPEN_REPLICAS_DEFAULT};
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 const REPLICAS: u64 = 10_000;
@@ -80,6 +81,66 @@ fn ten_thousand_replicas_stay_within_the_open_file_limit() {
         assert!(replies.iter().all(|reply| matches!(reply, Reply::Sealed(_))));
         assert!(open <= bound, "{open} files open while all are sealed");
         assert!(store.gauges().open_files <= OPEN_REPLICAS_DEFAULT);
+    }
+}
+
+/// The blocks of all replicas' files, and one for each of their directories, as on ext4.
+fn replica_disk_bytes(store: &StoreHarness) -> u64 {
+    let mut total = 0;
+    for (segment, _) in store.store.replicas() {
+        total += BLOCK_BYTES;
+        for file in
+            [layout::log(segment, Offset::ZERO), layout::index(segment, Offset::ZERO), layout::meta(segment)]
+        {
+            total += file_len(store, &file.to_string()).next_multiple_of(BLOCK_BYTES);
+        }
+    }
+    total
+}
+
+fn file_len(store: &StoreHarness, path: &str) -> u64 {
+    store.disk.bytes(path, Layer::Cached).map_or(0, |bytes| bytes.len() as u64)
+}
+
+#[test]
+fn replica_with_one_record_takes_five_blocks() {
+    // A single replica is zero-filled ahead. Several would use the journal next, and are only allocated.
+    for (replicas, payload) in [(1, &b"a record"[..]), (1, &[7; 2048]), (8, b"a record"), (8, &[7; 2048])] {
+        let assert_small = |store: &mut StoreHarness, when: &str| {
+            store.write_meta_files();
+            let bytes = replica_disk_bytes(store) / replicas;
+            assert!(bytes <= 5 * BLOCK_BYTES, "each of {replicas} replicas takes {bytes} bytes {when}");
+        };
+        let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &Config::default());
+        (0..replicas).for_each(|range| drop(store.create(segment(range))));
+        store.call_batch((0..replicas).map(|range| append(range, 0, payload)));
+        store.tick(Duration::from_millis(250));
+        assert_small(&mut store, "when idle");
+        let mut store = store.after_power_loss();
+        assert!((0..replicas).all(|range| store.read_all(segment(range)).0 == [payload]));
+        assert_small(&mut store, "after a restart");
+        store.call_batch((0..replicas).map(|range| Request::Seal {
+            segment: segment(range),
+            end: Offset(1),
+            at: WallTime(1),
+        }));
+        assert_small(&mut store, "when sealed");
+    }
+}
+
+/// A flush that extends its file costs about two fsyncs, and cannot share the journal's.
+#[test]
+fn busy_log_is_extended_six_times_in_its_first_900_kb() {
+    for replicas in [1, 4] {
+        let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &Config::default());
+        (0..replicas).for_each(|range| drop(store.create(segment(range))));
+        let log = layout::log(segment(0), Offset::ZERO).to_string();
+        let mut lengths = SortedSet::new();
+        for base in 0..900 {
+            store.call_batch((0..replicas).map(|range| append(range, base, &[7; 928])));
+            lengths.insert(file_len(&store, &log));
+        }
+        assert!(lengths.len() <= 6, "{lengths:?}");
     }
 }
 

@@ -57,9 +57,10 @@ fn journaled_bytes_are_written_twice_at_most() {
 #[test]
 fn full_volume_stops_neither_the_journal_nor_its_write_backs() {
     let mut store = many_replicas();
-    append_to_all(&mut store, 0..3);
+    // The fifth append extends each log by enough for the rest.
+    append_to_all(&mut store, 0..5);
     store.disk.faults_mut().capacity_bytes = Some(0);
-    append_to_all(&mut store, 3..16);
+    append_to_all(&mut store, 5..18);
     assert_eq!((journal_len(&store), store.gauges().journal_usable), (JOURNAL_BYTES, true));
     store.idle();
     store.idle();

@@ -26,7 +26,8 @@ pub struct Config {
     pub interval: Option<Interval>,
     /// Flushes are zero-padded to a multiple of this, so that the disk can write whole blocks. At least 1.
     pub block_bytes: u64,
-    /// Minimum and maximum bytes zero-filled at a time ahead of a growing log. `(0, 0)` disables this.
+    /// Minimum and maximum bytes zero-filled at a time ahead of a growing log. A short log gets less than the
+    /// minimum. `(0, 0)` disables this.
     pub preallocate_bytes: (u64, u64),
     /// Preallocation is skipped once this many bytes are in flight to a file, because it would cost as much
     /// as extending the file.

@@ -10,6 +10,7 @@
 //! Frames past `written` are buffered in memory, where readers find them. `written <= synced <= appended`.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
 use types::{Offset, SegmentId, WallTime};
@@ -29,6 +30,12 @@ const SHARED_PAYLOAD_BYTES_MIN: usize = 512;
 
 /// Allocating writes nothing, so it may reach this many times as far ahead as zero-filling.
 const ALLOCATE_FACTOR: u64 = 4;
+
+/// Most logs stay short, so none gets more space ahead than this multiple of its length. A lower one would cost
+/// a busy log more flushes that extend its file.
+const AHEAD_FACTOR_MAX: u64 = 3;
+/// The space ahead that even the shortest log may get.
+const AHEAD_BYTES_ANY_LOG: u64 = 8 * 1024;
 
 /// A position between two frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -340,7 +347,7 @@ impl Log {
     pub(super) fn idle_prealloc_len(&self, shared: &SharedState) -> Option<u64> {
         let (min, max) = shared.config.preallocate_bytes;
         let end = self.appended.position;
-        let len = self.appended.position.clamp(min, max);
+        let len = bytes_ahead(end, min..=max);
         let eligible = self.has_file() && self.is_flushed() && self.stopped.is_none() && !self.tail_unsynced;
         (eligible && len > 0 && self.filled >= self.allocated && self.allocated.saturating_sub(end) < len / 2)
             .then(|| len.next_multiple_of(shared.config.block_bytes))
@@ -359,13 +366,13 @@ impl Log {
         let mut allocate = None;
         let mut zeros_end = padded(end);
         if is_write_back || (is_small && shared.journal.is_in_demand) {
-            let ahead = end.clamp(min, max.saturating_mul(ALLOCATE_FACTOR));
+            let ahead = bytes_ahead(end, min..=max.saturating_mul(ALLOCATE_FACTOR));
             // Journaled frames always fit, so writing only them back needs no free space.
             allocate = (end > self.allocated && ahead > 0).then(|| padded(end + ahead));
         } else if is_small && end > self.filled {
             // A flush that fits in the file must succeed on a full volume.
             let limit = if end <= self.allocated { self.allocated } else { u64::MAX };
-            zeros_end = padded(limit.min(end + end.clamp(min, max)));
+            zeros_end = padded(limit.min(end + bytes_ahead(end, min..=max)));
         }
         let len = allocate.unwrap_or(zeros_end);
         if len > self.allocated && end > self.submitted.position {
@@ -374,4 +381,10 @@ impl Log {
         (self.allocated, self.filled) = (self.allocated.max(len), self.filled.max(zeros_end));
         (allocate, zeros_end - end)
     }
+}
+
+/// The space to preallocate after a log of `log_bytes`: as much again, within `bounds`, but less for a short log.
+fn bytes_ahead(log_bytes: u64, bounds: RangeInclusive<u64>) -> u64 {
+    let limit = log_bytes.saturating_mul(AHEAD_FACTOR_MAX).max(AHEAD_BYTES_ANY_LOG);
+    log_bytes.clamp(*bounds.start(), *bounds.end()).min(limit)
 }
