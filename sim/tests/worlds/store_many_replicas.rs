@@ -6,6 +6,7 @@ use malachi_sim::disk::{Faults, Layer, SimDisk};
 use malachi_sim::store::harness::StoreHarness;
 use storage::disk::Disk;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
+use storage::format::state_log;
 use storage::segment::layout;
 use storage::store::{Config, Reply, Request};
 use types::collections::SortedSet;
@@ -66,6 +67,9 @@ fn ten_thousand_replicas_stay_within_the_open_file_limit() {
             assert!(open <= bound, "{open} files open while all are appended to");
         }
         let mut store = store.after_kill();
+        let snapshot_bytes = file_len(&store, state_log::FILES[0]);
+        let entry_bytes = (1 + REPLICAS) * state_log::RECORD_BYTES as u64;
+        assert!(snapshot_bytes <= entry_bytes + (4 << 20), "appends wait for {snapshot_bytes} bytes");
         let (replies, open) = call_all(&mut store, |range| Request::Read {
             segment: segment(range),
             from: Offset::ZERO,

@@ -23,6 +23,9 @@ use crate::format::state_log::{self, Contents, Entries, Entry, FILES, MetaFile, 
 
 /// The files have room for this many snapshots, so that few writes are snapshots.
 const SNAPSHOTS_PER_FILE: u64 = 6;
+/// Appends wait while a snapshot and its free records are written. So there are at most this many free records,
+/// or as many as entries.
+const FREE_RECORDS_MAX: u64 = 32 * 1024;
 /// Generations advance by a random step below this. A file that startup could not read may hold a later one,
 /// and two snapshots with the same number could add up to a complete but wrong one.
 const GENERATION_STEP_MAX: u64 = 1 << 24;
@@ -149,7 +152,8 @@ impl StateLog {
         self.capacity = if self.is_failing || self.is_stopping {
             self.capacity.max(self.submitted)
         } else {
-            (self.submitted * SNAPSHOTS_PER_FILE).max(bytes_min / RECORD)
+            let limit = self.submitted + self.submitted.max(FREE_RECORDS_MAX);
+            (self.submitted * SNAPSHOTS_PER_FILE).min(limit).max(bytes_min / RECORD)
         };
         // If a write in flight fails in the second file, this step keeps the job away from the first.
         steps.extend((self.in_flight > 0).then_some(Step::Sync(files[1])));
