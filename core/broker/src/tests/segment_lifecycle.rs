@@ -360,6 +360,20 @@ fn only_a_range_with_large_segments_gets_preallocated_files() {
     }
 }
 
+#[test]
+fn range_whose_segments_have_all_expired_gets_no_preallocated_files() {
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.store.prealloc_file_bytes = 64 * 1024);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    broker.restart();
+    let segment = SegmentId { range: broker.root_range(), seq: types::SegmentSeq(0) };
+    broker.apply_command(&Command::DeleteSegment { segment });
+    assert!(broker.node.ctx.meta.segment(segment).is_none());
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
+    broker.advance(Duration::from_secs(2));
+    assert_eq!(broker.node.gauges().store.preallocated_files, 0);
+}
+
 /// A prepared second segment is created before the first one's size is in the metadata.
 #[test]
 fn small_segment_limit_needs_no_preallocated_files() {

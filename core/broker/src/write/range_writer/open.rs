@@ -255,9 +255,13 @@ pub(super) fn create_request(
     rebuilding: bool,
 ) -> store::Request {
     // A range that rolls small segments would have a whole file zero-filled for each.
-    let rows = ctx.meta.state_for(segment.range.topic).segments_of(segment.range);
-    let last = rows.rev().find_map(|(_, row)| row.end().map(|_| row.sealed_bytes()));
-    let is_small = last.unwrap_or(ctx.rt.config.segment_bytes) < ctx.rt.config.store.prealloc_file_bytes / 8;
+    let vnode = ctx.meta.state_for(segment.range.topic);
+    let last =
+        vnode.segments_of(segment.range).rev().find_map(|(_, row)| row.end().map(|_| row.sealed_bytes()));
+    // Without a sealed segment, the range is either rolling its first or so quiet that all have expired.
+    let is_rolling = vnode.active_segment(segment.range).is_some_and(|(active, _)| active != segment);
+    let expected_bytes = last.unwrap_or(if is_rolling { ctx.rt.config.segment_bytes } else { 0 });
+    let is_small = expected_bytes < ctx.rt.config.store.prealloc_file_bytes / 8;
     let expect_full = base > Offset::ZERO && !is_small;
     store::Request::Create { segment, base, epoch: EPOCH_FIRST, expect_full, rebuilding }
 }
