@@ -318,6 +318,9 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::VnodeMoved { vnode, members, reason } => {
             tracing::info!(%vnode, members, reason, "moving a vnode");
         }
+        LogEvent::LeadershipTransfer { group, to } => {
+            tracing::info!(group, node = %to, "transferring raft leadership");
+        }
         LogEvent::RingGrowing { vnodes } => tracing::info!(vnodes, "adding a vnode"),
         LogEvent::ReshardRolledBack { cause } => tracing::warn!(reason = cause, "rolling back a reshard"),
         LogEvent::ReshardStalled { topic, id } => {
@@ -525,6 +528,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::ShareGroup { event, .. } => share_groups::kind(event),
         LogEvent::KafkaTransaction { change, .. } => kafka_transactions::kind(change),
         LogEvent::VnodeMoved { .. } => "vnode_moved",
+        LogEvent::LeadershipTransfer { .. } => "leadership_transfer",
         LogEvent::RingGrowing { .. } => "ring_growing",
         LogEvent::ReshardRolledBack { .. } => "reshard_rolled_back",
         LogEvent::ReshardStalled { .. } => "reshard_stalled",

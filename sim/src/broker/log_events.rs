@@ -97,6 +97,7 @@ impl World {
             }
             LogEvent::OffsetsExpired { .. } | LogEvent::ReshardStalled { .. } => {}
             LogEvent::VnodeMoved { .. }
+            | LogEvent::LeadershipTransfer { .. }
             | LogEvent::RingGrowing { .. }
             | LogEvent::ReshardRolledBack { .. } => {}
             LogEvent::TopicTrashed { .. }

@@ -15,9 +15,9 @@ use storage::raft_log;
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, RangeId, Term, TopicId, VnodeId, limits};
 
-use super::CLUSTER;
 use super::catalog::Catalog;
-use crate::api::action::{Action, Actions};
+use super::{CLUSTER, group_name};
+use crate::api::action::{Action, Actions, LogEvent};
 use crate::api::config::Config;
 use crate::runtime::tags::metadata::MetadataTimer;
 use crate::runtime::{InternalEvent, Runtime};
@@ -153,10 +153,13 @@ impl RaftGroups {
 
     /// Does nothing if `to` is `None`.
     pub(crate) fn transfer_leadership(&mut self, rt: &mut Runtime, group: VnodeId, to: Option<NodeId>) {
-        if let Some(to) = to {
-            self.host.transfer(group, to);
-            rt.wake_metadata();
+        let Some(to) = to else { return };
+        let was_transferring = self.group(group).is_some_and(Group::is_transferring_leadership);
+        self.host.transfer(group, to);
+        if !was_transferring && self.group(group).is_some_and(Group::is_transferring_leadership) {
+            rt.log(LogEvent::LeadershipTransfer { group: group_name(group), to });
         }
+        rt.wake_metadata();
     }
 
     /// Proposes one Raft membership change. Nothing reports the result.

@@ -225,6 +225,11 @@ pub enum LogEvent {
         members: String,
         reason: &'static str,
     },
+    /// This node has begun to hand over a Raft group. Any other loss of leadership is unplanned.
+    LeadershipTransfer {
+        group: String,
+        to: types::NodeId,
+    },
     /// The ring grows by itself, to this many vnodes.
     RingGrowing {
         vnodes: usize,

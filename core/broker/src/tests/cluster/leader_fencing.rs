@@ -34,6 +34,25 @@ impl Cluster {
     }
 }
 
+#[test]
+fn transfer_is_logged_once_and_only_by_the_leader() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.advance(Duration::from_secs(3));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let follower = (leader + 1) % 3;
+    let target = Some(id((leader + 2) % 3));
+    for node in &mut cluster.nodes {
+        node.log_events.clear();
+    }
+    for node in [follower, leader, leader] {
+        cluster.with_context(node, |ctx| ctx.raft.transfer_leadership(&mut ctx.rt, FIRST_VNODE, target));
+    }
+    let is_transfer = |event: &&LogEvent| matches!(event, LogEvent::LeadershipTransfer { .. });
+    let logged = |node: usize| cluster.nodes[node].log_events.iter().filter(is_transfer).count();
+    assert_eq!(logged(leader), 1);
+    assert_eq!(logged(follower), 0);
+}
+
 fn create_topic_command(number: u128, name: &'static str) -> Command {
     Command::CreateTopic(CreateTopic::new(name.into(), TopicId(number), 4))
 }
