@@ -81,7 +81,7 @@ class Codec:
         if kind.startswith("[]"):
             items = [self.write(field, kind[2:], item) for item in value]
             return self.write_length(kind, len(items)) + b"".join(items)
-        if kind in ("string", "bytes"):
+        if kind in ("string", "bytes", "records"):
             data = value.encode() if kind == "string" else bytes.fromhex(value)
             return self.write_length(kind, len(data)) + data
         return self.write_struct(field, value)
@@ -124,7 +124,8 @@ class Codec:
 
 def default(field: dict):
     if field["type"] in FORMATS:
-        return json.loads(str(field.get("default", 0)).lower())
+        text = str(field.get("default", 0)).lower()
+        return int(text, 16) if text.startswith("0x") else json.loads(text)
     return None if field.get("default") == "null" else ""
 
 

@@ -20,6 +20,7 @@ CLASSES = WORK / "elastic-benchmark"
 LOGS = WORK / "logs/elastic-benchmark"
 TOPIC = "events"
 FACTOR = 3
+LOG_TIMEOUTS = "-Dorg.slf4j.simpleLogger.log.org.apache.kafka.clients.NetworkClient=info"
 DELAY_SECONDS = int(os.environ.get("DELAY_SECONDS", "10"))
 SCALE = int(os.environ.get("SCALE", "1"))
 
@@ -134,7 +135,12 @@ class Traffic:
         jvm.build(HERE / "Traffic.java", CLASSES, [brokers.kafka_jars()])
         self.stop_file = nodes.logs / "stop"
         arguments = [nodes.bootstrap, TOPIC, partitions, records_per_second, skew, self.stop_file, *only]
-        command = [*jvm.command([CLASSES, brokers.kafka_jars()]), "Traffic", *map(str, arguments)]
+        command = [
+            *jvm.command([CLASSES, brokers.kafka_jars()]),
+            LOG_TIMEOUTS,
+            "Traffic",
+            *map(str, arguments),
+        ]
         self.service = nodes.stack.enter_context(Service(command, nodes.logs / "clients.log"))
         self.service.wait_for_output(r'"delivered":\{')
 
@@ -161,7 +167,7 @@ class Traffic:
 def judge(name: str, value: float, low: float | None = None, high: float | None = None) -> bool:
     """Prints a figure with its one limit, and returns whether it keeps it."""
     is_met = value >= low if high is None else value <= high
-    target = f"at least {low:.3g}" if high is None else f"at most {high:.3g}"
+    target = f"at least {low:.4g}" if high is None else f"at most {high:.4g}"
     figure = f"{value:,}" if isinstance(value, int) else f"{value:,.2f}"
     print(f"{name}: {figure} (target: {target}){'' if is_met else ' MISSED'}")
     return is_met

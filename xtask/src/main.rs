@@ -175,8 +175,8 @@ fn fuzz_http() -> Result {
         .args(variable("CASES").map(|cases| format!("--max-examples={cases}"))))
 }
 
-/// A script, because it shares the nodes and Kafka's clients with `compat/`.
-fn bench_elastic() -> Result {
+/// These benchmarks are scripts, because they share the nodes and Kafka's clients with `compat/`.
+fn bench_script(script: &str) -> Result {
     let binary = match variable("BINARY") {
         Some(binary) => binary,
         None => {
@@ -184,13 +184,15 @@ fn bench_elastic() -> Result {
             format!("{}/dist/malachi", target_dir()?)
         }
     };
-    run(command("python3", "-B bench/elastic/main.py").env("BINARY", binary))
+    run(command("python3", &format!("-B {script}")).env("BINARY", binary))
 }
 
 /// Builds with the `dist` profile, so that published figures describe the binary that is shipped.
 fn bench(name: &str, arguments: &[&str]) -> Result {
-    if name == "elastic" {
-        return bench_elastic();
+    match name {
+        "elastic" => return bench_script("bench/elastic/main.py"),
+        "cluster" | "million" | "idle" => return bench_script(&format!("bench/large/main.py {name}")),
+        _ => {}
     }
     let program = if name == "compare" { "malachi-compare" } else { "malachi-bench" };
     let prebuilt = variable("BINARY");

@@ -10,7 +10,8 @@ use crate::target_dir;
 const REQUIREMENTS: &str = "edge/python/tests/requirements.txt";
 const PROGRAMS: &str = "examples";
 const RUFF: &str = "--no-cache --config edge/python/pyproject.toml edge/python compat \
-    bench/compare/cpu bench/compare/queues bench/elastic deploy/check edge/cli/tests/program/kafka_clients";
+    bench/compare/cpu bench/compare/queues bench/elastic bench/large deploy/check \
+    edge/cli/tests/program/kafka_clients";
 
 /// Runs the checks and the tests, or prints why they were skipped.
 pub(crate) fn test_if_possible() -> Result {
