@@ -5,6 +5,7 @@
 
 pub(crate) mod accept_loss;
 pub(crate) mod acls;
+pub(crate) mod announcement;
 pub(crate) mod awaited_seals;
 pub(crate) mod backup;
 pub(crate) mod capacity;
@@ -46,7 +47,7 @@ pub(crate) mod vnode_survey;
 use bytes::Bytes;
 use metadata::cluster::{Command, Refusal, Reply as Applied};
 use metadata::vnode;
-use types::{GroupName, NodeId, TopicId};
+use types::{GroupName, NodeId, Term, TopicId};
 use wire::response::FlagEnabled;
 use wire::{Payload, Reason, Str};
 
@@ -90,6 +91,8 @@ pub(crate) struct Admin {
     job_shares: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: summaries::SummariesAsked,
+    /// The last term in which this node has announced that it leads the cluster Raft group.
+    announced_term: Option<Term>,
 }
 
 /// The owners below `Admin`.
@@ -127,6 +130,7 @@ impl Admin {
             job_shares: Pool::new(job::SHARED_REQUESTS_MAX),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: summaries::SummariesAsked::new(),
+            announced_term: None,
         }
     }
 
@@ -161,6 +165,7 @@ impl Admin {
             InternalEvent::HandoverWanted { vnode, kept } => {
                 self.jobs.spawn(|job| handover::run(job, *vnode, *kept))
             }
+            InternalEvent::BecameLeader => self.announce_leadership(deps.ctx),
             InternalEvent::TurnWanted => self.jobs.spawn(capacity::take_turns),
             InternalEvent::SummariesWanted => self.refresh_summaries(deps.ctx, |_| true),
             InternalEvent::ClusterChanged => {

@@ -28,7 +28,7 @@ impl Finder {
     pub(super) fn find(&mut self, ctx: &mut Context, id: RequestId, vnode: VnodeId, listener: Listener) {
         let is_reachable = |node: &NodeId| *node == ctx.rt.config.node || ctx.raft.is_connected(*node);
         let known = ctx.raft.group(vnode).and(ctx.raft.leader(vnode)).filter(is_reachable);
-        if known.is_some() || ctx.raft.lacks_quorum(vnode) {
+        if known.is_some() || ctx.raft.is_cut_off_from(vnode) {
             return answer(ctx, id, known, listener);
         }
         let waiting = self.waiting.entry(vnode).or_insert_with(|| {

@@ -412,7 +412,12 @@ impl Follower {
             let applied = raft.applied_index(meta, group);
             let is_partial = meta.is_partial(group);
             let from = if is_partial { applied.max(RaftIndex(1)) } else { applied.next() };
-            self.observer.poll(group, from, &raft.candidates(meta, group), |to, mut request| {
+            let choose = |source: Option<NodeId>, failures| {
+                source
+                    .filter(|node| raft.is_connected(*node))
+                    .or_else(|| raft.candidate(meta, group, failures))
+            };
+            self.observer.poll(group, from, choose, |to, mut request| {
                 if is_partial {
                     // Resuming a transfer that does not exist starts a new one.
                     request.snapshot_progress.get_or_insert((RaftIndex::ZERO, 0));

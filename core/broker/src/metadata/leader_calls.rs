@@ -1,7 +1,8 @@
 //! Calls the leader of a Raft group: finds it, follows redirects, backs off, and gives up at a deadline.
 //!
 //! Any peer is safe to try, because one that does not lead executes nothing and names the leader if it can. If
-//! this node leads, the request reaches the same handler within the step.
+//! this node leads, the request reaches the same handler within the step. An unknown leader is sought among the
+//! group's members, so the search does not grow with the cluster.
 //!
 //! Invariants:
 //! - A call has one attempt in flight at a time, and exactly one outcome unless it is cancelled.
@@ -69,7 +70,8 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         }
         // Ends before a forwarded `explain` times out.
         Groups(GroupsCall::Kafka(_)) => (5 * BACKOFF, seconds(1)),
-        tags::Call::KafkaGroups(KafkaGroupsCall::FindLeader(_)) => (3 * BACKOFF, seconds(2)),
+        // Outlasts most elections, because a client that gets an error backs off for longer.
+        tags::Call::KafkaGroups(KafkaGroupsCall::FindLeader(_)) => (seconds(2), seconds(2)),
         // Outlasts most elections. The heartbeats of the connection wait meanwhile.
         tags::Call::KafkaGroups(KafkaGroupsCall::Commit(_)) => (seconds(2), seconds(5)),
         // The coordinator holds a confirmation while it ends the producer's previous transaction.
@@ -102,8 +104,9 @@ pub(crate) struct LeaderCalls {
     lanes: SortedSet<(Lane, CallNumber)>,
     /// The number of calls of each message kind, so that a flood of one kind starves no other.
     counts: SortedMap<(u16, u8), usize>,
-    /// The node that last failed each group's calls. New calls search from the next one.
-    misses: SortedMap<VnodeId, NodeId>,
+    /// How many candidates have failed in each group's search for its leader. All calls share it, because some give up
+    /// after one attempt.
+    misses: SortedMap<VnodeId, usize>,
 }
 
 #[derive(Debug)]
@@ -115,8 +118,6 @@ struct Call {
     deadline: Instant,
     next: Next,
     redirects: u8,
-    /// The last node that was tried for lack of a known leader.
-    guess: Option<NodeId>,
     /// The outcome if the call gives up.
     failure: CallError,
 }
@@ -152,7 +153,7 @@ impl LeaderCalls {
         let deadline = env.rt.now.plus(timeouts(&tag).0);
         let next = Next::First;
         let failure = CallError::NoLeader;
-        let call = Call { target, request, retry, tag, deadline, next, redirects: 0, guess: None, failure };
+        let call = Call { target, request, retry, tag, deadline, next, redirects: 0, failure };
         self.lanes.extend(call.lane().map(|lane| (lane, number)));
         self.calls.insert(number, call);
         self.advance(env, number);
@@ -184,24 +185,45 @@ impl LeaderCalls {
         response: Option<Message>,
     ) {
         let Some(call) = self.calls.get_mut(&number) else { return };
+        let group = call.target.group(env.meta);
+        let is_answered = response.is_some();
         let hint = match response.map(check_executed) {
-            Some(Ok(response)) => return self.finish(env, number, Ok((node, response))),
+            Some(Ok(response)) => {
+                // The next search starts with this node, or else with the preferred leader.
+                if let Some(group) = group
+                    && self.misses.contains_key(&group)
+                    && next_candidate(env, &self.misses, group) != Some(node)
+                {
+                    self.misses.remove(&group);
+                }
+                return self.finish(env, number, Ok((node, response)));
+            }
             Some(Err(hint)) => hint.filter(|hint| ![node, env.rt.config.node].contains(hint)),
             None => {
                 call.failure = CallError::Unknown;
                 None
             }
         };
-        if let Some(group) = call.target.group(env.meta) {
+        let mut member = None;
+        if let Some(group) = group {
+            // Many calls can fail at one candidate, and must not skip the others.
+            if next_candidate(env, &self.misses, group) == Some(node) {
+                *self.misses.entry(group).or_default() += 1;
+                self.misses.retain(|group, _| !env.meta.is_removed(*group));
+            }
             env.raft.replace_hint(group, node, hint);
-            self.misses.insert(group, node);
-            self.misses.retain(|group, _| !env.meta.is_removed(*group));
+            // A node that has left the group says nothing about an election, so there is no reason to back off.
+            let members = env.raft.likely_members(env.meta, group);
+            let is_outsider = node != env.rt.config.node && !members.contains(&node);
+            if is_answered && is_outsider {
+                member = next_candidate(env, &self.misses, group).filter(|next| members.contains(next));
+            }
         }
         if call.failure == CallError::Unknown && call.retry != Retry::Idempotent {
             return self.finish(env, number, Err(CallError::Unknown));
         }
         probe!("metadata: a call reaches a former leader", hint.is_some());
-        (call.next, call.redirects) = match hint.filter(|hint| env.raft.is_connected(*hint)) {
+        (call.next, call.redirects) = match hint.filter(|hint| env.raft.is_connected(*hint)).or(member) {
             _ if call.next == Next::Never => (Next::Never, 0),
             Some(hint) if call.redirects < REDIRECTS_MAX => (Next::Redirect(hint), call.redirects + 1),
             _ => (Next::After(env.rt.now.plus(BACKOFF)), 0),
@@ -213,7 +235,7 @@ impl LeaderCalls {
     fn advance(&mut self, env: &mut Env<'_>, number: CallNumber) {
         let has_turn = self.has_turn(number);
         let now = env.rt.now;
-        let call = self.calls.get_mut(&number).expect("an idle call exists");
+        let call = self.calls.get(&number).expect("an idle call exists");
         let gives_up = call.deadline <= now || call.next == Next::Never || call.is_hopeless(env);
         let (to, wake_at) = match call.next {
             Next::After(at) if at > now => (None, Some(at)),
@@ -280,8 +302,8 @@ impl Call {
         }
     }
 
-    /// The node for the next attempt: the leader if it is known and connected, or else each peer in turn.
-    fn route(&mut self, env: &Env<'_>, misses: &SortedMap<VnodeId, NodeId>) -> Option<NodeId> {
+    /// The node for the next attempt: the leader if it is known and connected, or else the next candidate.
+    fn route(&self, env: &Env<'_>, misses: &SortedMap<VnodeId, usize>) -> Option<NodeId> {
         let group = self.target.group(env.meta)?;
         let raft = &*env.raft;
         // No node accepts a proposal during a leadership transfer, and a removed vnode would strand it.
@@ -296,18 +318,12 @@ impl Call {
         }
         let redirect = if let Next::Redirect(node) = self.next { Some(node) } else { None };
         let mut known = [redirect, raft.leader(group), raft.hint(group)].into_iter().flatten();
-        known.find(|node| raft.is_connected(*node)).or_else(|| {
-            // A new call goes back to the members. Barriers go on through all peers, in case the ring is stale.
-            let searches_all = matches!(self.request, Message::ReadIndex { .. });
-            let miss =
-                misses.get(&group).filter(|node| searches_all || env.meta.placement(group).contains(node));
-            let last = self.guess.or(miss.copied());
-            let peers = raft.candidates(env.meta, group);
-            self.guess =
-                peers.iter().skip_while(|node| Some(**node) != last).nth(1).or(peers.first()).copied();
-            self.guess
-        })
+        known.find(|node| raft.is_connected(*node)).or_else(|| next_candidate(env, misses, group))
     }
+}
+
+fn next_candidate(env: &Env<'_>, misses: &SortedMap<VnodeId, usize>, group: VnodeId) -> Option<NodeId> {
+    env.raft.candidate(env.meta, group, misses.get(&group).copied().unwrap_or(0))
 }
 
 impl Target {

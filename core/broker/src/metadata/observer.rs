@@ -24,7 +24,7 @@ struct ObservedGroup {
     in_flight: Option<(RpcId, NodeId)>,
     /// The peer that last replied, or that a hint pointed to.
     source: Option<NodeId>,
-    /// Selects the next candidate, round-robin.
+    /// Selects the next candidate.
     failed_attempts: usize,
     retry_at: Option<Instant>,
     partial: Option<PartialSnapshot>,
@@ -75,17 +75,17 @@ impl Observer {
         self.groups.iter().filter(|(_, group)| is_due(group)).map(|(id, _)| *id).collect()
     }
 
-    /// Requests the entries starting at `from`, from the last good source or else the next candidate.
+    /// Requests the entries starting at `from`, from the peer that `choose` picks for the last good source and the
+    /// number of failed attempts.
     pub(super) fn poll(
         &mut self,
         id: VnodeId,
         from: RaftIndex,
-        candidates: &[NodeId],
+        choose: impl FnOnce(Option<NodeId>, usize) -> Option<NodeId>,
         send: impl FnOnce(NodeId, Observe) -> RpcId,
     ) {
         let group = self.groups.get_mut(&id).expect("a due group is observed");
-        let round_robin = || candidates.get(group.failed_attempts % candidates.len().max(1)).copied();
-        if let Some(node) = group.source.filter(|source| candidates.contains(source)).or_else(round_robin) {
+        if let Some(node) = choose(group.source, group.failed_attempts) {
             let snapshot_progress = group.partial.as_ref().map(|part| (part.index, part.bytes.len() as u64));
             let rpc = send(node, Observe { vnode: id, from, snapshot_progress, wait_ms: LONG_POLL_MS });
             group.in_flight = Some((rpc, node));
@@ -208,7 +208,8 @@ mod tests {
 
     fn poll(observer: &mut Observer, from: u64, rpc: u64) -> (NodeId, Observe) {
         let mut sent = None;
-        observer.poll(GROUP, RaftIndex(from), &NODES, |to, request| {
+        let choose = |source: Option<NodeId>, failures: usize| source.or(Some(NODES[failures % NODES.len()]));
+        observer.poll(GROUP, RaftIndex(from), choose, |to, request| {
             sent = Some((to, request));
             RpcId(rpc)
         });

@@ -89,7 +89,8 @@ impl View {
         {
             return;
         }
-        let Some(node) = self.source_for(meta, raft, vnode) else { return };
+        let source = self.source.filter(|node| raft.is_connected(*node));
+        let Some(node) = source.or_else(|| raft.candidate(meta, vnode, self.failures)) else { return };
         let missing = self.missing.clone();
         let until = self.until;
         let wait_ms = if is_urgent { URGENT_WAIT_MS } else { IDLE_WAIT_MS * meta.selections().len() as u32 };
@@ -105,27 +106,6 @@ impl View {
         let timeout = Duration::from_millis(wait_ms.into()) + REPLY_TIMEOUT;
         let rpc = rt.call(node, MetadataRpc::Follow(vnode), Message::Follow(Box::new(request)), timeout);
         self.poll = Some(Poll { rpc, node, missing, until, is_urgent });
-    }
-
-    /// The last good source, or else each assigned member in turn. The actual members can differ from those,
-    /// so every fourth attempt goes to any peer.
-    fn source_for(&self, meta: &Catalog, raft: &RaftGroups, vnode: VnodeId) -> Option<NodeId> {
-        let Self { source, failures, .. } = *self;
-        source.filter(|node| raft.is_connected(*node)).or_else(|| {
-            let mut members = meta.placement(vnode);
-            members.retain(|node| raft.is_connected(*node));
-            match members.len() {
-                0 => raft
-                    .connected_peers()
-                    .iter()
-                    .nth(failures.checked_rem(raft.connected_peers().len())?)
-                    .copied(),
-                _ if failures % 4 == 3 => {
-                    raft.connected_peers().iter().nth(failures / 4 % raft.connected_peers().len()).copied()
-                }
-                count => Some(members[(failures - failures / 4) % count]),
-            }
-        })
     }
 
     pub(super) fn abandon_poll_at(&mut self, node: NodeId) {

@@ -332,6 +332,32 @@ impl RaftGroups {
         nodes
     }
 
+    /// The peer to ask about `group` after so many attempts have failed: each likely member in turn. The actual
+    /// members can differ from those, so every fourth attempt goes to another peer.
+    pub(super) fn candidate(&self, meta: &Catalog, group: VnodeId, failures: usize) -> Option<NodeId> {
+        let members = self.likely_members(meta, group);
+        let other_count = self.connected.len().saturating_sub(members.len());
+        let other = |turn: usize| {
+            let mut others = self.connected.iter().filter(|node| !members.contains(node));
+            others.nth(turn.checked_rem(other_count)?).copied()
+        };
+        match members.len() {
+            0 => other(failures),
+            count if other_count == 0 => Some(members[failures % count]),
+            _ if failures % 4 == 3 => other(failures / 4),
+            count => Some(members[(failures - failures / 4) % count]),
+        }
+    }
+
+    /// The connected peers to which the ring assigns `group`, its preferred leader first. Of the cluster Raft group,
+    /// which the ring does not list, only the hinted leader is known.
+    pub(super) fn likely_members(&self, meta: &Catalog, group: VnodeId) -> Vec<NodeId> {
+        let mut members =
+            if group == CLUSTER { Vec::from_iter(self.hint(group)) } else { meta.placement(group) };
+        members.retain(|node| self.connected.contains(node));
+        members
+    }
+
     /// Records the leader that a member has named.
     pub(crate) fn note_leader(&mut self, vnode: VnodeId, leader: NodeId) {
         if self.connected.contains(&leader) {

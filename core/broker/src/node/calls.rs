@@ -6,6 +6,7 @@ use bytes::Bytes;
 use peer::Message;
 use types::NodeId;
 
+use crate::admin::announcement::AnnounceLeader;
 use crate::admin::awaited_seals::CompleteSeal;
 use crate::admin::capacity::TurnRequest;
 use crate::admin::growth::LearnGrowth;
@@ -50,6 +51,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
         PrepareHandover::KIND => serve::<PrepareHandover>(job, body).await,
         TurnRequest::KIND => serve::<TurnRequest>(job, body).await,
+        AnnounceLeader::KIND => serve::<AnnounceLeader>(job, body).await,
         Explain::KIND => serve::<Explain>(job, body).await,
         ExplainBalance::KIND => serve::<ExplainBalance>(job, body).await,
         ExplainGroup::KIND => serve::<ExplainGroup>(job, body).await,
@@ -62,7 +64,7 @@ pub(super) fn on_request(admin: &mut Admin, ctx: &mut Context, node: NodeId, cal
     let Message::Job { kind, .. } = message else { return };
     // A node can lead a Raft group, and coordinate members, while it is still recovering its replicas.
     let is_ready = match kind {
-        TurnRequest::KIND | StatusQuery::KIND => true,
+        AnnounceLeader::KIND | TurnRequest::KIND | StatusQuery::KIND => true,
         FindMembers::KIND => ctx.rt.can_coordinate(),
         _ => ctx.rt.is_serving(),
     };

@@ -39,6 +39,7 @@ mod kafka_splits;
 mod lag;
 mod leader_calls;
 mod leader_fencing;
+mod leader_search;
 mod ledgers;
 mod maintenance;
 mod many_ranges;
