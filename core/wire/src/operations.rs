@@ -188,6 +188,12 @@ operations! {
         after: Str,
         max: u32,
     } -> Topics, Reads;
+    /// Lists topics with their kinds and full sizes, sorted by name. The broker chooses the size of a page.
+    220 "measure_topics" MeasureTopics {
+        /// Name prefix filter; null matches all.
+        prefix: Str,
+        after: Str,
+    } -> TopicMeasures, Reads;
     /// Describes a topic and its ranges, sorted by range number.
     41 "describe_topic" DescribeTopic {
         topic: Str,
@@ -592,7 +598,7 @@ mod tests {
                 .chain(192..=196)
                 .chain(200..=202)
                 .chain(210..=214)
-                .chain([219])
+                .chain([219, 220])
                 .collect::<Vec<_>>()
         );
     }

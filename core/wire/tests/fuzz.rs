@@ -171,6 +171,7 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
             rates: wire::request::SettingChanges(vec![("request_percentage".into(), a)]),
             dry_run: true,
         },
+        ApiKey::MeasureTopics => Request::MeasureTopics { prefix: a, after: b },
         ApiKey::ListTopics => Request::ListTopics { prefix: a, after: b, max: n },
         ApiKey::DescribeTopic => Request::DescribeTopic { topic: a, from_range: x, max: n },
         ApiKey::SealTopic => Request::SealTopic { topic: a },

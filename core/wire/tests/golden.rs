@@ -485,6 +485,21 @@ fn node_loads() {
 }
 
 #[test]
+fn measured_topics() {
+    use wire::response::{TopicKind, TopicMeasure, TopicMeasures};
+    check_request("MT1", 5, Request::MeasureTopics { prefix: s("or"), after: None });
+    let remote = wire::tier_status::RemoteBytes { uploaded: 3, evicted: 2, backup_age_ms: None };
+    let topic = TopicMeasure {
+        summary: orders(),
+        active_bytes: 9,
+        kind: Some(TopicKind::Fixed),
+        remote: Some(remote),
+    };
+    let page = TopicMeasures { topics: vec![topic], more: true };
+    check_response("MT2", 5, ApiKey::MeasureTopics, Response::Ok(Payload::TopicMeasures(page)));
+}
+
+#[test]
 fn cluster_requests() {
     check_request("H35", 18, Request::ClusterStatus { after: None, max: 0 });
     check_request("H36", 18, Request::ClusterStatus { after: Some(ONE), max: 10 });

@@ -70,9 +70,9 @@ pub use wire::response::{
     ImportInfo, KafkaGroup, KafkaMember, LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords,
     NodeBuild, NodeChanged, NodeHealth, NodeLoadInfo, NodeState, Page, Preview, RaftGroupStatus,
     RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth,
-    ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, ShareGroup, TopicInfo, TopicState,
-    TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage, UserPage,
-    UserV2, Verdict, VnodeInfo, VnodeMove,
+    ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, ShareGroup, TopicInfo,
+    TopicMeasure, TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails,
+    UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::transactions::{Transaction, TransactionList, Withheld, WithheldPartition};
 pub use wire::trash::{TrashPage, TrashedTopic};

@@ -535,6 +535,7 @@ impl Change {
             | Wire::GetPolicy { .. }
             | Wire::ListPolicies
             | Wire::ListTopics { .. }
+            | Wire::MeasureTopics { .. }
             | Wire::DescribeTopic { .. }
             | Wire::SeekTime { .. }
             | Wire::ListGroups { .. }

@@ -45,7 +45,7 @@ impl Caller {
         Self { id, session: session.clone(), request: Request::Wire(request.clone()) }
     }
 
-    fn check(&self, ctx: &Context) -> Result<(), Reason> {
+    pub(crate) fn check(&self, ctx: &Context) -> Result<(), Reason> {
         needs::check(ctx, &self.session, &self.request.needs())
     }
 
@@ -360,7 +360,7 @@ fn positions_elsewhere(meta: &Catalog, name: &Str) -> Result<Option<Elsewhere>, 
 }
 
 /// Drops the bytes that cannot affect a comparison with a valid name.
-fn shorten(text: &Str) -> Str {
+pub(crate) fn shorten(text: &Str) -> Str {
     let max = limits::TOPIC_NAME_BYTES_MAX.max(limits::KAFKA_ID_BYTES_MAX) + 1;
     text.as_ref().map(|text| Bytes::copy_from_slice(&text[..text.len().min(max)]))
 }

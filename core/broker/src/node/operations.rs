@@ -77,6 +77,9 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
         R::ListTopics { ref prefix, ref after, max } => {
             admin.list_topics(caller(&request), prefix, after, max)
         }
+        R::MeasureTopics { ref prefix, ref after } => {
+            overview::topic_measures::list(admin, caller(&request), prefix, after)
+        }
         R::ListTrash { ref topic, ref after, max } => {
             admin.find_trash(&ctx.meta, caller(&request), topic, after.as_ref(), max)
         }

@@ -65,6 +65,11 @@ impl<H: Host> Connection<H> {
             Reply::Fetched(fetched) => self.prepare_records(fetched),
             Reply::Ok(Payload::Topic(info)) => self.prepare_topic(&mut info.summary),
             Reply::Ok(Payload::Topics(page)) => page.topics.iter_mut().for_each(|it| self.prepare_topic(it)),
+            Reply::Ok(Payload::TopicMeasures(page)) => {
+                for topic in &mut page.topics {
+                    self.prepare_topic(&mut topic.summary);
+                }
+            }
             Reply::Ok(Payload::Group(info)) if !self.has_feature(features::MEMBER_PROGRESS) => {
                 info.clients.clear()
             }

@@ -48,8 +48,8 @@ pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemb
 pub use routes::{Route, Routes};
 pub use runs::{Run, StoredAt};
 pub use topics::{
-    Attribution, ImportInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
-    TopicSummaries, TopicSummary,
+    Attribution, ImportInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicMeasure, TopicMeasures,
+    TopicSetup, TopicState, TopicSummaries, TopicSummary,
 };
 pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
 pub use users::{Grant, RulePage, User, UserDetails, UserDetailsPage, UserPage, UserV2};
@@ -169,6 +169,8 @@ pub enum Payload {
     Backup(crate::backup::Response),
     /// The result of an import step. The steps that have none return `Empty`.
     Import(crate::import::Response),
+    /// One page of topics with their kinds and sizes.
+    TopicMeasures(TopicMeasures),
     /// One page of consumer groups with their states.
     GroupRows(Box<GroupRows>),
     /// Unfinished Kafka transactions.

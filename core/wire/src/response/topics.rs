@@ -34,6 +34,26 @@ pub struct TopicSummary {
     pub groups: u32,
 }
 
+/// One page of topics, with all that a list shows of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct TopicMeasures {
+    /// Sorted by name.
+    pub topics: Vec<TopicMeasure>,
+    /// Whether another page follows.
+    pub more: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct TopicMeasure {
+    pub summary: TopicSummary,
+    /// Total size of the active segments whose primaries have answered.
+    pub active_bytes: u64,
+    /// `None` unless the user may describe the topic's settings.
+    pub kind: Option<TopicKind>,
+    /// The same, and `None` unless the cluster has a location.
+    pub remote: Option<crate::tier_status::RemoteBytes>,
+}
+
 /// A topic and one page of its ranges.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct TopicInfo {

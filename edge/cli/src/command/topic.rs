@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use client::topic_setup::{self, Change, Limit, SetupError, TopicSettings};
-use client::{Client, Error, RangeState, Reason, TopicSummary};
+use client::{Client, Error, RangeState, Reason, TopicMeasure, TopicSummary};
 use futures_util::{StreamExt, stream};
 use views::policy::TopicPolicy;
 use views::quantity;
@@ -22,9 +22,9 @@ use crate::print::{self, Progress, Table};
 use crate::source::Remote;
 use crate::units;
 
-/// Topics that `topic list` measures at a time.
+/// Topics that `topic list` measures at a time, with a broker of release 0.5.
 const QUERIES_IN_FLIGHT: usize = 16;
-/// How long `topic list` asks for kinds, so that neither a vnode without a quorum nor a long list holds it up.
+/// How long it asks such a broker for kinds, so that neither a vnode without a quorum nor a long list holds it up.
 const KINDS_TIME: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Subcommands of `topic`.
@@ -256,8 +256,14 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let topics = measure(&client, &client.topics(&args.prefix).await?).await;
-    let topics = with_kinds(&client, topics).await;
+    let topics: Vec<ListedTopic> = match client.measure_topics(&args.prefix).await {
+        Ok(topics) => topics.iter().map(listed).collect(),
+        // A broker of release 0.5 must be asked about each topic.
+        Err(error) if error.reason() == Some(Reason::UnknownApiKey) => {
+            with_kinds(&client, measure(&client, &client.topics(&args.prefix).await?).await).await
+        }
+        Err(error) => return Err(error.into()),
+    };
     if args.json {
         return Ok(print::json(&topics)?);
     }
@@ -282,6 +288,13 @@ async fn list(args: List) -> anyhow::Result<()> {
         table.row(row);
     }
     Ok(table.print("(no topics)")?)
+}
+
+fn listed(measured: &TopicMeasure) -> ListedTopic {
+    let mut topic = Topic::from(&measured.summary);
+    topic.bytes = topic.bytes.saturating_add(measured.active_bytes);
+    topic.set_tiers(measured.remote);
+    ListedTopic { topic, kind: measured.kind.map(Into::into) }
 }
 
 async fn with_kinds(client: &Client, topics: Vec<Topic>) -> Vec<ListedTopic> {

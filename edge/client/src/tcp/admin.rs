@@ -7,8 +7,8 @@ use types::TopicId;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, KafkaGroup, NextRecord, NextRecords,
-    RangeInfo, ShareGroup, TopicInfo, TopicSummaries, TopicSummary, UserDetails, UserDetailsPage, UserPage,
-    UserV2,
+    RangeInfo, ShareGroup, TopicInfo, TopicMeasure, TopicSummaries, TopicSummary, UserDetails,
+    UserDetailsPage, UserPage, UserV2,
 };
 use wire::trash::TrashPage;
 use wire::{Payload, Reason, Request, Str};
@@ -122,6 +122,25 @@ impl Client {
             let after = all.last().map(|topic| topic.name.clone());
             let page = self.list_topics(prefix, after.as_deref(), PAGE_SIZE).await?;
             let more = has_next_page(page.more, after, page.topics.last().map(|topic| topic.name.clone()))?;
+            all.extend(page.topics);
+            if !more {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Like [`topics`](Self::topics), with each topic's kind and the size of its active segments. A broker of
+    /// release 0.5 answers `unknown_api_key`.
+    pub async fn measure_topics(&self, prefix: &str) -> Result<Vec<TopicMeasure>, Error> {
+        let name_of = |topic: &TopicMeasure| topic.summary.name.clone();
+        let mut all: Vec<TopicMeasure> = Vec::new();
+        loop {
+            let after = all.last().map(name_of);
+            let request = Request::MeasureTopics { prefix: text(prefix), after: after.clone() };
+            let Payload::TopicMeasures(page) = self.call(request).await? else {
+                return Err(unexpected_payload());
+            };
+            let more = has_next_page(page.more, after, page.topics.last().map(name_of))?;
             all.extend(page.topics);
             if !more {
                 return Ok(all);

@@ -46,6 +46,45 @@ impl Cluster {
     }
 }
 
+/// The number of requests that jobs have sent since the log was cleared.
+fn job_requests(cluster: &Cluster) -> usize {
+    cluster.rpc_log.iter().filter(|message| matches!(message, peer::Message::Job { .. })).count()
+}
+
+#[test]
+fn measured_list_asks_each_node_at_most_twice_for_a_page_and_loads_no_topic() {
+    let (mut cluster, outsider) = cluster_with_outsider(4);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    assert_eq!(cluster.call(leader, produce("t", &["a"])), produced(1));
+    cluster.advance(Duration::from_secs(1));
+    let measure = |cluster: &mut Cluster, after: Option<Bytes>| {
+        let reply = cluster.call(outsider, wire::Request::MeasureTopics { prefix: None, after });
+        let Reply::Ok(Payload::TopicMeasures(page)) = reply else { panic!("{reply:?}") };
+        page
+    };
+    let wanted = cluster.nodes[outsider].node.ctx.follower.wanted_count();
+    cluster.rpc_log.clear();
+    let all = measure(&mut cluster, None);
+    assert!(job_requests(&cluster) <= 2 * 4, "{:?}", cluster.rpc_log);
+    assert_eq!(cluster.nodes[outsider].node.ctx.follower.wanted_count(), wanted);
+    assert_eq!(Vec::from_iter(all.topics.iter().map(|topic| topic.summary.name.clone())), TOPICS);
+    assert!(!all.more);
+    for topic in &all.topics {
+        assert_eq!(topic.kind, Some(wire::response::TopicKind::Elastic));
+        assert_eq!(topic.active_bytes > 0, topic.summary.name == "t");
+    }
+
+    cluster.nodes[outsider].node.ctx.rt.config.scan_batch_max = 2;
+    let first = measure(&mut cluster, None);
+    let second = measure(&mut cluster, Some(first.topics[7].summary.name.clone()));
+    assert_eq!((first.more, second.more), (true, false));
+    assert_eq!([first.topics, second.topics].concat(), all.topics);
+
+    let request = wire::Request::MeasureTopics { prefix: None, after: None };
+    let nothing = Reply::Ok(Payload::TopicMeasures(Default::default()));
+    assert_eq!(cluster.call_as(outsider, Permissions::default(), request), nothing);
+}
+
 #[test]
 fn pages_are_merged_from_all_vnodes_without_loading_a_topic() {
     let (mut cluster, outsider) = cluster_with_outsider(4);

@@ -66,7 +66,10 @@ fn of_wire(request: &R) -> Needs<'_> {
         R::SeekTime { topic, .. } => to_seek(topic),
 
         // Descriptions of topics. A list leaves out what the session may not see.
-        R::ListTopics { .. } | R::ListTrash { topic: None, .. } | R::ListGroupStates { topic: None, .. } => {
+        R::ListTopics { .. }
+        | R::MeasureTopics { .. }
+        | R::ListTrash { topic: None, .. }
+        | R::ListGroupStates { topic: None, .. } => {
             only(Access::Session).vnode(Vnode::AllLoaded).reported(CompleteVnodes)
         }
         R::ListTrash { .. } => only(Access::Session),

@@ -368,6 +368,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ForceSplitRange { .. }
         | Request::FetchSpan(_)
         | Request::FinalizeUpgrade
+        | Request::MeasureTopics { .. }
         | Request::ResetGroup(_)
         | Request::NextRecords { .. }
         | Request::SkipRecord { .. }

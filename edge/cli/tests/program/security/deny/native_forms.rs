@@ -57,7 +57,7 @@ const NOT_STOPPED: &[&str] = &[
     "stream_ack ack_stream rewind_stream close_stream",
     // A rule shortens the list.
     "list_clients",
-    "list_topics list_trash",
+    "list_topics measure_topics list_trash",
     // These need the `admin` permission, which beats every rule.
     "backup import import_append",
 ];

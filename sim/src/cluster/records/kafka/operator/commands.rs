@@ -260,6 +260,7 @@ pub(super) fn role(key: ApiKey) -> Role {
         }
         Key::GroupProgress => harmless(|_, to| Wire::GroupProgress { topic: to.name(), group: text(GROUP) }),
         Key::ClusterStatus => harmless(|_, _| Wire::ClusterStatus { after: None, max: 0 }),
+        Key::MeasureTopics => harmless(|_, _| Wire::MeasureTopics { prefix: None, after: None }),
         Key::NodeLoads => harmless(|_, _| Wire::NodeLoads),
         Key::NodeNames => harmless(|_, _| Wire::NodeNames),
         Key::ClusterTime => harmless(|_, _| Wire::ClusterTime),
