@@ -6,7 +6,7 @@ use metadata::{cluster, vnode};
 use peer::Message;
 use peer::message::{Heartbeat, Revocations};
 use storage::store::{self, SegmentStore};
-use types::{NodeId, Offset, SegmentId, TopicId, VnodeId, WallTime};
+use types::{NodeId, Offset, RaftIndex, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::api::action::LogEvent;
 use crate::api::config::Config;
@@ -63,6 +63,12 @@ impl Context {
             replicas: Replicas::new(store, &config.budget),
             rt: Runtime::new(config),
         }
+    }
+
+    /// No later entry in the local state of `vnode`, which must be complete, has changed the topic other than in its
+    /// committed positions. Members can differ in this bound.
+    pub(crate) fn last_change(&self, vnode: VnodeId, topic: TopicId) -> RaftIndex {
+        self.service.last_change(vnode, topic)
     }
 
     /// For `node` and `control`. The catalog can change during any call to it.

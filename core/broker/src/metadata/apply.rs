@@ -107,7 +107,7 @@ impl Applier<'_> {
     ) {
         let is_change = !applied.is_replay && !matches!(applied.reply, Reply::Refused(_));
         if let Some(audience) = audience.filter(|_| is_change && !self.meta.is_partial(vnode)) {
-            self.service.feeds.record(vnode, entry, audience.clone());
+            self.service.feeds.record(vnode, self.meta.vnode_state(vnode), entry, audience.clone());
             self.service.on_advanced(vnode);
         }
     }

@@ -42,6 +42,10 @@ struct Feed {
     journal: VecDeque<(Entry, Audience)>,
     bytes: usize,
     polls: SortedMap<NodeId, Poll>,
+    /// Any topic may have changed up to this index.
+    restarted_at: RaftIndex,
+    /// The last entry since then that changed each stored topic.
+    changed_at: SortedMap<TopicId, RaftIndex>,
 }
 
 #[derive(Debug)]
@@ -54,11 +58,19 @@ struct Poll {
 }
 
 impl Feeds {
-    pub(super) fn record(&mut self, vnode: VnodeId, entry: &Entry, audience: Audience) {
+    /// `state` has applied the entry.
+    pub(super) fn record(&mut self, vnode: VnodeId, state: &Vnode, entry: &Entry, audience: Audience) {
         if entry.data.len() > JOURNAL_BYTES_MAX || audience == Audience::Reload {
             return self.restart(vnode, entry.index);
         }
         let feed = self.vnodes.entry(vnode).or_default();
+        if let Audience::Topic(topic, _) = &audience {
+            if state.stored(*topic).is_some() {
+                feed.changed_at.insert(*topic, entry.index);
+            } else {
+                feed.changed_at.remove(topic);
+            }
+        }
         feed.bytes += entry.data.len();
         // Copy the entry so that it does not pin a receive buffer.
         feed.journal.push_back((Entry { data: Bytes::copy_from_slice(&entry.data), ..*entry }, audience));
@@ -74,6 +86,13 @@ impl Feeds {
     pub(super) fn restart(&mut self, vnode: VnodeId, index: RaftIndex) {
         let feed = self.vnodes.entry(vnode).or_default();
         (feed.start, feed.journal, feed.bytes) = (index, VecDeque::new(), 0);
+        feed.restarted_at = index;
+        feed.changed_at.clear();
+    }
+
+    pub(super) fn last_change(&self, vnode: VnodeId, topic: TopicId) -> RaftIndex {
+        let Some(feed) = self.vnodes.get(&vnode) else { return RaftIndex::ZERO };
+        feed.changed_at.get(&topic).copied().unwrap_or(feed.restarted_at)
     }
 
     pub(super) fn on_peer_connection(&mut self, rt: &mut Runtime, node: NodeId, is_up: bool) {

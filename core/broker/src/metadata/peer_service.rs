@@ -5,7 +5,7 @@ use peer::Message;
 use peer::message::{Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply, ReadIndexReply};
 use raft::{ProposalId, ReadId};
 use types::collections::SortedSet;
-use types::{NodeId, RaftIndex, VnodeId};
+use types::{NodeId, RaftIndex, TopicId, VnodeId};
 
 use super::CLUSTER;
 use super::catalog::Catalog;
@@ -187,6 +187,10 @@ impl PeerService {
         }
         let callers = self.inbound.take_snapshot_waiters(group).into_iter();
         self.replies.extend(callers.map(|caller| (caller, Message::ObserveReply(reply.clone()))));
+    }
+
+    pub(crate) fn last_change(&self, vnode: VnodeId, topic: TopicId) -> RaftIndex {
+        self.feeds.last_change(vnode, topic)
     }
 
     pub(super) fn on_advanced(&mut self, group: VnodeId) {

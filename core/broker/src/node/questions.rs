@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::admin::census::{Answerer, Question, begin, topics, usage};
-use crate::admin::kafka::{automatic, directory, directory_0_5, reassignments, topic_ids};
+use crate::admin::kafka::{automatic, directory, directory_0_5, reassignments, revisions, topic_ids};
 use crate::admin::share_offsets::questions::{KindsOf, OffsetsAndKind, ShareGroupsOf};
 use crate::admin::{group_offsets, promotion, trash};
 use crate::diagnosis::overview;
@@ -20,7 +20,8 @@ pub(super) fn decode(kind: u8, body: Bytes) -> Option<Box<dyn Answerer>> {
         usage::HostedBy::KIND => begin::<usage::HostedBy>(body),
         usage::NeedsRunning::KIND => begin::<usage::NeedsRunning>(body),
         directory::Digests::KIND => begin::<directory::Digests>(body),
-        directory::Partitions::KIND => begin::<directory::Partitions>(body),
+        revisions::ListRevisions::KIND => begin::<revisions::ListRevisions>(body),
+        revisions::Describe::KIND => begin::<revisions::Describe>(body),
         directory_0_5::OldPartitions::KIND => begin::<directory_0_5::OldPartitions>(body),
         automatic::Electable::KIND => begin::<automatic::Electable>(body),
         topic_ids::Names::KIND => begin::<topic_ids::Names>(body),

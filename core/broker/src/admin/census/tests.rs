@@ -92,8 +92,9 @@ fn responses_match_their_golden_bytes() {
 #[test]
 fn pages_of_the_directory_match_their_golden_bytes() {
     use crate::admin::kafka::automatic::Electable;
-    use crate::admin::kafka::directory::{Page, Partitions};
+    use crate::admin::kafka::directory::Page;
     use crate::admin::kafka::directory_0_5::{OldPage, OldPartitions};
+    use crate::admin::kafka::revisions::{Describe, Described, ListRevisions, Revision};
 
     fn decode<T: Codec>(hex: &str) -> T {
         let hex = hex.replace(' ', "");
@@ -102,13 +103,20 @@ fn pages_of_the_directory_match_their_golden_bytes() {
     }
 
     assert_question(&decode::<OldPartitions>("00"), 31, "00");
-    assert_question(&decode::<Partitions>("00"), 83, "00");
+    assert_question(&decode::<ListRevisions>("00"), 93, "00");
+    assert_question(&decode::<Describe>("00000000"), 94, "00000000");
     assert_question(&Electable {}, 84, "");
     let name = format!("{:x}", types::TopicName::new(b"t").unwrap().to_bytes());
     let topic = format!("00000000 00000001 {name} {name} {TOPIC} 03 01 00000002 00000001");
     let partition = "0000000000000004 00000001 00000007 01 00";
     let old = format!("{topic} {partition} 00");
     assert_golden(&decode::<OldPage>(&old), &old);
-    let new = format!("{topic} {partition} 01 00000001 {NODE} {NODE} 01 00000001 {NODE} 00000000 01 00");
-    assert_golden(&decode::<Page>(&new), &new);
+    let revision = "0000000000000001 0000000000000002 0000000000000003 0000000000000004 00000005";
+    let listed = format!("00000000 00000001 {name} {revision} 00");
+    assert_golden(&decode::<Page<Revision>>(&listed), &listed);
+    let new = format!(
+        "{revision} {name} {TOPIC} 03 01 00000002 00000001 {partition} \
+         01 00000001 {NODE} {NODE} 01 00000001 {NODE} 00000000 01"
+    );
+    assert_golden(&decode::<Described>(&new), &new);
 }

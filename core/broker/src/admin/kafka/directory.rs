@@ -3,6 +3,7 @@
 //! - Each request waits for a round that started after it arrived, and concurrent requests share one.
 //! - A round reads each vnode's digest behind a read barrier. It lists the topics again only if a digest has
 //!   changed or the list is old, so new topics and shrunken ISRs show at once, and new primaries soon.
+//! - That listing has only each topic's [`Revision`]. Partitions are fetched for the topics that have changed.
 //! - A topic leaves the list only if its vnode confirms that. Otherwise an outage would make the consumers that
 //!   subscribe by pattern drop it. Its ISRs are not full meanwhile.
 
@@ -15,6 +16,7 @@ use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Instant, TopicName, VnodeId, limits};
 use wire::Reason;
 
+use super::revisions::{Describe, Described, ListRevisions, Revision};
 use super::{allowed, describe, directory_0_5};
 use crate::admin::census::{Answers, Barriers, Merge, Question};
 use crate::admin::job::Job;
@@ -26,21 +28,34 @@ use crate::auth;
 use crate::context::Context;
 use crate::jobs::Jobs;
 use crate::metadata::Catalog;
-use crate::runtime::scan::{Scan, Visit};
 
 const AGE_MAX: Duration = Duration::from_secs(5);
-/// A page has this many scan steps' worth of partitions, divided among the vnodes.
+/// A page has this many scan steps' worth of topics or partitions.
 const PAGE_STEPS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    topics: SortedMap<TopicName, Arc<Topic>>,
+    topics: SortedMap<TopicName, Entry>,
     /// Each vnode's digest from before its topics were listed.
     digests: SortedMap<VnodeId, u128>,
     listed_at: Option<Instant>,
     round: Option<Round>,
     /// The requests that need the next round.
     queued: Vec<(RequestId, Option<Session>)>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    topic: Arc<Topic>,
+    /// Without one, the next listing fetches the topic again.
+    revision: Option<Revision>,
+    is_unconfirmed: bool,
+}
+
+impl Entry {
+    fn new(topic: Arc<Topic>, revision: Option<Revision>) -> Self {
+        Self { topic, revision, is_unconfirmed: false }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -53,12 +68,31 @@ struct Round {
     silent: SortedSet<VnodeId>,
 }
 
-#[derive(Debug, Default, Codec)]
-pub(crate) struct Page {
+impl Round {
+    /// Notes which vnodes have not answered, and returns what the others have.
+    fn accept<A>(&mut self, meta: &Catalog, answers: Answers<A>) -> A {
+        // While the ring changes, an absent topic may belong to any vnode.
+        let is_moving = meta.cluster().topology().is_some_and(|ring| ring.pending.is_some());
+        if answers.failure.is_some() && (is_moving || answers.missing.is_empty()) {
+            self.silent.extend(meta.all_vnodes());
+        }
+        self.silent.extend(answers.missing);
+        answers.found
+    }
+}
+
+#[derive(Debug, Codec)]
+pub(crate) struct Page<T> {
     pub(super) digests: SortedMap<VnodeId, u128>,
-    pub(super) topics: SortedMap<TopicName, Arc<Topic>>,
+    pub(super) topics: SortedMap<TopicName, T>,
     /// The page is complete up to and including this name. `None` on the last page.
     pub(super) end: Option<TopicName>,
+}
+
+impl<T> Default for Page<T> {
+    fn default() -> Self {
+        Self { digests: SortedMap::new(), topics: SortedMap::new(), end: None }
+    }
 }
 
 impl Directory {
@@ -90,30 +124,93 @@ impl Directory {
         }
     }
 
-    /// Returns the question for the next page, or ends the round.
-    fn on_answers(&mut self, ctx: &mut Context, answers: Answers<Page>) -> Option<Partitions> {
-        let mut round = self.round.take().expect("a census of the directory has a round");
-        let page = answers.found;
-        // While the ring changes, an absent topic may belong to any vnode.
-        let is_moving = ctx.meta.cluster().topology().is_some_and(|ring| ring.pending.is_some());
-        if answers.failure.is_some() && (is_moving || answers.missing.is_empty()) {
-            round.silent.extend(ctx.meta.all_vnodes());
+    /// Returns whether the topics must be listed again.
+    fn on_digests(&mut self, ctx: &Context, answers: Answers<Page<Revision>>) -> bool {
+        let round = self.round.as_mut().expect("a census of the directory has a round");
+        let digests = round.accept(&ctx.meta, answers).digests;
+        let is_current = self.listed_at.is_some_and(|at| ctx.rt.now.since(at) < AGE_MAX)
+            && digests.iter().all(|(vnode, digest)| self.digests.get(vnode) == Some(digest));
+        round.is_listing = !is_current;
+        round.is_listing
+    }
+
+    /// Drops the topics that the page shows to be deleted. Returns it with its `end`, if another page follows.
+    fn on_page<T>(&mut self, ctx: &Context, answers: Answers<Page<T>>) -> Page<T> {
+        let round = self.round.as_mut().expect("a census of the directory has a round");
+        let mut page = round.accept(&ctx.meta, answers);
+        if round.after.is_none() {
+            self.digests = std::mem::take(&mut page.digests);
         }
-        round.silent.extend(answers.missing);
-        let is_done =
-            if round.is_listing { self.apply(ctx, &mut round, page) } else { self.is_current(ctx, &page) };
-        if !is_done {
-            let question = Partitions { after: round.after.clone() };
-            self.round = Some(Round { is_listing: true, ..round });
-            return Some(question);
+        page.end = page.end.filter(|end| Some(end) > round.after.as_ref());
+        let covered = (
+            round.after.take().map_or(Bound::Unbounded, Bound::Excluded),
+            page.end.clone().map_or(Bound::Unbounded, Bound::Included),
+        );
+        round.after.clone_from(&page.end);
+        self.listed_at = Some(ctx.rt.now);
+        let absent =
+            self.topics.range(covered).map(|(name, _)| name).filter(|it| !page.topics.contains_key(*it));
+        self.remove_absent(&ctx.meta, absent.cloned().collect());
+        page
+    }
+
+    fn remove_absent(&mut self, meta: &Catalog, names: Vec<TopicName>) {
+        let round = self.round.as_ref().expect("a census of the directory has a round");
+        for name in names {
+            if !round.silent.contains(&meta.vnode_for_name(&name)) {
+                self.topics.remove(&name);
+            }
         }
+    }
+
+    /// The topics that are new or have changed, in batches of bounded size.
+    fn find_changed(&mut self, ctx: &Context, listed: SortedMap<TopicName, Revision>) -> Vec<Describe> {
+        let names_max = ctx.rt.config.scan_batch_max;
+        let partitions_max = names_max.saturating_mul(PAGE_STEPS);
+        let mut batches = Vec::new();
+        let mut names = SortedSet::new();
+        let mut partitions = 0_usize;
+        for (name, revision) in listed {
+            let known = self.topics.get_mut(&name).and_then(|entry| entry.revision.as_mut());
+            if known.is_some_and(|known| known.confirm(&revision)) {
+                continue;
+            }
+            names.insert(name);
+            partitions = partitions.saturating_add(revision.partitions as usize);
+            if names.len() >= names_max || partitions >= partitions_max {
+                batches.push(Describe { names: std::mem::take(&mut names) });
+                partitions = 0;
+            }
+        }
+        if !names.is_empty() {
+            batches.push(Describe { names });
+        }
+        batches
+    }
+
+    fn on_described(
+        &mut self,
+        meta: &Catalog,
+        asked: Describe,
+        answers: Answers<SortedMap<TopicName, Described>>,
+    ) {
+        let round = self.round.as_mut().expect("a census of the directory has a round");
+        let found = round.accept(meta, answers);
+        self.remove_absent(meta, asked.names.into_iter().filter(|name| !found.contains_key(name)).collect());
+        for (name, Described { revision, topic }) in found {
+            self.topics.insert(name, Entry::new(topic, Some(revision)));
+        }
+    }
+
+    fn end_round(&mut self, ctx: &mut Context) {
+        let round = self.round.take().expect("a census of the directory has a round");
         for vnode in
             round.silent.iter().copied().filter(|vnode| round.is_listing && ctx.meta.is_partial(*vnode))
         {
             // This node may never have listed the vnode, but knows the topics that it uses.
             let state = ctx.meta.vnode_state(vnode);
             let loaded = state.topics().filter_map(|(id, row)| describe(&ctx.meta, state, id, row));
-            self.topics.extend(loaded.map(|topic| (topic.name.clone(), Arc::new(topic))));
+            self.topics.extend(loaded.map(|topic| (topic.name.clone(), Entry::new(Arc::new(topic), None))));
         }
         self.mark_unconfirmed(&ctx.meta, &round.silent);
         for (id, viewer) in round.waiting {
@@ -123,7 +220,6 @@ impl Directory {
             };
             ctx.reply(id, reply);
         }
-        None
     }
 
     /// The vnodes lose their digests, so that the first round in which they answer lists them again.
@@ -132,37 +228,13 @@ impl Directory {
             return;
         }
         self.digests.retain(|vnode, _| !silent.contains(vnode));
-        for (name, topic) in &mut self.topics {
-            if silent.contains(&meta.vnode_for_name(name)) {
-                Arc::make_mut(topic).mark_unconfirmed();
+        for (name, entry) in &mut self.topics {
+            if !entry.is_unconfirmed && silent.contains(&meta.vnode_for_name(name)) {
+                Arc::make_mut(&mut entry.topic).mark_unconfirmed();
+                entry.is_unconfirmed = true;
+                entry.revision = None;
             }
         }
-    }
-
-    fn is_current(&self, ctx: &Context, page: &Page) -> bool {
-        self.listed_at.is_some_and(|at| ctx.rt.now.since(at) < AGE_MAX)
-            && page.digests.iter().all(|(vnode, digest)| self.digests.get(vnode) == Some(digest))
-    }
-
-    /// Returns whether that was the last page.
-    fn apply(&mut self, ctx: &Context, round: &mut Round, page: Page) -> bool {
-        if round.after.is_none() {
-            self.digests = page.digests;
-        }
-        self.digests.retain(|vnode, _| !round.silent.contains(vnode));
-        let end = page.end.filter(|end| Some(end) > round.after.as_ref());
-        let covered = (
-            round.after.take().map_or(Bound::Unbounded, Bound::Excluded),
-            end.clone().map_or(Bound::Unbounded, Bound::Included),
-        );
-        let absent =
-            self.topics.range(covered).map(|(name, _)| name).filter(|it| !page.topics.contains_key(*it));
-        let deleted: Vec<_> =
-            absent.filter(|it| !round.silent.contains(&ctx.meta.vnode_for_name(it))).cloned().collect();
-        deleted.iter().for_each(|name| drop(self.topics.remove(name)));
-        self.topics.extend(page.topics);
-        (round.after, self.listed_at) = (end, Some(ctx.rt.now));
-        round.after.is_none()
     }
 
     /// Checks only the topics that the user's rules name. The rest are all treated alike.
@@ -179,7 +251,8 @@ impl Directory {
             auth::can_access_topic(ctx, session, name.as_bytes()).then(|| allowed(ctx, session, name))
         };
         let global = access("");
-        let visible = |topic: &Arc<Topic>| {
+        let visible = |entry: &Entry| {
+            let topic = &entry.topic;
             let name = &topic.name;
             let allowed = if granted.contains_key(name) { access(name.as_str()) } else { global };
             allowed.map(|allowed| VisibleTopic { topic: Arc::clone(topic), allowed })
@@ -192,35 +265,84 @@ impl Directory {
 }
 
 async fn run_round(job: Job) {
-    let mut answers = job.ask_vnodes(Digests {}, Barriers::All, None).await;
-    loop {
-        let next = job.with_env(move |env| env.admin.directory.on_answers(env.deps.ctx, answers)).await;
-        let Some(question) = next else { break };
-        let is_finalized = job.with(|ctx| ctx.meta.cluster().version() >= Version::RELEASE_0_6).await;
-        // Without barriers, the members of a vnode that lacks a quorum answer too.
-        answers = if is_finalized {
-            job.ask_vnodes(question, Barriers::None, None).await
+    let answers = job.ask_vnodes(Digests {}, Barriers::All, None).await;
+    if job.with_env(move |env| env.admin.directory.on_digests(env.deps.ctx, answers)).await {
+        // These need no barriers, so the members of a vnode that lacks a quorum answer too.
+        if job.with(|ctx| ctx.meta.cluster().version() >= Version::RELEASE_0_6).await {
+            fetch_changed_topics(&job).await;
         } else {
-            directory_0_5::ask(&job, question).await
-        };
+            fetch_all_topics(&job).await;
+        }
     }
-    job.with_env(|env| env.admin.directory.start_round(&mut env.admin.jobs)).await;
+    job.with_env(|env| {
+        env.admin.directory.end_round(env.deps.ctx);
+        env.admin.directory.start_round(&mut env.admin.jobs);
+    })
+    .await;
 }
 
-impl Page {
-    fn add_digest(&mut self, meta: &Catalog, vnode: VnodeId) {
+async fn fetch_changed_topics(job: &Job) {
+    let mut after = None;
+    loop {
+        let answers = job.ask_vnodes(ListRevisions { after }, Barriers::None, None).await;
+        let planned = job.with_env(move |env| {
+            let page = env.admin.directory.on_page(env.deps.ctx, answers);
+            (env.admin.directory.find_changed(env.deps.ctx, page.topics), page.end)
+        });
+        let (batches, end) = planned.await;
+        for batch in batches {
+            // A topic may have moved since it was listed, so the whole ring is asked.
+            let answers = job.ask_vnodes(batch.clone(), Barriers::None, None).await;
+            job.with_env(move |env| env.admin.directory.on_described(&env.deps.ctx.meta, batch, answers))
+                .await;
+        }
+        if end.is_none() {
+            return;
+        }
+        after = end;
+    }
+}
+
+/// Nodes of release 0.5 know no revisions.
+async fn fetch_all_topics(job: &Job) {
+    let mut after = None;
+    loop {
+        let answers = directory_0_5::ask(job, after).await;
+        let end = job.with_env(move |env| {
+            let directory = &mut env.admin.directory;
+            let page = directory.on_page(env.deps.ctx, answers);
+            directory
+                .topics
+                .extend(page.topics.into_iter().map(|(name, topic)| (name, Entry::new(topic, None))));
+            page.end
+        });
+        after = end.await;
+        if after.is_none() {
+            return;
+        }
+    }
+}
+
+/// A vnode's share of a page.
+pub(super) fn page_share(ctx: &Context) -> usize {
+    let vnodes = ctx.meta.cluster().topology().map_or(1, |topology| topology.ring.len());
+    ctx.rt.config.scan_batch_max.saturating_mul(PAGE_STEPS) / vnodes
+}
+
+impl<T> Page<T> {
+    pub(super) fn add_digest(&mut self, meta: &Catalog, vnode: VnodeId) {
         let state = meta.vnode_state(vnode);
         // Nodes of release 0.5 must get the same digest.
         let of_replicas = if state.version() >= Version::RELEASE_0_6 { state.replicas_digest() } else { 0 };
         self.digests.entry(vnode).or_insert(state.topics_digest() ^ u128::from(of_replicas));
     }
 
-    fn end_by(&mut self, name: Option<TopicName>) {
+    pub(super) fn end_by(&mut self, name: Option<TopicName>) {
         self.end = self.end.take().into_iter().chain(name).min();
     }
 }
 
-impl Merge for Page {
+impl<T: Codec + 'static> Merge for Page<T> {
     fn merge(&mut self, other: Self) {
         self.digests.extend(other.digests);
         self.topics.extend(other.topics);
@@ -235,7 +357,8 @@ pub(crate) struct Digests {}
 impl Question for Digests {
     const KIND: u8 = 30;
     const IS_LOOKUP: bool = true;
-    type Answer = Page;
+    /// It has no topics.
+    type Answer = Page<Revision>;
     type Progress = ();
 
     fn step(
@@ -248,53 +371,5 @@ impl Question for Digests {
     ) -> bool {
         found.add_digest(&ctx.meta, vnode);
         true
-    }
-}
-
-/// A page of topics with their partitions. It belongs to machine version 6.
-#[derive(Debug, Codec)]
-pub(crate) struct Partitions {
-    after: Option<TopicName>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Listing {
-    scan: Scan<TopicName>,
-    partitions: usize,
-}
-
-impl Question for Partitions {
-    const KIND: u8 = 83;
-    type Answer = Page;
-    type Progress = Listing;
-
-    fn step(
-        &self,
-        ctx: &Context,
-        vnode: VnodeId,
-        progress: &mut Self::Progress,
-        budget: &mut usize,
-        found: &mut Self::Answer,
-    ) -> bool {
-        found.add_digest(&ctx.meta, vnode);
-        let state = ctx.meta.vnode_state(vnode);
-        let vnodes = ctx.meta.cluster().topology().map_or(1, |topology| topology.ring.len());
-        let partitions_max = ctx.rt.config.scan_batch_max.saturating_mul(PAGE_STEPS) / vnodes;
-        let rows = |last: Option<TopicName>| {
-            let last = last.or_else(|| self.after.clone());
-            let rows = state.topics_from(last.as_ref().map_or("", TopicName::as_str));
-            rows.map(|row| (row.1.name.clone(), row)).filter(move |(name, _)| Some(name) != last.as_ref())
-        };
-        progress.scan.step(budget, rows, |name, (id, row)| {
-            let Some(topic) = describe(&ctx.meta, state, id, row) else { return Visit::Cost(1) };
-            let count = topic.partitions.len();
-            found.topics.insert(name.clone(), Arc::new(topic));
-            progress.partitions += count;
-            if progress.partitions < partitions_max {
-                return Visit::Cost(count);
-            }
-            found.end_by(Some(name));
-            Visit::Finish
-        })
     }
 }

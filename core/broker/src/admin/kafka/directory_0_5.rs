@@ -6,23 +6,32 @@ use std::sync::Arc;
 use types::collections::SortedMap;
 use types::{Codec, RangeSeq, TopicId, TopicName, VnodeId};
 
-use super::directory::{Listing, Page, Partitions};
+use super::describe;
+use super::directory::{Page, page_share};
+use crate::admin::census::topics::topics_after;
 use crate::admin::census::{Answers, Barriers, Merge, Question};
 use crate::admin::job::Job;
 use crate::api::kafka::admin::{Partition, Topic};
 use crate::api::kafka::assignments::Assigned;
 use crate::api::kafka::automatic::Copies;
 use crate::context::Context;
+use crate::runtime::scan::{Scan, Visit};
 
-pub(super) async fn ask(job: &Job, question: Partitions) -> Answers<Page> {
+pub(super) async fn ask(job: &Job, after: Option<TopicName>) -> Answers<Page<Arc<Topic>>> {
     let Answers { found, failure, missing } =
-        job.ask_vnodes(OldPartitions { question }, Barriers::None, None).await;
+        job.ask_vnodes(OldPartitions { after }, Barriers::None, None).await;
     Answers { found: found.into_page(), failure, missing }
 }
 
 #[derive(Debug, Codec)]
 pub(crate) struct OldPartitions {
-    question: Partitions,
+    after: Option<TopicName>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    scan: Scan<TopicName>,
+    partitions: usize,
 }
 
 #[derive(Debug, Default, Codec)]
@@ -64,7 +73,20 @@ impl Question for OldPartitions {
         found: &mut Self::Answer,
     ) -> bool {
         let mut page = Page::default();
-        let is_finished = self.question.step(ctx, vnode, progress, budget, &mut page);
+        page.add_digest(&ctx.meta, vnode);
+        let state = ctx.meta.vnode_state(vnode);
+        let rows = |last: Option<TopicName>| topics_after(state, "", last.or_else(|| self.after.clone()));
+        let is_finished = progress.scan.step(budget, rows, |name, (id, row)| {
+            let Some(topic) = describe(&ctx.meta, state, id, row) else { return Visit::Cost(1) };
+            let count = topic.partitions.len();
+            page.topics.insert(name.clone(), Arc::new(topic));
+            progress.partitions += count;
+            if progress.partitions < page_share(ctx) {
+                return Visit::Cost(count);
+            }
+            page.end_by(Some(name));
+            Visit::Finish
+        });
         // A vnode's digest is the one from before its first step.
         page.digests.retain(|vnode, _| !found.digests.contains_key(vnode));
         found.merge(OldPage::of(page));
@@ -81,13 +103,13 @@ impl Merge for OldPage {
 }
 
 impl OldPage {
-    fn of(Page { digests, topics, end }: Page) -> Self {
+    fn of(Page { digests, topics, end }: Page<Arc<Topic>>) -> Self {
         let topics =
             topics.into_iter().map(|(name, topic)| (name, OldTopic::of(Arc::unwrap_or_clone(topic))));
         Self { digests, topics: topics.collect(), end }
     }
 
-    fn into_page(self) -> Page {
+    fn into_page(self) -> Page<Arc<Topic>> {
         let topics = self.topics.into_iter().map(|(name, topic)| (name, Arc::new(topic.into_topic())));
         Page { digests: self.digests, topics: topics.collect(), end: self.end }
     }

@@ -7,6 +7,7 @@ pub(crate) mod directory_0_5;
 pub(crate) mod native_members;
 pub(crate) mod partitions;
 pub(crate) mod reassignments;
+pub(crate) mod revisions;
 pub(crate) mod topic_ids;
 
 use std::sync::Arc;

@@ -51,6 +51,48 @@ fn list_is_paged_and_cached_and_shows_changes_at_once() {
     assert_eq!(names(&mut cluster, outsider), "abdefghijk");
 }
 
+/// The topics that the node has fetched again for the second list.
+fn refetched(before: &[VisibleTopic], after: &[VisibleTopic]) -> String {
+    let is_kept =
+        |new: &VisibleTopic| before.iter().any(|old| std::sync::Arc::ptr_eq(&old.topic, &new.topic));
+    after.iter().filter(|new| !is_kept(new)).map(|new| new.topic.name.as_str()).collect()
+}
+
+#[test]
+fn only_the_topics_that_have_changed_are_fetched_again() {
+    let (mut cluster, outsider) = cluster_with_outsider(4);
+    let other = (outsider + 1) % 5;
+    let mut before = list(&mut cluster, outsider);
+    let mut expect = |cluster: &mut Cluster, expected: &str| {
+        let after = list(cluster, outsider);
+        assert_eq!(refetched(&before, &after), expected);
+        for listed in &after {
+            let Answer::Topic(found) = ask(cluster, other, Ask::Topic(listed.topic.name.clone())) else {
+                panic!("no topic")
+            };
+            assert_eq!(found.topic, listed.topic);
+        }
+        before = after;
+    };
+    cluster.advance(Duration::from_secs(6));
+    expect(&mut cluster, "");
+    assert_eq!(cluster.call(other, create("new")), Reply::DONE);
+    expect(&mut cluster, "new");
+    assert_eq!(cluster.call(other, produce("t", &["a"])), produced(1));
+    cluster.advance(Duration::from_secs(6));
+    expect(&mut cluster, "t");
+
+    // No command of a vnode changes this.
+    let settings = wire::request::SettingChanges(vec![(types::settings::REPLICAS.into(), Some("2".into()))]);
+    let scope = wire::request::ConfigScope::Cluster;
+    assert_eq!(
+        cluster.call(other, wire::Request::Configure { scope, settings, dry_run: false }),
+        Reply::DONE
+    );
+    cluster.advance(Duration::from_secs(6));
+    assert!(list(&mut cluster, outsider).iter().all(|listed| listed.topic.replication_factor == 2));
+}
+
 #[test]
 fn topics_of_a_silent_vnode_stay_listed_and_are_never_unknown() {
     let (mut cluster, outsider) = cluster_with_outsider(1);
