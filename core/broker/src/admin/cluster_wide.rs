@@ -143,7 +143,8 @@ impl Admin {
         ranges: u32,
         add: impl FnOnce(&mut Self, &mut Context) -> Outcome + 'static,
     ) -> Outcome {
-        if ranges <= RANGES_ON_OLD_SUMMARIES_MAX || !ctx.meta.has_partial_views() {
+        let will_be_refused = ranges as usize > limits::ACTIVE_RANGES_PER_TOPIC_MAX;
+        if ranges <= RANGES_ON_OLD_SUMMARIES_MAX || will_be_refused || !ctx.meta.has_partial_views() {
             return add(self, ctx);
         }
         let vnodes = Some(summarized_vnodes(ctx));

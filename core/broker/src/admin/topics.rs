@@ -7,7 +7,7 @@ use metadata::vnode::{
 };
 use types::keyspace::{KeyHash, Keyspace};
 use types::settings::{Binding, Source};
-use types::{NodeId, RangeId, RangeSeq, TopicId, TopicName};
+use types::{NodeId, RangeId, RangeSeq, TopicId, TopicName, limits};
 use wire::{Payload, Reason, Str};
 
 use super::capacity::Capacity;
@@ -89,6 +89,13 @@ pub(super) fn create(
         if dry_run {
             return rehearse(ctx, Footprint { topics: 1, ranges: partitions.into() });
         }
+    }
+    // The vnode would refuse it too, but only after the user's quota has paid for all these ranges.
+    if let Setup::Elastic { ranges, .. } = setup
+        && ranges as usize > limits::ACTIVE_RANGES_PER_TOPIC_MAX
+        && resolve_topic(&ctx.meta, topic).is_err()
+    {
+        return Err(Reason::InvalidPartitions);
     }
     // Zero is reserved for cursors of topics that do not exist yet (`Cursor::for_missing_topic`).
     let topic = TopicId(ctx.rt.random().max(1));

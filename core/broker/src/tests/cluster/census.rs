@@ -309,3 +309,24 @@ fn jobs_are_limited_and_make_room_when_they_time_out() {
     let reply = cluster.call(0, list_clients());
     assert!(matches!(reply, Reply::Ok(Payload::Clients(_))), "{reply:?}");
 }
+
+#[test]
+fn topic_with_too_many_ranges_is_refused_without_a_proposal() {
+    let (mut cluster, outsider) = cluster_with_outsider(1);
+    let elastic = crate::tests::policies::create_with("new", u32::MAX, "retention.ms", "60000");
+    let settings = Default::default();
+    let assignments = Vec::new();
+    let fixed = wire::Request::CreateFixedTopic {
+        topic: name("new"),
+        partitions: u32::MAX,
+        settings,
+        dry_run: false,
+        assignments,
+    };
+    for request in [elastic, fixed.into()] {
+        cluster.rpc_log.clear();
+        assert_eq!(cluster.call(outsider, request), failed(Reason::InvalidPartitions));
+        assert!(job_requests(&cluster) <= 1, "only the summary of the topic's vnode is renewed");
+        assert!(!cluster.rpc_log.iter().any(|message| matches!(message, peer::Message::Propose(_))));
+    }
+}

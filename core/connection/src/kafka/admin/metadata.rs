@@ -12,6 +12,7 @@ use types::acl::Resource;
 use types::{TopicId, TopicName};
 use wire::Reason;
 
+use super::topics::NEW_PARTITIONS_MAX;
 use super::{Call, ask, bytes, distinct, each};
 
 /// Tools probe for these. An empty topic of that name would tell them that there are no groups.
@@ -99,16 +100,51 @@ pub(super) async fn find_all(
     allows_creation: bool,
 ) -> Vec<Found> {
     let topics = distinct(topics, |it| (it.topic_id, it.name.clone().filter(|_| it.topic_id.is_nil())));
-    let find = |(topic, _): (MetadataRequestTopic, bool)| async move {
-        // Java sends an empty name with an id.
-        if !topic.topic_id.is_nil() || topic.name.is_none() {
-            let found = find_by_id(cx, TopicId(topic.topic_id.as_u128())).await;
-            return found.map_err(|reason| (topic.with_name(None), code(reason, ErrorCode::UnknownTopicId)));
-        }
-        let found = find_by_name(cx, topic.name.as_ref().map_or("", |it| it.as_str()), allows_creation).await;
-        found.map_err(|reason| (topic, code(reason, ErrorCode::UnknownTopicOrPartition)))
+    let look_up = |(topic, _): (MetadataRequestTopic, bool)| async move {
+        let lookup = if has_only_id(&topic) {
+            find_by_id(cx, TopicId(topic.topic_id.as_u128())).await.map(Lookup::Found)
+        } else {
+            look_up_name(cx, name_in(&topic)).await
+        };
+        (topic, lookup)
     };
-    each(topics, find).await
+    let lookups = each(topics, look_up).await;
+    let new_count = lookups.iter().filter(|(_, lookup)| matches!(lookup, Ok(Lookup::Creatable))).count();
+    let partitions =
+        if allows_creation && new_count > 0 { admit(cx, new_count).await } else { Err(Reason::NoSuchTopic) };
+    let finish = |(topic, lookup): (MetadataRequestTopic, Result<Lookup, Reason>)| async move {
+        let found = match (lookup, partitions) {
+            (Ok(Lookup::Found(found)), _) => Ok(found),
+            (Ok(Lookup::Creatable), Ok(partitions)) => create(cx, name_in(&topic), partitions).await,
+            (Ok(Lookup::Creatable), Err(reason)) | (Err(reason), _) => Err(reason),
+        };
+        found.map_err(|reason| {
+            if has_only_id(&topic) {
+                (topic.with_name(None), code(reason, ErrorCode::UnknownTopicId))
+            } else {
+                (topic, code(reason, ErrorCode::UnknownTopicOrPartition))
+            }
+        })
+    };
+    each(lookups, finish).await
+}
+
+/// Java sends an empty name with an id.
+fn has_only_id(topic: &MetadataRequestTopic) -> bool {
+    !topic.topic_id.is_nil() || topic.name.is_none()
+}
+
+fn name_in(topic: &MetadataRequestTopic) -> &str {
+    topic.name.as_ref().map_or("", |name| name.as_str())
+}
+
+/// Returns the partitions of each new topic, unless together they are more than CreateTopics would accept.
+async fn admit(cx: &Call, topic_count: usize) -> Result<u32, Reason> {
+    let partitions = ask!(cx, Request::Cluster(cx.listener), Cluster)?.partitions;
+    if topic_count.saturating_mul(partitions as usize) > NEW_PARTITIONS_MAX {
+        return Err(Reason::InvalidPartitions);
+    }
+    Ok(partitions)
 }
 
 pub(super) async fn name_of(cx: &Call, id: TopicId) -> Result<TopicName, Reason> {
@@ -117,22 +153,38 @@ pub(super) async fn name_of(cx: &Call, id: TopicId) -> Result<TopicName, Reason>
 }
 
 async fn find_by_id(cx: &Call, id: TopicId) -> Result<VisibleTopic, Reason> {
-    let found = find_by_name(cx, name_of(cx, id).await?.as_str(), false).await?;
+    let found = find_by_name(cx, name_of(cx, id).await?.as_str()).await?;
     if found.topic.id == id { Ok(found) } else { Err(Reason::NoSuchTopic) }
 }
 
-pub(super) async fn find_by_name(
-    cx: &Call,
-    name: &str,
-    allows_creation: bool,
-) -> Result<VisibleTopic, Reason> {
-    let request = Request::Topic(TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?);
-    match cx.send(request.clone()).await? {
-        Reply::Topic(topic) => return Ok(topic),
-        Reply::Missing { may_create: true } if allows_creation && !KAFKA_INTERNAL_TOPICS.contains(&name) => {}
-        _ => return Err(Reason::NoSuchTopic),
+enum Lookup {
+    Found(VisibleTopic),
+    /// It does not exist, but the cluster creates topics on demand.
+    Creatable,
+}
+
+fn request_for(name: &str) -> Result<Request, Reason> {
+    Ok(Request::Topic(TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?))
+}
+
+async fn look_up_name(cx: &Call, name: &str) -> Result<Lookup, Reason> {
+    match cx.send(request_for(name)?).await? {
+        Reply::Topic(topic) => Ok(Lookup::Found(topic)),
+        Reply::Missing { may_create: true } if !KAFKA_INTERNAL_TOPICS.contains(&name) => {
+            Ok(Lookup::Creatable)
+        }
+        _ => Err(Reason::NoSuchTopic),
     }
-    let partitions = ask!(cx, Request::Cluster(cx.listener), Cluster)?.partitions;
+}
+
+pub(super) async fn find_by_name(cx: &Call, name: &str) -> Result<VisibleTopic, Reason> {
+    match look_up_name(cx, name).await? {
+        Lookup::Found(topic) => Ok(topic),
+        Lookup::Creatable => Err(Reason::NoSuchTopic),
+    }
+}
+
+async fn create(cx: &Call, name: &str, partitions: u32) -> Result<VisibleTopic, Reason> {
     let topic = Some(bytes(name));
     let settings = Default::default();
     match cx
@@ -150,7 +202,7 @@ pub(super) async fn find_by_name(
             super::quotas::throttle_mutations(cx).await;
             Err(Reason::NoSuchTopic)
         }
-        Err(Reason::AlreadyExists) => ask!(cx, request, Topic),
+        Err(Reason::AlreadyExists) => ask!(cx, request_for(name)?, Topic),
         Err(reason) => Err(reason),
     }
 }

@@ -192,6 +192,20 @@ fn request_for_too_many_partitions_fails_whole() {
 }
 
 #[test]
+fn metadata_that_would_create_too_many_partitions_creates_none() {
+    let mut client = Client::start(true);
+    assert_eq!(client.create(topic("t")).error_code, 0);
+    let names = (0..3334).map(|number| format!("new{number}")).chain(["t".to_owned()]);
+    let topics = names.map(|name| MetadataRequestTopic::default().with_name(Some(string(name).into())));
+    let request =
+        MetadataRequest::default().with_topics(Some(topics.collect())).with_allow_auto_topic_creation(true);
+    let mut results = client.call(12, request).topics;
+    assert_eq!(results.pop().map(|existing| existing.partitions.len()), Some(3));
+    assert!(results.iter().all(|result| result.error_code == PolicyViolation.code()));
+    assert_eq!(client.list(), ["t/3"]);
+}
+
+#[test]
 fn topic_is_created_grown_and_deleted() {
     let mut client = Client::start(false);
     let created = client.login("producer").create(topic("t").with_replication_factor(1));

@@ -28,7 +28,7 @@ use super::{Call, Failure, ask, bytes, change, deadline, distinct, each, ensure,
 /// Bounds the response, which lists every setting of every topic.
 const CREATIONS_MAX: usize = 2000;
 /// Kafka's limit on the partitions that one request creates. Above it, the whole request fails.
-const NEW_PARTITIONS_MAX: usize = 10_000;
+pub(super) const NEW_PARTITIONS_MAX: usize = 10_000;
 
 pub(in crate::kafka) async fn create_topics(cx: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let deadline = deadline(cx, request.timeout_ms);
@@ -79,6 +79,7 @@ async fn admit(cx: &Call, topics: &[(CreatableTopic, bool)]) -> Result<(Cluster,
             count => usize::try_from(count).unwrap_or(0),
         });
     }
+    // Kafka's tests compare the whole message, so it cannot state the limit.
     let message = "Excessively large number of partitions per request.";
     ensure(partitions <= NEW_PARTITIONS_MAX, ErrorCode::PolicyViolation, message)?;
     let message = format!("One request can create at most {CREATIONS_MAX} topics.");
@@ -100,7 +101,7 @@ async fn create_topic(
     let layout = layout(cluster, topic);
     let changes = initial_configs(topic);
     // A tool that makes sure that a topic exists may name brokers that have left since, or obsolete configs.
-    if (layout.is_err() || changes.is_err()) && find_by_name(cx, name, false).await.is_ok() {
+    if (layout.is_err() || changes.is_err()) && find_by_name(cx, name).await.is_ok() {
         return Err(taken("already exists"));
     }
     let changes = changes?;
@@ -137,11 +138,8 @@ async fn create_topic(
         ),
         _ => reason.into(),
     })?;
-    let created = if dry_run || !may_describe(cx, name).await {
-        None
-    } else {
-        find_by_name(cx, name, false).await.ok()
-    };
+    let created =
+        if dry_run || !may_describe(cx, name).await { None } else { find_by_name(cx, name).await.ok() };
     let configs = defaults.iter().map(|default| {
         let own = changes.value_of(default.name);
         CreatableTopicConfigs::default()
@@ -283,7 +281,7 @@ async fn delete_topic(
         // A user who may only describe the topic still learns that it does not exist.
         if deleted == Err(Reason::PermissionDenied)
             && may_describe(cx, name).await
-            && find_by_name(cx, name, false).await == Err(Reason::NoSuchTopic)
+            && find_by_name(cx, name).await == Err(Reason::NoSuchTopic)
         {
             return Err(Reason::NoSuchTopic.into());
         }
@@ -346,7 +344,7 @@ async fn find_to_grow(cx: &Call, name: &str, is_unique: bool) -> Result<Arc<Topi
     {
         return Err(Reason::PermissionDenied.into());
     }
-    match find_by_name(cx, name, false).await {
+    match find_by_name(cx, name).await {
         Ok(visible) => Ok(visible.topic),
         Err(Reason::NoSuchTopic | Reason::InvalidTopicName) => Err(Failure::new(
             ErrorCode::UnknownTopicOrPartition,
