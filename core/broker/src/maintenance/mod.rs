@@ -22,6 +22,7 @@ mod trash;
 
 use peer::message::load::Load;
 use storage::store::Reply;
+use types::TopicId;
 
 pub(crate) use self::closer::confirm_closed;
 use self::compaction::Input;
@@ -58,6 +59,8 @@ pub(crate) struct Maintenance {
     orphans: orphan_gc::OrphanGc,
     scrubber: scrub::Scrubber,
     auto_split: auto_split::AutoSplitter,
+    #[cfg(test)]
+    pub(crate) scan_visits: usize,
 }
 
 impl Maintenance {
@@ -114,6 +117,8 @@ impl Maintenance {
         }
         self.closer.on_event(ctx, event);
         self.trash.on_event(ctx, event);
+        self.compactor.on_event(ctx, event);
+        self.auto_split.on_event(&ctx.meta, event);
         match event {
             InternalEvent::Serving => {
                 // Delay the first sweep, because the wall clock may be wrong right after boot.
@@ -148,6 +153,8 @@ impl Maintenance {
     }
 
     pub(crate) fn on_timer(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, timer: MaintenanceTimer) {
+        #[cfg(test)]
+        let visits_before = crate::runtime::scan::visits::total();
         match timer {
             MaintenanceTimer::RetentionSweep => {
                 self.range_removal.start_pass(ctx);
@@ -167,6 +174,10 @@ impl Maintenance {
             MaintenanceTimer::Close(topic) => self.closer.step(ctx, topic),
             MaintenanceTimer::LoadReport => self.auto_split.report_loads(ctx, writer),
             MaintenanceTimer::AutoSplitScan => self.auto_split.step(ctx),
+        }
+        #[cfg(test)]
+        {
+            self.scan_visits += crate::runtime::scan::visits::total() - visits_before;
         }
     }
 
@@ -248,4 +259,9 @@ impl Maintenance {
     pub(crate) fn on_load_report(&mut self, ctx: &Context, loads: Vec<Load>) {
         self.auto_split.on_load_report(ctx, loads);
     }
+}
+
+/// Whether this node is the fully caught-up leader of the topic's vnode.
+fn is_led(ctx: &Context, topic: TopicId) -> bool {
+    ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.raft.is_ready_leader(vnode))
 }

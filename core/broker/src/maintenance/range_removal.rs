@@ -3,7 +3,7 @@
 //! The vnode decides which rows go, so a stale leader can do no harm. A range stays for at least one interval
 //! after its split or merge, for the requests that were in flight to it.
 
-use metadata::vnode::Command;
+use metadata::vnode::{Command, Vnode};
 use types::collections::SortedMap;
 use types::{RangeId, RangeSeq, TopicId, VnodeId};
 
@@ -37,7 +37,7 @@ impl RangeRemoval {
         let Some(mut scan) = self.scan.take() else { return };
         let mut budget = ctx.rt.config.scan_batch_max;
         let mut commands = Vec::new();
-        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
+        let ranges = |after| ctx.raft.wanted_ranges_after(&ctx.meta, after, has_retired_ranges);
         let is_finished = scan.step(&mut budget, ranges, |(group, id), range| {
             let vnode = ctx.meta.vnode_state(group);
             let topic = id.topic;
@@ -87,4 +87,8 @@ impl RangeRemoval {
             ctx.rt.timers.set_earliest(MaintenanceTimer::RangeRemoval, ctx.rt.now.plus(STEP_PAUSE));
         }
     }
+}
+
+fn has_retired_ranges(state: &Vnode, topic: TopicId) -> bool {
+    state.stored(topic).is_some_and(|row| row.range_count() > state.leaf_count_of(topic) as u64)
 }

@@ -228,7 +228,7 @@ impl Retention {
         let mut last_topic = scan.last().map(|(_, range)| range.topic);
         let mut topics = Vec::new();
         let mut to_expire = Vec::new();
-        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
+        let ranges = |after| ctx.raft.wanted_ranges_after(&ctx.meta, after, Vnode::has_sealed_segments);
         let is_finished = scan.step(&mut budget, ranges, |(_, range), _| {
             if last_topic.replace(range.topic) != Some(range.topic) {
                 topics.push(range.topic);

@@ -108,7 +108,7 @@ impl Scrubber {
             (is_sealed(status) && sealed_extent(&ctx.meta, segment).is_some()).then_some(segment)
         };
         let after = |last| ctx.replicas.store().replicas_after(last).find_map(sealed);
-        let next = after(self.last).or_else(|| after(None));
+        let next = self.last.and_then(|last| after(Some(last))).or_else(|| after(None));
         self.remaining -= 1;
         if next.is_none() {
             self.remaining = 0;

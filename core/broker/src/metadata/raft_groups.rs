@@ -274,6 +274,17 @@ impl RaftGroups {
         meta.rows_after(after, |vnode| self.is_ready_leader(vnode), Vnode::ranges_after)
     }
 
+    /// Like [`Self::led_ranges_after`], but see [`Vnode::wanted_ranges_after`].
+    pub(crate) fn wanted_ranges_after<'a>(
+        &self,
+        meta: &'a Catalog,
+        after: Option<(VnodeId, RangeId)>,
+        is_wanted: fn(&Vnode, TopicId) -> bool,
+    ) -> impl Iterator<Item = ((VnodeId, RangeId), &'a Range)> {
+        let rows = move |state: &'a Vnode, after| state.wanted_ranges_after(after, is_wanted);
+        meta.rows_after(after, |vnode| self.is_ready_leader(vnode), rows)
+    }
+
     /// The topic's vnode and its current term, if this node is the leader.
     pub(crate) fn topic_leadership(&self, meta: &Catalog, topic: TopicId) -> Option<(VnodeId, Term)> {
         meta.owner_of(topic).and_then(|vnode| Some((vnode, self.leader_term(vnode)?)))

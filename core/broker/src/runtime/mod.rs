@@ -12,6 +12,7 @@ mod full_tables;
 mod kafka_readers;
 pub(crate) mod liveness;
 pub(crate) mod loads;
+pub(crate) mod pace;
 mod rpc;
 pub(crate) mod scan;
 mod space;

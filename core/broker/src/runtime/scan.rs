@@ -68,6 +68,8 @@ impl<K: Clone> Scan<K> {
             if *budget == 0 {
                 return false;
             }
+            #[cfg(test)]
+            visits::add();
             match visit(key.clone(), item) {
                 Visit::Cost(cost) => *budget = budget.saturating_sub(cost),
                 Visit::Again => return false,
@@ -77,6 +79,22 @@ impl<K: Clone> Scan<K> {
         }
         self.last = None;
         true
+    }
+}
+
+/// Counts the items that all scans of a test have visited.
+#[cfg(test)]
+pub(crate) mod visits {
+    thread_local! {
+        static VISITS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    }
+
+    pub(super) fn add() {
+        VISITS.set(total() + 1);
+    }
+
+    pub(crate) fn total() -> usize {
+        VISITS.get()
     }
 }
 

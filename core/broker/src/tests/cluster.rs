@@ -26,6 +26,7 @@ mod freshness;
 mod group_verdicts;
 mod hand_over;
 mod hidden_topics;
+mod idle_ranges;
 mod import;
 mod interrupted_repair;
 mod isr;

@@ -9,6 +9,7 @@ use types::codec::Codec;
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RangeId, SegmentId};
 
+use super::pacer::Pacer;
 use super::scan::Row;
 use super::{Env, JobContext, scrub};
 use crate::api::action::LogEvent;
@@ -156,14 +157,21 @@ fn is_leftover(ctx: &Context, id: SegmentId) -> bool {
 
 /// Deletes this node's replicas of evicted segments. A scan also finds the evictions that the node has missed.
 pub(super) async fn purge(job: JobContext) {
+    let interval = job.with(|ctx| ctx.rt.config.tier.scan_interval).await;
     let mut after = None;
+    let mut pacer = Pacer::default();
     loop {
-        let (leftovers, vnodes, last, pause) = job
+        if after.is_none() && !pacer.is_due(&job).await {
+            job.sleep(interval).await;
+            continue;
+        }
+        let (leftovers, vnodes, last, visited) = job
             .with(move |ctx| {
                 let store = ctx.replicas.store();
                 let config = &ctx.rt.config;
                 let mut ids =
                     Vec::from_iter(store.replicas_after(after).take(config.scan_batch_max).map(|(id, _)| id));
+                let visited = ids.len();
                 let last = ids.last().copied().filter(|_| ids.len() == config.scan_batch_max);
                 for id in ids.iter().filter(|id| !ctx.meta.is_topic_loaded(id.range.topic)) {
                     ctx.follower.want_topic(&ctx.meta, id.range.topic);
@@ -171,9 +179,13 @@ pub(super) async fn purge(job: JobContext) {
                 ids.retain(|id| is_leftover(ctx, *id));
                 let vnodes =
                     SortedSet::from_iter(ids.iter().filter_map(|id| ctx.meta.owner_of(id.range.topic)));
-                (ids, vnodes, last, last.map_or(config.tier.scan_interval, |_| PURGE_STEP_PAUSE))
+                (ids, vnodes, last, visited)
             })
             .await;
+        pacer.pace.count(visited);
+        if !leftovers.is_empty() {
+            pacer.pace.wake();
+        }
         for vnode in vnodes {
             // A stale view may predate a recall.
             if job.with(move |ctx| !ctx.raft.lacks_quorum(vnode)).await && job.barrier(vec![vnode]).await {
@@ -183,7 +195,7 @@ pub(super) async fn purge(job: JobContext) {
             }
         }
         after = last;
-        job.sleep(pause).await;
+        job.sleep(last.map_or(interval, |_| PURGE_STEP_PAUSE)).await;
     }
 }
 

@@ -1,15 +1,17 @@
 //! Folds and unfolds the rows of the vnodes that this node leads. `metadata::vnode` decides which.
 
 use archive::{ErrorKind, StoreError, list, object, upload};
-use metadata::vnode::{Command, CompactionStep, Fold, Remote, Segment, Span, UploadName};
+use metadata::vnode::{Command, CompactionStep, Fold, Remote, Segment, Span, UploadName, Vnode};
 use types::{RangeId, SegmentId, VnodeId};
 
 use super::ownership::intact;
+use super::pacer::Pacer;
 use super::{Env, JobContext};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
 use crate::metadata::Catalog;
+use crate::runtime::pace::Pace;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 
 /// The longest pause after a failure, in scan intervals.
@@ -23,9 +25,13 @@ enum Work {
 pub(super) async fn run(job: JobContext) {
     let interval = job.with(|ctx| ctx.rt.config.tier.scan_interval).await;
     let mut failures = 0_u32;
+    let mut pacer = Pacer::default();
     loop {
         job.sleep(interval).await;
-        let Some((range, error)) = pass(&job).await else {
+        if !pacer.is_due(&job).await {
+            continue;
+        }
+        let Some((range, error)) = pass(&job, &mut pacer.pace).await else {
             failures = 0;
             continue;
         };
@@ -39,14 +45,15 @@ pub(super) async fn run(job: JobContext) {
 }
 
 /// Returns the last failure. A damaged list holds up only its own range.
-async fn pass(job: &JobContext) -> Option<(RangeId, StoreError)> {
+async fn pass(job: &JobContext, pace: &mut Pace) -> Option<(RangeId, StoreError)> {
     let mut next = Some(Scan::default());
     let mut failure = None;
     while let Some(scan) = next {
-        let ranges;
-        (ranges, next) = job.with(|ctx| candidates(ctx, scan)).await;
+        let Candidates { ranges, cost, rest } = job.with(|ctx| candidates(ctx, scan)).await;
+        next = rest;
+        pace.count(cost);
         for range in ranges {
-            match settle(job, range).await {
+            match settle(job, range, pace).await {
                 Err(error) if error.kind == ErrorKind::Unavailable => return Some((range, error)),
                 Err(error) => failure = Some((range, error)),
                 Ok(()) => {}
@@ -59,20 +66,33 @@ async fn pass(job: &JobContext) -> Option<(RangeId, StoreError)> {
 
 type RangeScan = Scan<(VnodeId, RangeId)>;
 
-fn candidates(ctx: &Context, mut scan: RangeScan) -> (Vec<RangeId>, Option<RangeScan>) {
+/// What one step of a pass has found.
+struct Candidates {
+    ranges: Vec<RangeId>,
+    cost: usize,
+    rest: Option<RangeScan>,
+}
+
+fn candidates(ctx: &Context, mut scan: RangeScan) -> Candidates {
     let mut budget = ctx.rt.config.scan_batch_max;
     let mut found = Vec::new();
-    let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
+    let has_uploads = |state: &Vnode, topic| state.tier_totals(topic).remote_rows > 0;
+    let ranges = |after| ctx.raft.wanted_ranges_after(&ctx.meta, after, has_uploads);
     let is_finished = scan.step(&mut budget, ranges, |(vnode, range), _| {
         let rows = ctx.meta.vnode_state(vnode).range_tier_totals(range).remote_rows;
         found.extend((rows > 0).then_some(range));
         Visit::Cost(1 + rows)
     });
-    (found, (!is_finished).then_some(scan))
+    Candidates {
+        ranges: found,
+        cost: ctx.rt.config.scan_batch_max - budget,
+        rest: (!is_finished).then_some(scan),
+    }
 }
 
-async fn settle(job: &JobContext, range: RangeId) -> Result<(), StoreError> {
+async fn settle(job: &JobContext, range: RangeId, pace: &mut Pace) -> Result<(), StoreError> {
     while let Some((location, work)) = job.with_env(move |env| plan(env, range)).await {
+        pace.wake();
         let store = job.store(location);
         let step = match work {
             Work::Fold(name, rows) => CompactionStep::Fold(Box::new(Fold {

@@ -13,6 +13,7 @@ mod export;
 mod fold;
 pub(crate) mod name_guard;
 mod ownership;
+mod pacer;
 mod pack;
 pub(crate) mod pause;
 pub(crate) mod requested;
@@ -35,6 +36,7 @@ use crate::context::Context;
 use crate::jobs::{Host, Job, Jobs};
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
+use crate::runtime::pace::concerns_idle_ranges;
 use crate::runtime::tags::JobTag;
 use crate::transactions::Transactions;
 use crate::write::Writer;
@@ -62,6 +64,10 @@ pub(crate) struct State {
     pub(crate) steps: usize,
     /// Until when a cut that has begun here counts as running, unless it ends first.
     cutting_until: types::Instant,
+    /// Counts the events after which each scan runs a pass.
+    wake_ups: u64,
+    #[cfg(test)]
+    pub(crate) passes: usize,
 }
 
 impl State {
@@ -104,6 +110,7 @@ impl Host for Tier {
 impl Tier {
     /// Starts the endless jobs when the cluster first has a location.
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        self.state.wake_ups += u64::from(concerns_idle_ranges(event));
         let may_start = matches!(event, InternalEvent::Serving | InternalEvent::MetadataAdvanced);
         if may_start
             && !self.has_started

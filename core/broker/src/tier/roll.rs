@@ -4,10 +4,14 @@
 use storage::store::Status;
 use types::SegmentId;
 
+use super::pacer::Pacer;
 use super::{Env, JobContext};
 use crate::api::action::SealCause;
 use crate::metadata::retention_rules::ROLL_DIVISOR;
 use crate::runtime::scan::STEP_PAUSE;
+
+/// A pass is due at once when writes have taken one part in this many of the volume since the last.
+const GROWTH_PARTS: u64 = 256;
 
 /// One pass over this node's replicas. It counts the active ones of tiered topics that fill at least a block.
 #[derive(Default)]
@@ -22,8 +26,27 @@ struct Pass {
 pub(super) async fn run(job: JobContext) {
     let interval = job.with(|ctx| ctx.rt.config.tier.scan_interval).await;
     let mut pass = Pass::default();
+    let mut pacer = Pacer::default();
+    let mut free_at_last_pass = 0;
     loop {
+        if pass.after.is_none() {
+            let volume = job.with(|ctx| ctx.rt.space.log_volume).await;
+            let free_bytes = volume.map_or(0, |it| it.free_bytes);
+            let step_bytes = volume.map_or(0, |it| it.total_bytes / GROWTH_PARTS);
+            if pass.share.is_some() || free_bytes.abs_diff(free_at_last_pass) > step_bytes {
+                pacer.pace.wake();
+            }
+            if !pacer.is_due(&job).await {
+                job.sleep(interval).await;
+                continue;
+            }
+            free_at_last_pass = free_bytes;
+        }
         pass = job.with_env(move |env| pass.step(env)).await;
+        // Only a full page has a successor, and the last one fits into a turn.
+        if pass.after.is_some() {
+            pacer.pace.count(job.with(|ctx| ctx.rt.config.scan_batch_max).await);
+        }
         job.sleep(pass.after.map_or(interval, |_| STEP_PAUSE)).await;
     }
 }

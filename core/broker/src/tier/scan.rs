@@ -11,6 +11,7 @@ use types::collections::SortedMap;
 use types::{RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use super::evict::{self, Excess};
+use super::pacer::Pacer;
 use super::{JobContext, detach, scrub, upload};
 use crate::api::action::LogEvent;
 use crate::api::tier::{TierConfig, TierLog};
@@ -95,8 +96,12 @@ pub(super) async fn run(job: JobContext) {
     let evicting = Rc::new(());
     let detaching = Rc::new(());
     let mut was_recall_paused = false;
+    let mut pacer = Pacer::default();
     loop {
-        let scan = Scan::complete(&job).await;
+        let Some(scan) = Scan::complete(&job, &mut pacer).await else {
+            job.sleep(job.with(|ctx| ctx.rt.config.tier.scan_interval).await).await;
+            continue;
+        };
         let Scan { excess, backlog_bytes, untiered_topics, recall_bytes_max, evictions, detachments, .. } =
             scan;
         let report = job.with(move |ctx| {
@@ -135,7 +140,8 @@ fn keep_lowest<K: Ord, T>(found: &mut SortedMap<K, T>, key: K, item: T) {
 }
 
 impl Scan {
-    async fn complete(job: &JobContext) -> Self {
+    /// `None` if no scan is due.
+    async fn complete(job: &JobContext, pacer: &mut Pacer) -> Option<Self> {
         let (states, mut scan) = job
             .with_env(|env| {
                 let meta = &env.ctx.meta;
@@ -164,6 +170,12 @@ impl Scan {
         if !states.is_empty() {
             scan.excess = evict::measure(job).await;
         }
+        if !scan.excess.is_empty() || !scan.damaged.is_empty() {
+            pacer.pace.wake();
+        }
+        if !pacer.is_due(job).await {
+            return None;
+        }
         for (_, state) in &states {
             for topic in state.topic_ids() {
                 scan.pace(job).await;
@@ -171,18 +183,29 @@ impl Scan {
                 let is_listed = state.resolve(topic).is_ok_and(|it| !it.name.is_internal());
                 scan.untiered_topics += u64::from(is_listed && !rules.is_tiered);
                 let has_uploads = state.tier_totals(topic).remote_rows > 0;
-                for (range, _) in state.ranges_of(topic).take_while(|_| rules.is_tiered || has_uploads) {
+                let may_have_work = has_uploads || rules.is_tiered && state.has_sealed_segments(topic);
+                for (range, _) in state.ranges_of(topic).take_while(|_| may_have_work) {
                     scan.visit_range(job, state, range, &rules).await;
                 }
             }
         }
-        scan
+        pacer.pace.count(scan.visited);
+        if scan.has_work() {
+            pacer.pace.wake();
+        }
+        Some(scan)
+    }
+
+    fn has_work(&self) -> bool {
+        !self.uploads.is_empty()
+            || !self.evictions.is_empty()
+            || !self.detachments.is_empty()
+            || self.recall_bytes_max > 0
     }
 
     async fn pace(&mut self, job: &JobContext) {
         self.visited += 1;
-        if self.visited >= self.step_items {
-            self.visited = 0;
+        if self.visited.is_multiple_of(self.step_items) {
             job.sleep(STEP_PAUSE).await;
         }
     }

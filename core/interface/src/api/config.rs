@@ -92,6 +92,8 @@ pub struct Config {
     /// Maximum number of segments or replicas that a background scan visits per step, which bounds append
     /// latency. At least 1.
     pub scan_batch_max: usize,
+    /// The items that a periodic scan visits per interval, on average, while nothing changes.
+    pub idle_scan_items: usize,
     /// Age at which an active segment is sealed. `None` disables time-based rolling.
     pub segment_age: Option<Duration>,
     /// Maximum size of a response body.
@@ -244,6 +246,7 @@ impl Config {
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             prepare_segments: true,
             scan_batch_max: limits::SCAN_STEP_ITEMS_MAX,
+            idle_scan_items: limits::SCAN_STEP_ITEMS_MAX,
             segment_age: Defaults::default().number(settings::SEGMENT_MS).map(Duration::from_millis),
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
             filtered_bytes_max: limits::FETCH_FILTERED_BYTES_MAX,

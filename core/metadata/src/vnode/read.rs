@@ -133,6 +133,32 @@ impl Vnode {
         self.tables.ranges.after(after)
     }
 
+    /// Like [`ranges_after`](Self::ranges_after), but lists only the first range of a topic that is not wanted. A scan
+    /// thus pays for each topic that it passes over, and can pause there.
+    pub fn wanted_ranges_after(
+        &self,
+        after: Option<RangeId>,
+        is_wanted: fn(&Self, TopicId) -> bool,
+    ) -> impl Iterator<Item = (RangeId, &Range)> {
+        let mut rest = self.ranges_after(after);
+        let mut last_topic = after.map(|id| id.topic);
+        let mut wanted_topic = None;
+        std::iter::from_fn(move || {
+            let mut next = rest.next()?;
+            let topic = next.0.topic;
+            if last_topic == Some(topic) && wanted_topic != Some(topic) {
+                if is_wanted(self, topic) {
+                    wanted_topic = Some(topic);
+                } else {
+                    rest = self.ranges_after(Some(RangeId { topic, seq: RangeSeq(u64::MAX) }));
+                    next = rest.next()?;
+                }
+            }
+            last_topic = Some(next.0.topic);
+            Some(next)
+        })
+    }
+
     /// The writable ranges, sorted by span. Empty if the topic is sealed.
     pub fn active_ranges_of(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {
         let is_writable = self.stored(topic).is_some_and(|topic| topic.life.accepts_appends());
@@ -249,6 +275,13 @@ impl Vnode {
     pub fn topic_totals(&self, topic: TopicId) -> (usize, u64) {
         let totals = self.tables.segments.totals(topic);
         (totals.count, u64::try_from(totals.sealed_bytes).unwrap_or(u64::MAX))
+    }
+
+    /// Whether any range of the topic has a sealed segment. Visits none of them.
+    #[must_use]
+    pub fn has_sealed_segments(&self, topic: TopicId) -> bool {
+        let totals = self.tables.segments.totals(topic);
+        totals.count > totals.active
     }
 
     /// Each node that holds replicas of registered segments, with their number and sealed bytes.

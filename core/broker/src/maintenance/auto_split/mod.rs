@@ -21,19 +21,21 @@ mod tests;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use metadata::vnode::{Command, Reply, Vnode};
-use types::collections::SortedMap;
+use metadata::vnode::{Command, Range, RangeState, Reply, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, KeySpan, RangeId, RangeSeq, TopicId, VnodeId};
 
 use self::decide::{Change, History, Leaf, Topic};
 use self::report::ReportedLoad;
+use super::is_led;
 use crate::api::maintenance_config::{LogEvent, SplitLimit};
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::MetadataError;
-use crate::runtime::VnodeResult;
+use crate::runtime::pace::{Pace, Turn};
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
+use crate::runtime::{InternalEvent, VnodeResult};
 
 pub(crate) use status::{SplitStatus, auto_split_status};
 
@@ -50,7 +52,11 @@ const RANGE_COUNT_TTL: Duration = Duration::from_secs(60);
 pub(super) struct AutoSplitter {
     reported_at: Instant,
     report: report::Report,
-    scan: Scan<(VnodeId, RangeId)>,
+    /// The running search for idle ranges that may merge.
+    search: Option<Scan<(VnodeId, RangeId)>>,
+    pace: Pace,
+    /// The topics that the current scan has yet to evaluate.
+    due: SortedSet<TopicId>,
     scan_started_at: Instant,
     /// Changes proposed by the current scan.
     changes: usize,
@@ -71,11 +77,12 @@ impl AutoSplitter {
         remove_topic(&mut self.limited, topic);
     }
 
-    /// Whether there is any state for this never-split topic. If not, evaluating it cannot have an effect.
-    fn is_tracked(&self, root: RangeId) -> bool {
-        self.loads.range(ranges_of(root.topic)).next().is_some()
-            || self.histories.contains_key(&root.topic)
-            || self.limited.contains_key(&root)
+    pub(super) fn on_event(&mut self, meta: &Catalog, event: &InternalEvent) {
+        self.report.on_event(meta, event);
+        self.pace.on_event(event);
+        if let InternalEvent::RangesReplaced(_) = event {
+            self.pace.wake();
+        }
     }
 
     pub(super) fn start(&mut self, ctx: &mut Context) {
@@ -91,30 +98,54 @@ impl AutoSplitter {
         if !is_in_use(ctx) {
             return ctx.rt.after(interval, MaintenanceTimer::AutoSplitScan);
         }
-        let mut last_topic = self.scan.last().map(|(_, range)| range.topic);
-        if last_topic.is_none() {
-            (self.scan_started_at, self.changes) = (now, 0);
-            self.evict_stale_loads(now);
+        if self.search.is_none() && self.due.is_empty() {
+            self.begin_scan(ctx);
         }
         let mut budget = RANGES_PER_STEP;
-        let mut topics = Vec::new();
-        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
-        let is_finished = self.scan.step(&mut budget, ranges, |(_, id), range| {
-            // A topic is evaluated as a whole, at its first range.
-            if last_topic.replace(id.topic) != Some(id.topic) {
-                let is_whole = || ctx.meta.state_for(id.topic).full_span_of(id.topic) == Some(range.span);
-                topics.push((id, range.is_leaf() && (id.seq == RangeSeq(0) || is_whole())));
-            }
-            Visit::Cost(1)
-        });
-        for (first, is_unsplit) in topics {
-            // Skip the common case, an idle topic with one range.
-            if !is_unsplit || self.is_tracked(first) {
-                self.evaluate(ctx, first.topic);
+        self.find_mergeable(ctx, &mut budget);
+        while self.search.is_none()
+            && budget > 0
+            && let Some(topic) = self.due.pop_first()
+        {
+            budget = budget.saturating_sub(1 + ctx.meta.state_for(topic).leaf_count_of(topic));
+            if is_led(ctx, topic) {
+                self.evaluate(ctx, topic);
+            } else {
+                self.forget_topic(topic);
             }
         }
+        let is_finished = self.search.is_none() && self.due.is_empty();
         let next = if is_finished { self.scan_started_at.plus(interval) } else { now.plus(STEP_INTERVAL) };
         ctx.rt.timers.set(MaintenanceTimer::AutoSplitScan, next);
+    }
+
+    /// A topic without any state here has no load. All that it can need is a merge, which the search finds.
+    fn begin_scan(&mut self, ctx: &Context) {
+        self.scan_started_at = ctx.rt.now;
+        self.changes = 0;
+        self.evict_stale_loads(ctx.rt.now);
+        self.due.extend(self.loads.keys().chain(self.limited.keys()).map(|range| range.topic));
+        self.due.extend(self.histories.keys().copied());
+        let config = &ctx.rt.config;
+        if self.pace.is_due(Turn::new(config, config.auto_split.interval)) {
+            self.search = Some(Scan::default());
+        }
+    }
+
+    fn find_mergeable(&mut self, ctx: &Context, budget: &mut usize) {
+        let Some(search) = &mut self.search else { return };
+        let is_elastic = |state: &Vnode, topic| state.stored(topic).is_some_and(|row| !row.is_fixed());
+        let ranges = |after| ctx.raft.wanted_ranges_after(&ctx.meta, after, is_elastic);
+        let is_finished = search.step(budget, ranges, |(_, id), range| {
+            if is_from_auto_split(range) {
+                self.due.insert(id.topic);
+            }
+            self.pace.count(1);
+            Visit::Cost(1)
+        });
+        if is_finished {
+            self.search = None;
+        }
     }
 
     /// Evaluates a topic's ranges and proposes at most one change.
@@ -253,6 +284,11 @@ impl AutoSplitter {
     }
 }
 
+/// Only such a range is ever merged automatically.
+fn is_from_auto_split(range: &Range) -> bool {
+    range.state == RangeState::Active && range.load_splits > 0
+}
+
 fn is_in_use(ctx: &Context) -> bool {
     ctx.rt.config.auto_split.enabled || ctx.meta.cluster().any_policy_auto_splits()
 }
@@ -274,7 +310,7 @@ fn leaves_of(vnode: &Vnode, topic: TopicId) -> Vec<Leaf> {
         rate: None,
         keys: Default::default(),
         stored_bytes: 0,
-        may_merge: range.load_splits > 0 && frees_ranges,
+        may_merge: is_from_auto_split(range) && frees_ranges,
     });
     let mut leaves: Vec<Leaf> = leaves.collect();
     for (id, range) in vnode.ranges_of(topic) {

@@ -1,20 +1,22 @@
 //! Load reports from range primaries to the vnode leader.
 //!
-//! A range that becomes idle is reported once more. It keeps being reported while its topic has other ranges,
-//! because only ranges known to be quiet are merged.
+//! A range that becomes idle is reported once more. After that, it is not even visited, unless it could be merged:
+//! only ranges known to be quiet are.
 
 use std::time::Duration;
 
 use metadata::vnode::RangeState;
 use peer::Message;
 use peer::message::load::Load;
-use types::collections::{SharedSort, SortedMap};
-use types::{Instant, NodeId, Position, RangeId, RangeSeq, limits};
+use types::collections::{SharedSort, SortedMap, SortedSet};
+use types::{Instant, NodeId, Position, RangeId, limits};
 
 use super::decide::load_of;
-use super::{AutoSplitter, is_enabled_for, is_in_use};
+use super::{AutoSplitter, is_enabled_for, is_from_auto_split};
 use crate::api::action::Action;
 use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::runtime::InternalEvent;
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::MaintenanceTimer;
 use crate::write::{Rate, Writer};
@@ -29,10 +31,27 @@ const KEY_SAMPLES_LOAD_MIN: u64 = 100;
 /// The report that this primary is collecting.
 #[derive(Debug, Default)]
 pub(super) struct Report {
+    /// The ranges that have advanced since their last quiet interval, and those that could be merged.
+    watched: SortedSet<RangeId>,
     scan: Scan<RangeId>,
     /// The time between the start of the previous report and of this one.
     elapsed: Duration,
     by_recipient: SortedMap<NodeId, Vec<Load>>,
+}
+
+impl Report {
+    pub(super) fn on_event(&mut self, meta: &Catalog, event: &InternalEvent) {
+        let range = match *event {
+            InternalEvent::RangeAdvanced(range) => range,
+            InternalEvent::SegmentRegistered(segment) if may_merge(meta, segment.range) => segment.range,
+            _ => return,
+        };
+        self.watched.insert(range);
+    }
+}
+
+fn may_merge(meta: &Catalog, id: RangeId) -> bool {
+    meta.state_for(id.topic).range(id).is_some_and(is_from_auto_split)
 }
 
 /// The latest report for a range.
@@ -59,9 +78,6 @@ impl AutoSplitter {
     pub(crate) fn report_loads(&mut self, ctx: &mut Context, writer: &mut Writer) {
         ctx.rt.after(ctx.rt.config.auto_split.report_interval, MaintenanceTimer::LoadReport);
         let is_first_step = self.report.scan.last().is_none();
-        if is_first_step && !is_in_use(ctx) {
-            return;
-        }
         if is_first_step {
             self.report.elapsed = ctx.rt.now.since(std::mem::replace(&mut self.reported_at, ctx.rt.now));
         }
@@ -100,16 +116,21 @@ impl AutoSplitter {
 fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> bool {
     let meta = &ctx.meta;
     let config = &ctx.rt.config.auto_split;
-    let (ids, is_finished) = writer.next_range_ids(ctx, &mut report.scan);
+    let watched = &mut report.watched;
+    let (ids, is_finished) =
+        report.scan.next_keys(ctx.rt.config.scan_batch_max, |rest| watched.range(rest).copied());
     for id in ids {
-        let Some(meter) = writer.open_meter_mut(id) else { continue };
+        let Some(meter) = writer.open_meter_mut(id) else {
+            if !may_merge(meta, id) {
+                watched.remove(&id);
+            }
+            continue;
+        };
         let before = std::mem::take(&mut meter.rate);
         let rate = meter.finish_interval(report.elapsed);
         let is_quiet = before == Rate::default() && rate == before;
-        // An active root range has no sibling, so the metadata lookup can be skipped.
-        if is_quiet
-            && (id.seq == RangeSeq(0) || meta.state_for(id.topic).active_ranges_of(id.topic).nth(1).is_none())
-        {
+        if is_quiet && !may_merge(meta, id) {
+            watched.remove(&id);
             continue;
         }
         if !is_enabled_for(&ctx.meta, id.topic) {

@@ -3,6 +3,8 @@
 //! The leader of each vnode scans its ranges, and runs a few *passes* at a time. As in repair, it reads from any
 //! replica and writes to all new ones. All progress is in the metadata, so another leader can take over.
 //!
+//! Each search for work visits the ranges that have changed or were due. It visits the idle ones at a [`Pace`].
+//!
 //! Invariants:
 //! - Passes that run at once share no range, not even an ancestor, because a range has one staged segment.
 //! - A retained record goes only for a later one in a sealed segment, so each swap is valid by itself.
@@ -16,14 +18,17 @@ mod pass;
 mod plan;
 mod work;
 
-use metadata::vnode::{Command, CompactionStep, Stall};
+use metadata::vnode::{Command, CompactionStep, Range, Stall};
 use types::collections::{SortedMap, SortedSet};
 use types::{Backoff, Instant, NodeId, Offset, RangeId, SegmentId, VnodeId};
 
 use self::pass::{Pass, Progress};
+use super::is_led;
 use crate::api::maintenance_config::LogEvent;
 use crate::api::stats::CompactionGauges;
 use crate::context::Context;
+use crate::runtime::InternalEvent;
+use crate::runtime::pace::{Pace, Turn};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::MaintenanceTimer;
@@ -38,7 +43,11 @@ const UNREPORTED_FAILURES_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Compactor {
-    scan: Scan<(VnodeId, RangeId)>,
+    /// `None` between searches.
+    search: Option<Search>,
+    pace: Pace,
+    /// The ranges that the next search visits in any case.
+    watched: SortedSet<RangeId>,
     /// The totals of the last complete scan, and of the current one.
     gauges: CompactionGauges,
     counted: CompactionGauges,
@@ -51,6 +60,13 @@ pub(crate) struct Compactor {
     last_number: u64,
     /// When the rate limit allows the next step.
     paced_until: Instant,
+}
+
+#[derive(Debug)]
+enum Search {
+    All(Scan<(VnodeId, RangeId)>),
+    /// The watched ranges that are left.
+    Watched(SortedSet<RangeId>),
 }
 
 #[derive(Debug, Default)]
@@ -71,25 +87,45 @@ impl Compactor {
         self.passes.len()
     }
 
+    pub(super) fn on_event(&mut self, ctx: &Context, event: &InternalEvent) {
+        self.pace.on_event(event);
+        let changed = match event {
+            InternalEvent::SegmentSealed(SegmentId { range, .. }) | InternalEvent::LedgerChanged(range) => {
+                std::slice::from_ref(range)
+            }
+            InternalEvent::RangesReplaced(parents) => parents.as_slice(),
+            _ => return,
+        };
+        self.watched.extend(changed.iter().copied().filter(|range| is_led(ctx, range.topic)));
+    }
+
     /// Starts or continues the search for work.
     pub(super) fn scan(&mut self, ctx: &mut Context) {
         let mut budget = ctx.rt.config.scan_batch_max;
         let mut abandoned = Vec::new();
         ctx.rt.compaction_pauses.retain(|_, until| *until > ctx.rt.now);
-        let in_use = Vec::from_iter(self.passes.values().filter_map(|pass| pass.staged()));
-        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
-        let is_finished = self.scan.step(&mut budget, ranges, |(_, range), row| {
-            let staged = row.compaction().staged.map(|seq| SegmentId { range, seq });
-            abandoned.extend(staged.filter(|segment| !in_use.contains(segment)));
-            let Some(backlog) = Backlog::of(ctx, range) else { return Visit::Cost(1) };
-            self.counted.stalled_ranges += usize::from(row.compaction().stall.is_some());
-            if backlog.is_due() {
-                self.counted.ranges_due += 1;
-                self.counted.backlog_bytes = self.counted.backlog_bytes.saturating_add(backlog.dirty_bytes);
-                self.due.insert(range);
+        let mut search = self.search.take().unwrap_or_else(|| self.begin_search(ctx));
+        let is_finished = match &mut search {
+            Search::All(scan) => {
+                let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
+                scan.step(&mut budget, ranges, |(_, range), row| {
+                    let cost = self.visit(ctx, range, row, &mut abandoned);
+                    self.pace.count(cost);
+                    Visit::Cost(cost)
+                })
             }
-            Visit::Cost(1 + backlog.rows_visited)
-        });
+            Search::Watched(ranges) => {
+                while budget > 0
+                    && let Some(range) = ranges.pop_first()
+                {
+                    let row =
+                        ctx.meta.state_for(range.topic).range(range).filter(|_| is_led(ctx, range.topic));
+                    let cost = row.map_or(1, |row| self.visit(ctx, range, row, &mut abandoned));
+                    budget = budget.saturating_sub(cost);
+                }
+                ranges.is_empty()
+            }
+        };
         for SegmentId { range, seq } in abandoned {
             ctx.propose_as_leader(
                 &Command::Compact { range, step: CompactionStep::Discard(seq) },
@@ -97,12 +133,47 @@ impl Compactor {
             );
         }
         if !is_finished {
+            self.search = Some(search);
             return ctx.rt.after(STEP_PAUSE, MaintenanceTimer::CompactionScan);
         }
         ctx.rt.after(ctx.rt.config.compaction.interval, MaintenanceTimer::CompactionScan);
         self.gauges = std::mem::take(&mut self.counted);
         self.retries.retain(|range, _| ctx.meta.state_for(range.topic).range(*range).is_some());
         self.start_next(ctx);
+    }
+
+    fn begin_search(&mut self, ctx: &Context) -> Search {
+        let watched = std::mem::take(&mut self.watched);
+        let config = &ctx.rt.config;
+        if self.pace.is_due(Turn::new(config, config.compaction.interval)) {
+            Search::All(Scan::default())
+        } else {
+            Search::Watched(watched)
+        }
+    }
+
+    /// Returns the cost. A range that counts in the gauges stays watched, so both kinds of search give the same totals.
+    fn visit(&mut self, ctx: &Context, range: RangeId, row: &Range, abandoned: &mut Vec<SegmentId>) -> usize {
+        let state = row.compaction();
+        if let Some(seq) = state.staged {
+            let segment = SegmentId { range, seq };
+            if self.passes.values().all(|pass| pass.staged() != Some(segment)) {
+                abandoned.push(segment);
+            }
+            self.watched.insert(range);
+        }
+        let Some(backlog) = Backlog::of(ctx, range) else { return 1 };
+        if state.stall.is_some() {
+            self.counted.stalled_ranges += 1;
+            self.watched.insert(range);
+        }
+        if backlog.is_due() {
+            self.counted.ranges_due += 1;
+            self.counted.backlog_bytes = self.counted.backlog_bytes.saturating_add(backlog.dirty_bytes);
+            self.due.insert(range);
+            self.watched.insert(range);
+        }
+        1 + backlog.rows_visited
     }
 
     fn start_next(&mut self, ctx: &mut Context) {

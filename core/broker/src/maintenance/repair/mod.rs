@@ -52,6 +52,7 @@ use crate::api::event::CallId;
 use crate::context::Context;
 use crate::metadata::{Catalog, assignments, forced, nodes, placement_rules};
 use crate::replica::Source;
+use crate::runtime::pace::{Pace, Turn};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{CopyRpc, MaintenanceIo, RepairIo, RepairStep, RepairTimer};
@@ -94,6 +95,7 @@ pub(crate) struct Repair {
     /// When each disconnected peer was lost.
     disconnected: SortedMap<NodeId, Instant>,
     local_ranges: Scan<RangeId>,
+    local_pace: Pace,
     active_segments: Scan<(VnodeId, SegmentId)>,
     /// A primary may have been lost since the scan of active segments began.
     must_rescan: bool,
@@ -155,6 +157,8 @@ impl Repair {
             self.assigner.request_scan();
         }
         self.isr.on_event(ctx, event);
+        self.survey.pace.on_event(event);
+        self.local_pace.on_event(event);
         let now = ctx.rt.now;
         match *event {
             InternalEvent::Serving => {
@@ -197,6 +201,11 @@ impl Repair {
             InternalEvent::FailoverNeeded(segment, cause) => self.failover.start(ctx, writer, segment, cause),
             InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, writer, segment),
             InternalEvent::SealAwaited(segment) => self.queue.expedite(ctx, &mut self.limits, segment),
+            // The replica may be quarantined.
+            InternalEvent::ReplicaLags(_, node) if node == ctx.rt.config.node => {
+                self.local_pace.wake();
+                self.survey.pace.wake();
+            }
             InternalEvent::VerificationFailed(segment) => self.patches.start(ctx, segment),
             _ => {}
         }
@@ -377,9 +386,16 @@ impl Repair {
         ctx.rt.after(PASS_INTERVAL, RepairTimer::Pass);
         self.fail_over_lost_primaries(ctx, writer);
         quarantine_scrub_failures(ctx, scrubber);
-        self.step_local_ranges(ctx, writer);
+        // A peer with an older view may still place a replica on a draining node.
+        if !nodes::node_view(&ctx.rt, &ctx.meta).draining.is_empty() {
+            self.local_pace.wake();
+        }
+        if self.local_pace.is_due(Turn::new(&ctx.rt.config, PASS_INTERVAL)) {
+            self.step_local_ranges(ctx, writer);
+        }
         // The summaries tell how many leaders share the replication throttles.
         if led_reassignments(ctx) > 0 {
+            self.survey.pace.wake();
             ctx.emit(InternalEvent::SummariesWanted);
         }
         self.upkeep.retry_deferred(ctx);
@@ -391,7 +407,10 @@ impl Repair {
 
     fn step_local_ranges(&mut self, ctx: &mut Context, writer: &mut Writer) {
         let (ids, is_finished) = writer.next_range_ids(ctx, &mut self.local_ranges);
-        roll_segments_on_draining_nodes(ctx, writer, &ids);
+        self.local_pace.count(ids.len());
+        if roll_segments_on_draining_nodes(ctx, writer, &ids) {
+            self.local_pace.wake();
+        }
         writer.seal_quarantined_segments(ctx, &ids);
         if !is_finished {
             ctx.rt.after(STEP_PAUSE, RepairTimer::LocalRanges);
@@ -401,16 +420,24 @@ impl Repair {
     /// Starts failover for every active segment whose primary is lost or slow.
     fn fail_over_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
         self.must_rescan = self.active_segments.last().is_some();
-        if !self.must_rescan {
+        if !self.must_rescan && self.is_any_holder_failing(ctx) {
             self.step_lost_primaries(ctx, writer);
         }
         self.review_assignments(ctx);
         self.step_assignments(ctx);
     }
 
+    /// Whether a lost or slow node has any replica in the vnodes that this node leads. It need not be registered.
+    fn is_any_holder_failing(&self, ctx: &Context) -> bool {
+        let mut holders = ctx.raft.led_groups().flat_map(|vnode| ctx.meta.vnode_state(vnode).node_totals());
+        holders.any(|(node, ..)| self.is_primary_lost(ctx, node) || ctx.rt.liveness.is_slow(node))
+    }
+
     fn review_assignments(&mut self, ctx: &mut Context) {
         let lost = self.lost_primaries(ctx);
         if self.upkeep.review(ctx, &lost) {
+            self.survey.pace.wake();
+            self.local_pace.wake();
             self.assigner.request_scan();
         }
     }
@@ -481,13 +508,14 @@ fn can_take_from_slow_primary(ctx: &Context, id: SegmentId, segment: &Segment) -
 
 /// Seals this primary's segments that have a replica on a draining or removed node, so that their
 /// successors are placed elsewhere, unless those would need that follower too. The same goes for segments with too
-/// few replicas for a cluster that has grown: their acknowledgements would keep depending on one disk.
-fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: &[RangeId]) {
+/// few replicas for a cluster that has grown: their acknowledgements would keep depending on one disk. Returns whether
+/// there were any.
+fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: &[RangeId]) -> bool {
     let local = ctx.rt.config.node;
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
     // A node that has not registered yet is not draining.
     if ctx.meta.cluster().node(local).is_none() && !is_decommissioning(ctx) {
-        return;
+        return false;
     }
     let is_too_small = |id: SegmentId, segment: &Segment| {
         let replicas_min = placement_rules::replicas_min(
@@ -512,9 +540,10 @@ fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: 
     let active = ids.iter().filter_map(|&range| ctx.meta.state_for(range.topic).active_segment(range));
     let to_roll: Vec<SegmentId> =
         active.filter(|(id, entry)| must_roll(*id, entry)).map(|(id, _)| id).collect();
-    for segment in to_roll {
+    for segment in &to_roll {
         writer.roll_active_segment(ctx, segment.range, SealCause::Moved);
     }
+    !to_roll.is_empty()
 }
 
 /// Quarantines local replicas that the scrub found corrupt, which makes the damage visible to the vnode

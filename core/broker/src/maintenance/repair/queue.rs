@@ -12,6 +12,7 @@ use super::rate_limit::RateLimit;
 use super::sealed_segment::{Limits, Progress, RepairJob};
 use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX, SealedWork, uses_whole_cluster};
 use crate::context::Context;
+use crate::maintenance::is_led;
 use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
@@ -61,6 +62,8 @@ pub(super) struct RepairQueue {
     moves: SortedMap<SegmentId, Move>,
     /// Picks healthy segments for a periodic recheck.
     rechecks: Scan<SegmentId>,
+    /// Some segment may need a job that only a survey would give it.
+    needs_survey: bool,
 }
 
 impl RepairQueue {
@@ -115,6 +118,10 @@ impl RepairQueue {
         !self.waiting.is_empty()
     }
 
+    pub(super) fn take_needs_survey(&mut self) -> bool {
+        std::mem::take(&mut self.needs_survey)
+    }
+
     pub(super) fn is_healthy(&self, segment: SegmentId, replicas: &[NodeId]) -> bool {
         let checked_at = self.healthy.get(&segment);
         checked_at.is_some() && replicas.iter().all(|node| self.connected_at.get(node) <= checked_at)
@@ -143,7 +150,8 @@ impl RepairQueue {
     /// Queues a segment for checking, if this node leads its vnode.
     pub(super) fn check(&mut self, ctx: &mut Context, segment: SegmentId) {
         self.healthy.remove(&segment);
-        if is_led(ctx, segment) && self.waiting.len() < REPAIR_QUEUE_MAX {
+        self.needs_survey |= self.waiting.len() >= REPAIR_QUEUE_MAX;
+        if is_led(ctx, segment.range.topic) && self.waiting.len() < REPAIR_QUEUE_MAX {
             self.extend(ctx, [Waiting { segment, is_routine: true }]);
         }
     }
@@ -203,7 +211,7 @@ impl RepairQueue {
     pub(super) fn expedite(&mut self, ctx: &mut Context, limits: &mut Limits, segment: SegmentId) {
         if self.jobs.contains_key(&segment) {
             self.expedite_job(ctx, limits, segment);
-        } else if is_led(ctx, segment) && self.awaited.len() < REPAIR_QUEUE_MAX {
+        } else if is_led(ctx, segment.range.topic) && self.awaited.len() < REPAIR_QUEUE_MAX {
             self.awaited.insert(segment);
         }
         self.start_awaited_jobs(ctx, limits);
@@ -272,6 +280,8 @@ impl RepairQueue {
         ctx.rt.space.recall.on_repair_ended(segment);
         if progress == Progress::Healthy {
             self.healthy.insert(segment, self.connections);
+        } else {
+            self.needs_survey = true;
         }
         let checks_at_once = uses_whole_cluster(&ctx.meta) && self.jobs.len() < self.slots();
         if progress == Progress::Changed && checks_at_once {
@@ -322,6 +332,7 @@ impl RepairQueue {
     /// A peer that reconnects may have lost data.
     pub(super) fn recheck_replicas_on(&mut self, node: NodeId) {
         self.connections += 1;
+        self.needs_survey = true;
         self.connected_at.insert(node, self.connections);
     }
 
@@ -349,13 +360,14 @@ impl RepairQueue {
         }
     }
 
-    /// Unmarks the next batch of healthy segments, so that all are eventually checked again.
-    pub(super) fn schedule_rechecks(&mut self) {
+    /// Unmarks and returns the next batch of healthy segments, so that all are eventually checked again.
+    pub(super) fn schedule_rechecks(&mut self) -> Vec<SegmentId> {
         let (next, _) =
             self.rechecks.next_keys(PASS_BATCH_MAX, |rest| self.healthy.range(rest).map(|(id, _)| *id));
         for segment in &next {
             self.healthy.remove(segment);
         }
+        next
     }
 }
 
@@ -367,8 +379,9 @@ fn prune_next<T>(
     let Some(scan) = running else { return };
     let (ids, is_finished) =
         scan.next_keys(ctx.rt.config.scan_batch_max, |rest| findings.range(rest).map(|(id, _)| *id));
-    let is_obsolete =
-        |id: &SegmentId| !is_led(ctx, *id) || !ctx.meta.contains_segment(*id) || is_evicted(&ctx.meta, *id);
+    let is_obsolete = |id: &SegmentId| {
+        !is_led(ctx, id.range.topic) || !ctx.meta.contains_segment(*id) || is_evicted(&ctx.meta, *id)
+    };
     for id in ids.into_iter().filter(is_obsolete) {
         findings.remove(&id);
     }
@@ -377,9 +390,4 @@ fn prune_next<T>(
 
 fn is_evicted(meta: &Catalog, segment: SegmentId) -> bool {
     meta.segment(segment).is_some_and(metadata::vnode::Segment::is_evicted)
-}
-
-/// Whether this node is the fully caught-up leader of the segment's vnode.
-fn is_led(ctx: &Context, segment: SegmentId) -> bool {
-    ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.raft.is_ready_leader(vnode))
 }

@@ -9,6 +9,8 @@
 //! Refreshing
 //! ```
 //!
+//! While nothing changes and all checks succeed, collecting runs at a [`Pace`]. The routine rechecks go on without it.
+//!
 //! The metadata can change between steps. The next pass finds anything missed, and a false positive only
 //! causes a check: the repair job decides from the replicas' replies and the metadata at that time.
 
@@ -20,16 +22,20 @@ use types::{Instant, NodeId, SegmentId, VnodeId};
 use super::balance::{Plan, SUMMARY_AGE_MAX};
 use super::queue::{RepairQueue, Waiting};
 use super::sealed_segment::{missing_draining_node, needs_replicas};
-use super::{REPAIR_QUEUE_MAX, targets, uses_whole_cluster};
+use super::{PASS_INTERVAL, REPAIR_QUEUE_MAX, targets, uses_whole_cluster};
 use crate::context::Context;
 use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::runtime::InternalEvent;
+use crate::runtime::pace::{Pace, Turn};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::RepairTimer;
 
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     stage: Option<Stage>,
+    pub(super) pace: Pace,
+    /// The segments to check again, if this pass collects no others.
+    only_rechecks: Option<Vec<SegmentId>>,
     has_refreshed: bool,
     /// When a plan last found no move, although the nodes differ. Unequal zones always do.
     fruitless_at: Option<Instant>,
@@ -90,7 +96,12 @@ impl Survey {
     /// Does nothing while the previous survey is unfinished.
     pub(super) fn start(&mut self, ctx: &mut Context, queue: &mut RepairQueue) {
         if self.stage.is_none() {
-            queue.schedule_rechecks();
+            if queue.take_needs_survey() {
+                self.pace.wake();
+            }
+            let rechecks = queue.schedule_rechecks();
+            let is_due = self.pace.is_due(Turn::new(&ctx.rt.config, PASS_INTERVAL));
+            self.only_rechecks = (!is_due).then_some(rechecks);
             // Moves that wait behind repairs keep their turn, or endless checks could keep them from ever starting.
             if !(uses_whole_cluster(&ctx.meta) && queue.has_waiting()) {
                 queue.set_moves(&ctx.meta, SortedMap::new());
@@ -120,7 +131,12 @@ impl Survey {
                         ctx.emit(InternalEvent::SummariesWanted);
                         return ctx.rt.after(SUMMARY_AGE_MAX / 2, RepairTimer::Survey);
                     }
-                    queue.set_moves(&ctx.meta, moves.unwrap_or_default());
+                    let moves = moves.unwrap_or_default();
+                    // In release 0.5, only a collected segment moves.
+                    if !moves.is_empty() {
+                        self.only_rechecks = None;
+                    }
+                    queue.set_moves(&ctx.meta, moves);
                     self.stage = self.collecting(ctx, queue);
                 }
                 Stage::Collecting(found) => {
@@ -130,7 +146,7 @@ impl Survey {
         }
     }
 
-    fn planning(&mut self, ctx: &Context, queue: &mut RepairQueue) -> Option<Stage> {
+    fn planning(&mut self, ctx: &mut Context, queue: &mut RepairQueue) -> Option<Stage> {
         let delay = ctx.rt.config.balance_delay().unwrap_or_default();
         let is_resting = self.fruitless_at.is_some_and(|at| ctx.rt.now.since(at) < delay);
         let plan = if is_resting { None } else { Plan::new(ctx, queue) };
@@ -138,7 +154,7 @@ impl Survey {
     }
 
     /// Skips collection while the repair queue is not empty, unless a further outage has changed what is most urgent.
-    fn collecting(&mut self, ctx: &Context, queue: &mut RepairQueue) -> Option<Stage> {
+    fn collecting(&mut self, ctx: &mut Context, queue: &mut RepairQueue) -> Option<Stage> {
         if uses_whole_cluster(&ctx.meta) {
             let lost = nodes::node_view(&ctx.rt, &ctx.meta).lost;
             let all = ctx.meta.cluster().nodes().map(|(node, _)| node);
@@ -147,14 +163,26 @@ impl Survey {
             if !outages.iter().all(|outage| self.outages.contains(outage)) {
                 queue.clear_waiting();
                 self.last_queued = None;
+                self.only_rechecks = None;
             }
             self.outages = outages;
         }
-        (!queue.has_waiting()).then(|| Stage::Collecting(SortedSet::new()))
+        if queue.has_waiting() {
+            self.pace.wake();
+            return None;
+        }
+        let Some(rechecks) = self.only_rechecks.take() else {
+            return Some(Stage::Collecting(SortedSet::new()));
+        };
+        queue.extend(ctx, rechecks.into_iter().map(|segment| Waiting { segment, is_routine: true }));
+        None
     }
 
     fn enqueue(&mut self, ctx: &mut Context, queue: &mut RepairQueue, mut candidates: Vec<Candidate>) {
         self.last_queued = candidates.last().copied();
+        if candidates.len() == REPAIR_QUEUE_MAX || candidates.iter().any(|found| found.need != Need::Check) {
+            self.pace.wake();
+        }
         if uses_whole_cluster(&ctx.meta) {
             candidates.shared_sort();
         }
@@ -234,6 +262,7 @@ impl Survey {
                 Stage::Planning(plan) if plan.is_complete() => return Visit::Finish,
                 Stage::Planning(plan) => return Visit::Cost(plan.offer(meta, queue, id, entry)),
                 Stage::Collecting(candidates) => {
+                    self.pace.count(1);
                     // A migrating topic may appear in two vnodes.
                     if let Some(need) = need_of(id, entry)
                         && meta.owner_of(id.range.topic) == Some(vnode)
