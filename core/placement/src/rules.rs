@@ -10,7 +10,7 @@ use crate::domains::{Domain, Domains};
 use crate::rank::{Item, rank};
 
 /// What a replica set should look like.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Nodes that fail the hard constraint. They never receive a replica.
     pub excluded: SortedSet<NodeId>,
@@ -25,7 +25,7 @@ pub struct Rules {
 }
 
 /// Limits the difference between the replica counts of any two domains.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaxSkew {
     pub replicas: usize,
     /// The number of domains that could hold a replica. An unused one counts as having none.

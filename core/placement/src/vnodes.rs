@@ -30,7 +30,7 @@ pub type Placements = SortedMap<VnodeId, Vec<NodeId>>;
 type Loads = SortedMap<NodeId, usize>;
 
 /// What decides the next step, besides the placements.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Planner {
     pub rules: Rules,
     /// The active nodes that are reachable.

@@ -256,6 +256,11 @@ impl Control {
         self.lease.fence(now)
     }
 
+    #[cfg(test)]
+    pub(crate) fn placement_searches(&self) -> usize {
+        self.placer.searches()
+    }
+
     /// Sends the peer list to the driver if it has changed.
     fn publish_peer_list(&mut self, ctx: &mut Context) {
         let local = ctx.rt.config.node;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use metadata::cluster::Topology;
 use placement::rebalance::{self, Change};
-use placement::vnodes::{self, Goals, Planner, Reason, Step};
+use placement::vnodes::{self, Goals, Placements, Planner, Reason, Step};
 use placement::{place, voters};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, VnodeId};
@@ -39,6 +39,10 @@ pub(super) struct Balancer {
     moving: SortedMap<VnodeId, Instant>,
     /// Where the last search found nothing to do. Passes are frequent while the metadata changes.
     idle: Option<Idle>,
+    /// The last plan that had no step.
+    balanced: Option<(Planner, Placements)>,
+    #[cfg(test)]
+    pub(super) searches: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +103,7 @@ impl Balancer {
             planner.goals.spreads_members &= self.is_paced(ctx, &planner) && !is_split_due;
             planner.goals.spreads_leaders &= !is_split_due;
         }
-        if planner.next_step(&topology.placements).is_none() {
+        if !self.has_step(&planner, &topology.placements) {
             self.is_requested = false;
             self.is_plan_stable = false;
             self.idle = Some(Idle { ring_version: topology.version, until: now.plus(RECONCILE_INTERVAL) });
@@ -120,6 +124,20 @@ impl Balancer {
         let moves_max = if step.reason == Reason::Leaders { 1 } else { MOVES_MAX };
         let has_room = self.moving().filter(can_finish).count() < moves_max;
         (has_room && !self.moving.contains_key(&step.vnode)).then_some(step)
+    }
+
+    /// Plans again only if the nodes, the rules or the placements have changed.
+    fn has_step(&mut self, planner: &Planner, placements: &Placements) -> bool {
+        if self.balanced.as_ref().is_some_and(|known| known.0 == *planner && known.1 == *placements) {
+            return false;
+        }
+        #[cfg(test)]
+        {
+            self.searches += 1;
+        }
+        let has_step = planner.next_step(placements).is_some();
+        self.balanced = (!has_step).then(|| (planner.clone(), placements.clone()));
+        has_step
     }
 
     /// What the cluster does now.

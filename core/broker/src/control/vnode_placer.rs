@@ -12,7 +12,7 @@ use metadata::machine::Version;
 use placement::rank::{Item, rank};
 use placement::rebalance::{Change, Stabilization};
 use placement::rules::Rules;
-use placement::vnodes::{self, Reason, Step};
+use placement::vnodes::{self, Placements, Reason, Step};
 use placement::voters;
 use types::collections::{SharedSort, SortedMap};
 use types::settings::{self, Source};
@@ -36,6 +36,47 @@ pub(super) struct VnodePlacer {
     in_flight: Option<Step>,
     balancer: Balancer,
     old: release_0_5::Rebalancer,
+    /// What the last search for an urgent step rested on, if it found none.
+    sound: Option<Basis>,
+    #[cfg(test)]
+    searches: usize,
+}
+
+/// Everything on which [`next_repair`] and [`next_zone_move`] depend. Reading it takes time in proportion to the nodes
+/// plus the vnodes, and a search in proportion to their product.
+#[derive(Debug, PartialEq, Eq)]
+struct Basis {
+    placements: Placements,
+    is_ring_changing: bool,
+    view: NodeView,
+    steady: Vec<NodeId>,
+    possible: Vec<NodeId>,
+    rules: Rules,
+    replicas: usize,
+    max_skew: Option<usize>,
+    has_automatic_size: bool,
+    is_finalized: bool,
+}
+
+impl Basis {
+    fn read(ctx: &Context) -> Option<Self> {
+        let topology = ctx.meta.cluster().topology()?;
+        let view = nodes::node_view(&ctx.rt, &ctx.meta);
+        let rules = placement_rules::vnode_rules(&ctx.meta);
+        let settings = ctx.rt.config.settings();
+        Some(Self {
+            placements: topology.placements.clone(),
+            is_ring_changing: topology.pending.is_some(),
+            steady: members::steady_nodes(ctx, &view),
+            view,
+            possible: possible_members(&ctx.meta, &rules),
+            rules,
+            replicas: settings.vnode_replicas,
+            max_skew: settings.vnode_max_skew,
+            has_automatic_size: has_automatic_size(ctx),
+            is_finalized: is_finalized(&ctx.meta),
+        })
+    }
 }
 
 impl VnodePlacer {
@@ -60,8 +101,7 @@ impl VnodePlacer {
             *self = Self { in_flight: self.in_flight.take(), ..Self::default() };
         }
         let Some(fence) = fence.filter(|_| self.in_flight.is_none()) else { return };
-        // Repair takes priority over the zones, and they over balancing.
-        let urgent = next_repair(ctx).or_else(|| next_zone_move(ctx));
+        let urgent = self.next_urgent_step(ctx);
         let next = if is_finalized(&ctx.meta) {
             self.balancer.observe(ctx, survey);
             urgent.or_else(|| self.balancer.next_step(ctx, survey, is_split_due))
@@ -74,6 +114,27 @@ impl VnodePlacer {
         self.in_flight = Some(step);
         let change = ChangeRing { expected, fence, action };
         ctx.propose_cluster(&Command::ChangeRing(change), ControlClusterProposal::PlaceVnode);
+    }
+
+    /// Repair takes priority over the zones, and they over balancing.
+    fn next_urgent_step(&mut self, ctx: &Context) -> Option<Step> {
+        let basis = Basis::read(ctx)?;
+        if self.sound.as_ref() == Some(&basis) {
+            return None;
+        }
+        #[cfg(test)]
+        {
+            self.searches += 1;
+        }
+        let step = next_repair(ctx).or_else(|| next_zone_move(ctx));
+        self.sound = step.is_none().then_some(basis);
+        step
+    }
+
+    /// How often this lease holder has looked at every vnode for a step.
+    #[cfg(test)]
+    pub(super) fn searches(&self) -> usize {
+        self.searches + self.balancer.searches
     }
 
     pub(super) fn on_result(&mut self, ctx: &mut Context, result: &ClusterResult) {

@@ -18,7 +18,7 @@ use crate::runtime::liveness::STEADY_AFTER;
 pub(crate) const FAULT_TOLERANT_MIN: usize = 3;
 
 /// The cluster's nodes, classified for placement decisions.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeView {
     /// Joining or active nodes, reachable or not. They keep their replicas.
     pub(crate) members: SortedSet<NodeId>,

@@ -96,6 +96,20 @@ fn many_idle_ranges_cost_maintenance_no_more_than_few() {
 }
 
 #[test]
+fn placement_is_computed_again_only_after_a_change() {
+    let searches = |cluster: &Cluster| {
+        cluster.nodes.iter().map(|it| it.node.control.placement_searches()).sum::<usize>()
+    };
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.advance(MINUTE + TWO_INTERVALS);
+    let before = searches(&cluster);
+    cluster.advance(TWO_INTERVALS);
+    assert_eq!(searches(&cluster), before);
+    cluster.isolate((cluster.leader(CLUSTER).unwrap() + 1) % 3);
+    cluster.wait_until("the lease holder plans again", |cluster| searches(cluster) > before);
+}
+
+#[test]
 fn scan_passes_over_unwanted_topics_wherever_it_resumes() {
     let mut cluster = among_idle(1, FEW);
     seal_segment(&mut cluster);
