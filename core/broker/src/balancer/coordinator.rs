@@ -166,7 +166,7 @@ impl Coordinator {
         self.surveyed_at = ctx.rt.wall;
         balancer.holds.publish(ctx);
         Survey {
-            loads: self.loads_to_publish(ctx),
+            loads: balancer.published.update(self.loads_to_publish(ctx)),
             reassigned: balancer.holds.sightings(),
             moved: balancer.moved.times().clone(),
             leaders: self.leaders.clone(),
@@ -178,6 +178,14 @@ impl Coordinator {
     fn begin_round(&mut self, env: &mut Env<'_>, answers: Vec<(NodeId, Answer)>) -> Round {
         let Env { balancer, ctx, .. } = env;
         let answered: SortedSet<NodeId> = answers.iter().map(|(node, _)| *node).collect();
+        if ctx
+            .meta
+            .cluster()
+            .nodes()
+            .any(|(node, _)| ctx.rt.liveness.is_up(node) && !answered.contains(&node))
+        {
+            balancer.published.forget();
+        }
         let meters = SortedSet::from_iter(answers.iter().map(|(_, answer)| answer.meter));
         let mut vnodes: SortedMap<VnodeId, Progress> =
             ctx.meta.all_vnodes().into_iter().map(|vnode| (vnode, Progress::Silent)).collect();

@@ -21,6 +21,7 @@ mod holds;
 mod meter;
 mod pass;
 mod plan;
+mod published;
 mod recent;
 mod reports;
 mod survey;
@@ -76,6 +77,7 @@ pub(crate) struct Balancer {
     policies: SortedMap<PolicyName, Policy>,
     is_coordinating: bool,
     last_round: Option<LastRound>,
+    published: published::Published,
 }
 
 /// What this node keeps for a vnode during one term as its leader.
@@ -125,8 +127,10 @@ impl Balancer {
         match event {
             E::Serving | E::BecameLeader if !self.is_coordinating && coordinates(ctx) => {
                 self.is_coordinating = true;
+                self.published.forget();
                 self.jobs.spawn(coordinator::run);
             }
+            E::PeerConnection { .. } | E::PeerRecovered => self.published.forget(),
             E::Reassigned(topic) => self.hold_removed_nodes(ctx, *topic),
             E::NodeUndrained(node) => {
                 self.holds.keep(*node, ctx.rt.wall);

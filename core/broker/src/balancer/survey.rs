@@ -15,7 +15,7 @@ use crate::runtime::InternalEvent;
 
 #[derive(Clone, Debug, Codec)]
 pub(super) struct Survey {
-    /// As of the previous round. Empty if a new coordinator has no table yet.
+    /// As of the previous round. Empty if it has not changed, or a new coordinator has no table yet.
     #[codec(len = ..=limits::NODES_MAX)]
     pub(super) loads: SortedMap<NodeId, NodeLoad>,
     pub(super) reassigned: Sightings,

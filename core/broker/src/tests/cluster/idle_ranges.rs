@@ -229,3 +229,23 @@ fn tier_scans_wait_while_idle_and_still_upload_and_evict() {
     assert!(first(&cluster).1.is_evicted());
     assert_eq!(cluster.extent(0, first(&cluster).0), None);
 }
+
+#[test]
+fn unchanged_loads_are_sent_rarely_but_reach_a_restarted_node_at_once() {
+    let mut cluster = among_idle(3, FEW);
+    cluster.advance(MINUTE);
+    let node = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    let take_table = |cluster: &mut Cluster| std::mem::take(&mut cluster.nodes[node].node.ctx.rt.loads.nodes);
+    take_table(&mut cluster);
+    let mut tables = 0;
+    for _ in 0..7 {
+        cluster.advance(TWO_INTERVALS);
+        tables += usize::from(!take_table(&mut cluster).is_empty());
+    }
+    assert!((1..=2).contains(&tables), "{tables} tables");
+    for _ in 0..2 {
+        cluster.restart(node);
+        cluster.advance(TWO_INTERVALS);
+        assert_eq!(take_table(&mut cluster).len(), 3);
+    }
+}
