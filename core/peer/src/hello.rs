@@ -53,6 +53,8 @@ impl PeerIdentity {
     pub const RELAYED: u64 = 1 << 3;
     /// Feature bit: the node tests the network path after the handshake, if its peer does too.
     pub const TESTS_PATH: u64 = 1 << 5;
+    /// Feature bit: the node stops pinging while nothing depends on the connection, if its peer does too.
+    pub const QUIET_LINKS: u64 = 1 << 6;
 
     /// Whether the name is non-empty and all strings are printable and within their limits.
     #[must_use]

@@ -21,7 +21,9 @@ mod stream;
 
 pub use auth::{Authentication, Secret, SecretTooShort, Trust};
 pub use hello::{Peer, PeerIdentity};
-pub use link::{CallFailure, CallId, Error, Link, PathTest, Received, SendError, Setup, WindowPermit};
+pub use link::{
+    CallFailure, CallId, Error, Link, PathTest, Received, ReportLimit, SendError, Setup, WindowPermit,
+};
 pub use message::Message;
 pub use refusal::Refusal;
 pub use stream::{Class, StreamId};

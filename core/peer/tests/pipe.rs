@@ -167,7 +167,9 @@ impl World {
             Received::PathConfirmed
             | Received::Failed { .. }
             | Received::Cancelled { .. }
-            | Received::Unsupported { .. } => {
+            | Received::Unsupported { .. }
+            | Received::Silent
+            | Received::Reported(_) => {
                 panic!("{received:?}")
             }
         }

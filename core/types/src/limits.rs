@@ -186,6 +186,10 @@ pub const PEER_HANDSHAKE_MS: u64 = 5_000;
 pub const PEER_PING_MS: u64 = 300;
 /// A node closes a peer connection after receiving nothing on it for this long.
 pub const PEER_IDLE_TIMEOUT_MS: u64 = 1_500;
+/// Replaces [`PEER_PING_MS`] on a connection on which nothing depends. The timeout is longer by as much.
+pub const PEER_QUIET_PING_MS: u64 = 4_000;
+/// The time between a node's heartbeats to a peer on which nothing depends.
+pub const PEER_IDLE_HEARTBEAT_MS: u64 = 3_000;
 /// Minimum length of the cluster's shared secret.
 pub const PEER_SECRET_BYTES_MIN: usize = 16;
 /// Longest name of a node, and of its build, bytes.
@@ -479,5 +483,6 @@ const _: () = assert!(
 );
 const _: () = assert!(APPEND_GROUP_BATCHES <= PEER_BATCH_MESSAGES_MAX);
 const _: () = assert!(PEER_PING_MS < PEER_IDLE_TIMEOUT_MS, "a peer must be pinged before it times out");
+const _: () = assert!(PEER_IDLE_HEARTBEAT_MS < PEER_QUIET_PING_MS, "heartbeats must make pings needless");
 const _: () = assert!(MEMBER_GOSSIP_BYTES_MAX < MEMBER_PACKET_BYTES_MAX);
 const _: () = assert!(LAG_GROUPS_NAMED_DEFAULT <= LAG_GROUPS_NAMED_MAX);

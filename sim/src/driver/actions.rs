@@ -60,6 +60,10 @@ fn perform<H: Host>(
             let message = host.check_message(id, to, message)?;
             peer_link::send_response(host, id, to, call, message)
         }
+        Action::WatchPeer(peer) => {
+            peer_link::watch(host, id, peer);
+            Ok(())
+        }
         Action::SetPeers(peers) => {
             host.event_queue().log(|| format!("node {id} requests connections to {peers:?}"));
             process(host, id).peers = peers.into_iter().map(|(peer, _)| peer).collect();

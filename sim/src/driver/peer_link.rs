@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use broker::{CallId, Event, PeerEvent, RpcId};
 use bytes::{Buf, Bytes};
-use peer::{Link, Message, PathTest, PeerIdentity, Received, Secret, Setup, Trust, WindowPermit};
+use peer::{
+    Link, Message, PathTest, PeerIdentity, Received, ReportLimit, Secret, Setup, Trust, WindowPermit,
+};
 use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, Instant, NodeId};
 
@@ -32,6 +34,15 @@ pub(super) struct PeerLinks {
     answered: SortedSet<CallId>,
     /// The boot of each peer whose connection has broken before.
     broken: SortedMap<NodeId, u64>,
+    report_limit: ReportLimit,
+}
+
+/// What a link has for its driver.
+enum Output {
+    Event(PeerEvent, Option<WindowPermit>),
+    /// The link's own peer is silent.
+    Silent,
+    Reported(NodeId),
 }
 
 pub(crate) struct End {
@@ -53,7 +64,7 @@ impl End {
             cluster_name: None,
             node: id.node,
             incarnation: Incarnation(1),
-            features: 0,
+            features: PeerIdentity::QUIET_LINKS,
             name,
             build,
             address,
@@ -73,14 +84,14 @@ impl End {
         self.test = Some((PathTest::for_connection(has_broken, is_relayed, &others), peer_boot_id));
     }
 
-    fn next_event(&mut self, now: Instant) -> Result<Option<(PeerEvent, Option<WindowPermit>)>, peer::Error> {
+    fn next_event(&mut self, now: Instant) -> Result<Option<Output>, peer::Error> {
         while let Some(received) = self.link.receive(now)? {
             if let (Received::Up(_), Some((test, _))) = (&received, self.test) {
                 self.link.test_path(test, now);
                 continue;
             }
             let mut rpc = |call| self.rpcs.remove(&call).expect("a call completes once");
-            return Ok(Some(match received {
+            let (event, permit) = match received {
                 Received::Up(_) | Received::PathConfirmed => {
                     self.is_up = true;
                     (PeerEvent::Up, None)
@@ -95,7 +106,10 @@ impl End {
                 }
                 Received::Failed { call, .. } => (PeerEvent::RpcFailed { rpc: rpc(call) }, None),
                 Received::Cancelled { .. } | Received::Unsupported { .. } => continue,
-            }));
+                Received::Silent => return Ok(Some(Output::Silent)),
+                Received::Reported(node) => return Ok(Some(Output::Reported(node))),
+            };
+            return Ok(Some(Output::Event(event, permit)));
         }
         Ok(None)
     }
@@ -136,13 +150,32 @@ pub(crate) fn close<H: Host>(host: &mut H, id: LinkId) {
 
 /// Tests a node's other links after one has broken, as the server does.
 fn retest_paths<H: Host>(host: &mut H, node: NodeId) {
+    change_links(host, node, |_| true, |link, now| link.retest_path(PathTest::SIZE, now));
+}
+
+/// Applies `change` to the established links to the peers that `selects` accepts.
+fn change_links<H: Host>(
+    host: &mut H,
+    node: NodeId,
+    selects: impl Fn(NodeId) -> bool,
+    change: impl Fn(&mut Link, Instant),
+) {
     let now = Instant(host.event_queue().now);
-    let mut tested = Vec::new();
-    for end in process(host, node).links.ends.values_mut().filter(|end| end.is_up) {
-        end.link.retest_path(PathTest::SIZE, now);
-        tested.push(end.id);
+    let mut changed = Vec::new();
+    for end in process(host, node).links.ends.values_mut().filter(|end| end.is_up && selects(end.id.peer)) {
+        change(&mut end.link, now);
+        changed.push(end.id);
     }
-    for id in tested {
+    for id in changed {
+        flush(host, id);
+    }
+}
+
+pub(super) fn watch<H: Host>(host: &mut H, node: NodeId, peer: NodeId) {
+    let id = current_link(host, node, peer);
+    let now = Instant(host.event_queue().now);
+    if let Some(end) = link_end(host, id) {
+        end.link.watch(now);
         flush(host, id);
     }
 }
@@ -166,7 +199,18 @@ fn poll<H: Host>(host: &mut H, id: LinkId) -> Result<(), Violation> {
     let now = Instant(host.event_queue().now);
     while let Some(next) = link_end(host, id).and_then(|end| end.next_event(now).transpose()) {
         match next {
-            Ok((event, permit)) => {
+            Ok(Output::Silent) => {
+                if process(host, id.node).links.report_limit.admit(now) {
+                    change_links(
+                        host,
+                        id.node,
+                        |peer| peer != id.peer,
+                        |link, now| link.report_silent(id.peer, now),
+                    );
+                }
+            }
+            Ok(Output::Reported(node)) => change_links(host, id.node, |peer| peer == node, Link::suspect),
+            Ok(Output::Event(event, permit)) => {
                 if let PeerEvent::Request { message, .. } = &event {
                     host.request_arrived(id.node, message);
                 }

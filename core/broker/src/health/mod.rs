@@ -10,9 +10,12 @@
 //!
 //! A node whose disk is only slow stays in service, but hands over what it leads (`speed`).
 //!
+//! Heartbeats are rarer to a peer on which nothing depends, and its link then stops pinging (`pace`).
+//!
 //! Time is counted in ticks, so that a paused or starved process blames neither its disk nor its peers.
 
 mod hand_over;
+mod pace;
 mod speed;
 mod volumes;
 
@@ -24,6 +27,7 @@ use storage::disk::{Completion, ErrorKind};
 use types::NodeId;
 use types::collections::SortedMap;
 
+use self::pace::Pace;
 use self::speed::Speed;
 use self::volumes::Volumes;
 use crate::api::action::{Action, LogEvent, StopReason};
@@ -39,7 +43,6 @@ const TICK: Duration = Duration::from_millis(250);
 /// How long a peer may be silent, or one disk job may remain the oldest.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const STALL_TICKS: u32 = (STALL_TIMEOUT.as_millis() / TICK.as_millis()) as u32;
-const HEARTBEAT_TICKS: u64 = 4;
 /// A fault is announced this long before the node withdraws, in time to hear that the others have it too.
 const WITHDRAW_TICKS: u64 = 2;
 /// How long a fault must be gone, so that a disk that completes a job now and then does not flap.
@@ -74,6 +77,7 @@ struct Peer {
     silent_ticks: u32,
     heartbeat: Heartbeat,
     speed: Option<DiskSpeed>,
+    pace: Pace,
 }
 
 impl Peer {
@@ -258,8 +262,10 @@ impl Health {
             let event = reason.map_or(HealthLogEvent::Returned, |reason| HealthLogEvent::Withdrew { reason });
             ctx.log(LogEvent::Health(event));
         }
-        if std::mem::replace(&mut self.local, local) != self.local || ticks.is_multiple_of(HEARTBEAT_TICKS) {
-            self.send_heartbeats(ctx);
+        let has_changed = std::mem::replace(&mut self.local, local) != self.local;
+        self.set_paces(ctx);
+        for (node, _) in self.connected().filter(|(_, peer)| has_changed || peer.pace.is_due(ticks)) {
+            self.send_heartbeat(ctx, *node);
         }
         self.peers.retain(|_, peer| {
             peer.silent_ticks = peer.silent_ticks.saturating_add(peer.closed_at.is_none().into());

@@ -82,6 +82,11 @@ impl Speed {
         self.is_slow
     }
 
+    /// Whether the latest fsync time can change a peer's verdict on itself.
+    pub(super) fn matters_to_peers(&self) -> bool {
+        self.report().is_some_and(|report| report.fsync_ms > SLOW_MS / FACTOR)
+    }
+
     /// Whether fsyncs are slow on this node and on most others.
     pub(super) fn is_shared(&self) -> bool {
         self.is_shared

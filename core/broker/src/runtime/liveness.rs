@@ -21,7 +21,7 @@ use std::time::Duration;
 use membership::Status;
 use peer::Message;
 use types::collections::{SortedMap, SortedSet};
-use types::{Incarnation, Instant, NodeId, limits};
+use types::{Incarnation, Instant, NodeId, TopicId, limits};
 
 use crate::api::event::PeerEvent;
 
@@ -87,6 +87,8 @@ pub(crate) struct Liveness {
     pub(crate) long_fsyncs: SortedMap<NodeId, Duration>,
     /// This process has compared its replicas with the metadata, and the vnodes have recorded what it lacks.
     pub(crate) has_audited_replicas: bool,
+    /// The topics to which this node has appended as a primary since the last tick of `health`.
+    pub(crate) written_topics: SortedSet<TopicId>,
 }
 
 impl Liveness {
@@ -99,6 +101,7 @@ impl Liveness {
             are_most_disks_slow: false,
             long_fsyncs: SortedMap::new(),
             has_audited_replicas: false,
+            written_topics: SortedSet::new(),
         }
     }
 

@@ -27,6 +27,7 @@ mod group_verdicts;
 mod hand_over;
 mod hidden_topics;
 mod idle_ranges;
+mod idle_peers;
 mod import;
 mod interrupted_repair;
 mod isr;

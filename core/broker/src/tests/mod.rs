@@ -102,6 +102,8 @@ struct TestBroker {
     holds_objects: bool,
     /// The answers to [`Action::FlushInput`]. They come at once, unless their connection is in `unread`.
     flushes: Vec<(ConnectionId, Instant)>,
+    /// The peers whose links the node has asked to keep fast.
+    watched: types::collections::SortedSet<NodeId>,
     unread: Vec<ConnectionId>,
     wake_at: Option<Instant>,
     /// Actions addressed to other nodes.
@@ -161,6 +163,7 @@ impl TestBroker {
             objects: Default::default(),
             holds_objects: false,
             flushes: Vec::new(),
+            watched: Default::default(),
             unread: Vec::new(),
             wake_at: None,
             outgoing: Vec::new(),
@@ -253,6 +256,7 @@ impl TestBroker {
                 Action::Push { stream, fetched } => self.pushes.push((stream, fetched)),
                 Action::StreamEnded { stream, reason } => self.ended_streams.push((stream, reason)),
                 Action::FlushInput { connection, before } => self.flushes.push((connection, before)),
+                Action::WatchPeer(node) => _ = self.watched.insert(node),
                 Action::UserSeeded { user } => self.seeded.push(user.to_string()),
                 Action::SessionRenewed { connection, session } => self.renewed.push((connection, session)),
                 Action::SessionsRevoked { user, revision } => self.revoked.push((user.to_string(), revision)),

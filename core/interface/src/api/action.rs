@@ -73,6 +73,9 @@ pub enum Action {
     },
     /// Respond to a peer's RPC.
     SendResponse { to: NodeId, call: CallId, message: peer::Message },
+    /// For the next 5 s, both this node and the peer must notice quickly if the other falls silent, even if they send
+    /// nothing. See `peer::Link::watch`.
+    WatchPeer(NodeId),
     /// Maintain a connection to each of these peers at the given address.
     SetPeers(Vec<(NodeId, String)>),
     /// Run a disk job and deliver its completion as an event.

@@ -31,8 +31,10 @@ pub use self::history::{History, Step};
 pub const FUTURE_MS: u64 = 60_000;
 /// Clocks that differ by at most this much agree.
 pub const TOLERANCE_MS: u64 = 5_000;
-/// How often the driver probes each connected peer.
+/// How often the driver asks for the [peers to probe](ClusterClock::peers_to_probe).
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// While all clocks agree, a sample is renewed at this age. That leaves three attempts within its lifetime.
+const RENEW_AFTER: Duration = Duration::from_secs(6);
 /// A slower sample is discarded, because a delay or a paused process would look like skew.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// How long a sample votes.
@@ -178,6 +180,23 @@ impl ClusterClock {
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         self.peers = Some(peers.into_iter().collect());
         self.vote_due = Instant(0);
+    }
+
+    /// Which of the `connected` peers to probe now, based on the last [`Self::read`]. That is all of them unless all
+    /// clocks agree. It is always at least one, so that a step of the majority shows soon.
+    #[must_use]
+    pub fn peers_to_probe(&self, now: Instant, connected: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+        let mut peers = Vec::from_iter(connected);
+        let mut clocks = self.samples.values().map(|peer| peer.wall).chain([self.local]);
+        if !self.confirmed || !clocks.all(|clock| agree(clock, self.offset)) {
+            return peers;
+        }
+        let age =
+            |node: &NodeId| self.samples.get(node).map_or(Duration::MAX, |it| now.since(it.received_at));
+        let oldest = peers.iter().map(age).max().unwrap_or_default();
+        let next_in_turn = peers.iter().copied().find(|node| age(node) == oldest);
+        peers.retain(|node| age(node) >= RENEW_AFTER || Some(*node) == next_in_turn);
+        peers
     }
 
     /// The reply to a peer's probe, based on the last [`Self::read`].

@@ -376,3 +376,30 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn peers_are_probed_rarely_until_a_clock_disagrees() {
+    const PEERS: usize = 99;
+    let mut rig = Rig::new(PEERS + 1);
+    let due = |rig: &Rig| rig.clock.peers_to_probe(rig.now, (1..).map(NodeId).take(PEERS));
+    assert_eq!(due(&rig).len(), PEERS);
+    rig.after(1, &[0; PEERS + 1]);
+    // The probes of one second, if the peers' clocks are off by `error`.
+    let probe = |rig: &mut Rig, error: i64| {
+        assert_eq!(rig.after(1, &[0]), (0, true));
+        let nodes = due(rig);
+        for node in &nodes {
+            let wall = rig.time(error);
+            let sample = ClockSample { probed_at: rig.now, wall, cluster_time: None, periods: Vec::new() };
+            rig.clock.on_sample(rig.now, *node, sample);
+        }
+        nodes.len()
+    };
+    let total: usize = (0..60).map(|_| probe(&mut rig, 0)).sum();
+    assert!(total <= 10 * PEERS + 60, "{total}");
+    rig.after(0, &[MONTH]);
+    assert_eq!(due(&rig).len(), PEERS, "the local clock has jumped");
+    rig.after(0, &[0; PEERS + 1]);
+    assert_eq!(probe(&mut rig, MONTH), 1);
+    assert_eq!(due(&rig).len(), PEERS, "a peer's clock has jumped");
+}

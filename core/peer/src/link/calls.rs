@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, limits};
 
-use crate::message::{Kind, kind};
+use crate::message::{Kind, Message, kind};
 use crate::stream::StreamId;
 
 /// Identifies a call within one direction of a connection. Ids wrap after `u32::MAX`, skipping 0.
@@ -20,6 +20,7 @@ struct PendingCall {
     kind: Kind,
     deadline: Instant,
     sent_at: Instant,
+    is_awaited: bool,
 }
 
 /// Calls this side made.
@@ -28,11 +29,13 @@ pub(super) struct Outgoing {
     last_id: u32,
     pending: SortedMap<u32, PendingCall>,
     deadlines: SortedSet<(Instant, u32)>,
+    /// The pending calls that are not idle polls.
+    awaited_count: usize,
 }
 
 impl Outgoing {
     /// Registers a call and returns its id, or `None` if too many are pending.
-    pub(super) fn start(&mut self, kind: Kind, now: Instant, deadline: Instant) -> Option<CallId> {
+    pub(super) fn start(&mut self, request: &Message, now: Instant, deadline: Instant) -> Option<CallId> {
         if self.pending.len() >= limits::PEER_CALLS_MAX {
             return None;
         }
@@ -42,7 +45,10 @@ impl Outgoing {
                 break;
             }
         }
-        self.pending.insert(self.last_id, PendingCall { kind, deadline, sent_at: now });
+        let is_awaited = !request.is_idle_poll();
+        self.awaited_count += usize::from(is_awaited);
+        self.pending
+            .insert(self.last_id, PendingCall { kind: request.kind(), deadline, sent_at: now, is_awaited });
         self.deadlines.insert((deadline, self.last_id));
         Some(CallId(self.last_id))
     }
@@ -52,6 +58,7 @@ impl Outgoing {
         let pending = self.pending.remove(&call.0);
         if let Some(pending) = pending {
             self.deadlines.remove(&(pending.deadline, call.0));
+            self.awaited_count -= usize::from(pending.is_awaited);
         }
         pending.is_some()
     }
@@ -77,6 +84,10 @@ impl Outgoing {
         Some((CallId(call), sent_at))
     }
 
+    pub(super) fn awaits_reply(&self) -> bool {
+        self.awaited_count > 0
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
@@ -84,6 +95,7 @@ impl Outgoing {
     /// Removes and returns all pending calls, in id order.
     pub(super) fn drain(&mut self) -> Vec<CallId> {
         self.deadlines.clear();
+        self.awaited_count = 0;
         std::mem::take(&mut self.pending).into_keys().map(CallId).collect()
     }
 }

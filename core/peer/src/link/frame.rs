@@ -8,6 +8,7 @@
 //! kind that holds its total length and call id. Continuation frames (kind 0) carry the rest.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use types::NodeId;
 use types::codec::{Error, Reader};
 
 /// Size of the frame header: length, stream and kind.
@@ -30,6 +31,9 @@ const UNSUPPORTED: u16 = 8;
 const PROBE: u16 = 9;
 const ECHO: u16 = 10;
 const PATH_PASSED: u16 = 11;
+const WATCH: u16 = 12;
+const UNWATCH: u16 = 13;
+const SILENT: u16 = 14;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
@@ -92,6 +96,12 @@ pub(super) enum ConnectionFrame {
     Echo(usize),
     /// The sender's first test of the path has passed.
     PathPassed,
+    /// Something depends on the connection, so both ends must notice silence quickly.
+    Watch,
+    /// Ends the sender's watch.
+    Unwatch,
+    /// This node has not answered the sender's ping.
+    Silent(NodeId),
     /// A frame kind from a newer build.
     Unrecognized(u16),
 }
@@ -110,6 +120,9 @@ impl ConnectionFrame {
             Self::Probe(length) => (PROBE, *length),
             Self::Echo(length) => (ECHO, *length),
             Self::PathPassed => (PATH_PASSED, 0),
+            Self::Watch => (WATCH, 0),
+            Self::Unwatch => (UNWATCH, 0),
+            Self::Silent(_) => (SILENT, 16),
             Self::Unrecognized(kind) => (*kind, 0),
         };
         put_header(bytes, length, CONNECTION_STREAM, kind);
@@ -127,7 +140,8 @@ impl ConnectionFrame {
                 bytes.put_u32(*call);
             }
             Self::Probe(_) | Self::Echo(_) => bytes.put_bytes(0, length),
-            Self::PathPassed | Self::Unrecognized(_) => {}
+            Self::Silent(node) => bytes.put_u128(node.0),
+            Self::PathPassed | Self::Watch | Self::Unwatch | Self::Unrecognized(_) => {}
         }
     }
 
@@ -145,6 +159,9 @@ impl ConnectionFrame {
             PROBE => return Ok(Self::Probe(body.len())),
             ECHO => return Ok(Self::Echo(body.len())),
             PATH_PASSED => Self::PathPassed,
+            WATCH => Self::Watch,
+            UNWATCH => Self::Unwatch,
+            SILENT => Self::Silent(NodeId(reader.u128()?)),
             other => return Ok(Self::Unrecognized(other)),
         };
         reader.finish()?;
@@ -172,6 +189,9 @@ mod tests {
             (ConnectionFrame::Probe(2), "000000020000000000090000"),
             (ConnectionFrame::Echo(1), "0000000100000000000a00"),
             (ConnectionFrame::PathPassed, "0000000000000000000b"),
+            (ConnectionFrame::Watch, "0000000000000000000c"),
+            (ConnectionFrame::Unwatch, "0000000000000000000d"),
+            (ConnectionFrame::Silent(NodeId(7)), "0000001000000000000e00000000000000000000000000000007"),
             (ConnectionFrame::Cancel(5), "0000000400000000000700000005"),
             (ConnectionFrame::Unsupported { kind: 0x2fff, call: 5 }, "000000060000000000082fff00000005"),
         ] {

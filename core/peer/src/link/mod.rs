@@ -13,6 +13,7 @@ mod calls;
 mod frame;
 mod handshake;
 mod inbox;
+mod keepalive;
 mod outbox;
 mod path;
 
@@ -24,6 +25,7 @@ use types::{ControlPlaneId, Instant, NodeId, VectoredBuf, limits};
 
 pub use calls::CallId;
 pub use inbox::WindowPermit;
+pub use keepalive::ReportLimit;
 pub use path::PathTest;
 
 use crate::auth::{Role, Trust};
@@ -34,6 +36,7 @@ use crate::stream::StreamId;
 use frame::{CONNECTION_STREAM, ConnectionFrame, Frame};
 use handshake::{Handshake, Step};
 use inbox::{Inbox, RawMessage};
+use keepalive::Keepalive;
 use outbox::Outbox;
 use path::Path;
 
@@ -141,6 +144,11 @@ pub enum Received {
         /// The message kind's wire number.
         kind: u16,
     },
+    /// The peer has not answered a ping. If the node's [`ReportLimit`] admits it, call [`Link::report_silent`] on all
+    /// other links.
+    Silent,
+    /// The peer reports that this node is silent. Call [`Link::suspect`] on the link to it.
+    Reported(NodeId),
 }
 
 #[derive(Debug)]
@@ -170,10 +178,7 @@ pub struct Link {
     pending_echo: Option<usize>,
     /// `None` unless both ends test the path.
     path: Option<Path>,
-    last_received: Instant,
-    /// The time and sequence number of the last ping sent.
-    last_ping: (Instant, u64),
-    last_polled: Instant,
+    keepalive: Keepalive,
 }
 
 impl Link {
@@ -217,9 +222,7 @@ impl Link {
             pending_pong: None,
             pending_echo: None,
             path: None,
-            last_received: now,
-            last_ping: (now, 0),
-            last_polled: now,
+            keepalive: Keepalive::new(now),
         }
     }
 
@@ -246,8 +249,35 @@ impl Link {
     /// during another test, or if the path was never tested.
     pub fn retest_path(&mut self, test: PathTest, now: Instant) {
         if let Some(probe) = self.path.as_mut().and_then(|path| path.start(test, now)) {
+            self.keepalive.watch(now, self.out.fields());
             probe.encode(self.out.fields());
         }
+    }
+
+    /// Makes both ends notice silence quickly for the next 5 s. Raft traffic and appends do so by themselves.
+    pub fn watch(&mut self, now: Instant) {
+        if matches!(self.state, State::Up) {
+            self.keepalive.watch(now, self.out.fields());
+        }
+    }
+
+    /// Tells the peer that `node` is [silent](Received::Silent), and checks that the peer itself is not.
+    pub fn report_silent(&mut self, node: NodeId, now: Instant) {
+        if matches!(self.state, State::Up) && self.keepalive.can_be_quiet {
+            ConnectionFrame::Silent(node).encode(self.out.fields());
+            self.keepalive.check(now);
+        }
+    }
+
+    /// Pings a peer that another node has [reported](Received::Reported).
+    pub fn suspect(&mut self, now: Instant) {
+        self.keepalive.suspect(now);
+    }
+
+    /// Whether nothing depends on the link, so that its next tick may be seconds away.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.keepalive.is_quiet()
     }
 
     fn is_path_unconfirmed(&self) -> bool {
@@ -301,7 +331,9 @@ impl Link {
                 None => break,
             }
         }
-        self.outbox.fill(&mut self.out);
+        if !self.keepalive.is_holding() {
+            self.outbox.fill(&mut self.out);
+        }
     }
 
     /// Queues a one-way message on its default stream.
@@ -313,6 +345,9 @@ impl Link {
             Category::OneWay,
             "use `call` for requests and `reply` for replies"
         );
+        if message.needs_watch() {
+            self.keepalive.watch_soon();
+        }
         self.push(message.stream(), message, 0)
     }
 
@@ -321,10 +356,19 @@ impl Link {
     /// Panics if `message` is not a request.
     pub fn call(&mut self, message: &Message, now: Instant, deadline: Instant) -> Result<CallId, SendError> {
         assert_eq!(message.kind().category(), Category::Request, "`call` requires a request message");
-        let call = self.outgoing_calls.start(message.kind(), now, deadline).ok_or(SendError::QueueFull)?;
+        let call = self.outgoing_calls.start(message, now, deadline).ok_or(SendError::QueueFull)?;
         if let Err(error) = self.push(message.stream(), message, call.0) {
             self.outgoing_calls.remove(call);
             return Err(error);
+        }
+        if message.needs_watch() {
+            self.watch(now);
+        } else if !message.is_idle_poll() {
+            self.keepalive.on_call(now);
+        }
+        // A forwarded batch that arrives late could overwrite its producer's newer records.
+        if matches!(message, Message::Append(_)) {
+            self.keepalive.hold_until_watched(now);
         }
         Ok(call)
     }
@@ -406,7 +450,7 @@ impl Link {
     /// An error is fatal. Flush [`outgoing`](Self::outgoing), which may hold the refusal for the peer, and
     /// close the connection.
     pub fn receive(&mut self, now: Instant) -> Result<Option<Received>, Error> {
-        self.last_polled = now;
+        self.keepalive.last_polled = now;
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Ok(Some(event));
@@ -423,12 +467,12 @@ impl Link {
                     return Err(self.fail(Error::Malformed("frame exceeds the size limit")));
                 }
             };
-            self.last_received = now;
-            self.on_frame(frame).map_err(|error| self.fail(error))?;
+            self.on_frame(frame, now).map_err(|error| self.fail(error))?;
+            self.keepalive.on_frame(now, self.outgoing_calls.awaits_reply());
         }
     }
 
-    fn on_frame(&mut self, frame: Frame) -> Result<(), Error> {
+    fn on_frame(&mut self, frame: Frame, now: Instant) -> Result<(), Error> {
         let is_path_unconfirmed = self.is_path_unconfirmed();
         match &mut self.state {
             State::Failed(error) => Err(error.clone()),
@@ -442,6 +486,10 @@ impl Link {
                         if let Some(frame) = frame {
                             frame.encode(self.out.fields());
                         }
+                        let [ours, theirs] = [self.advertised_features, peer.identity.features];
+                        // A relay closes a tunnel that is silent for some seconds.
+                        self.keepalive.can_be_quiet = ours & theirs & PeerIdentity::QUIET_LINKS != 0
+                            && (ours | theirs) & PeerIdentity::RELAYED == 0;
                         self.state = State::Up;
                         self.events.push_back(Received::Up(peer));
                     }
@@ -449,7 +497,7 @@ impl Link {
                 Ok(())
             }
             State::Up if frame.stream == CONNECTION_STREAM => {
-                self.on_connection_frame(decode_connection_frame(frame)?)
+                self.on_connection_frame(decode_connection_frame(frame)?, now)
             }
             State::Up if is_path_unconfirmed => Err(Error::Malformed("message during the path test")),
             State::Up => match self.inbox.on_frame(frame).map_err(Error::Malformed)? {
@@ -459,7 +507,7 @@ impl Link {
         }
     }
 
-    fn on_connection_frame(&mut self, frame: ConnectionFrame) -> Result<(), Error> {
+    fn on_connection_frame(&mut self, frame: ConnectionFrame, now: Instant) -> Result<(), Error> {
         match frame {
             ConnectionFrame::Hello(_) | ConnectionFrame::Proof(_) => {
                 return Err(Error::Malformed("handshake frame on an established connection"));
@@ -471,13 +519,17 @@ impl Link {
                 let Some(path) = &mut self.path else { return Ok(()) };
                 if frame == ConnectionFrame::PathPassed {
                     path.on_peer_passed();
-                } else if let Some(next) = path.on_echo(self.last_received)? {
+                } else if let Some(next) = path.on_echo(now)? {
                     next.encode(self.out.fields());
                 }
                 self.events.extend(path.confirm().then_some(Received::PathConfirmed));
             }
-            // A pong only refreshes the idle timer. Frame kinds from newer builds are ignored.
-            ConnectionFrame::Pong(_) | ConnectionFrame::Unrecognized(_) => {}
+            ConnectionFrame::Pong(number) => self.keepalive.on_pong(now, number)?,
+            ConnectionFrame::Watch => self.keepalive.set_watched_by_peer(true),
+            ConnectionFrame::Unwatch => self.keepalive.set_watched_by_peer(false),
+            ConnectionFrame::Silent(node) => self.events.push_back(Received::Reported(node)),
+            // Frame kinds from newer builds are ignored.
+            ConnectionFrame::Unrecognized(_) => {}
             ConnectionFrame::Credit { stream, bytes } => {
                 let stream = StreamId::from_number(stream).ok_or(Error::Malformed("invalid stream id"))?;
                 let credit = self.outbox.credit(stream, bytes);
@@ -536,11 +588,7 @@ impl Link {
     /// Runs timers: fails expired calls, pings an idle peer, and fails the link on the idle timeout. Process
     /// received bytes first, so that they count as activity.
     pub fn tick(&mut self, now: Instant) -> Result<(), Error> {
-        // If this process was paused, the gap says nothing about the peer. Restart the idle timer.
-        if now.since(self.last_polled) > IDLE_TIMEOUT / 2 {
-            self.last_received = self.last_received.max(now);
-        }
-        self.last_polled = now;
+        self.keepalive.advance(now);
         match &self.state {
             State::Failed(error) => return Err(error.clone()),
             State::Handshake(handshake) => {
@@ -550,21 +598,22 @@ impl Link {
             State::Up => {}
         }
         let is_test_overdue = self.path.as_ref().is_some_and(|path| path.is_overdue(now));
-        if now.since(self.last_received) >= IDLE_TIMEOUT || is_test_overdue {
+        if self.keepalive.has_timed_out(now) || is_test_overdue {
             let error = if self.is_path_unconfirmed() { Error::BadPath } else { Error::IdleTimeout };
             return Err(self.fail(error));
         }
         while let Some((call, sent_at)) = self.outgoing_calls.pop_expired(now) {
             self.cancels.push_back(call);
             self.events.push_back(Received::Failed { call, failure: CallFailure::TimedOut });
-            // Nothing has arrived since the call was sent, not even a pong.
-            if self.last_received <= sent_at && now.since(sent_at) >= 2 * PING_AFTER {
+            if self.keepalive.has_ignored(sent_at, now) {
                 return Err(self.fail(Error::IdleTimeout));
             }
         }
-        if now.since(self.last_received) >= PING_AFTER && now.since(self.last_ping.0) >= PING_AFTER {
-            self.last_ping = (now, self.last_ping.1 + 1);
-            ConnectionFrame::Ping(self.last_ping.1).encode(self.out.fields());
+        if self.path.as_ref().is_some_and(Path::is_testing) {
+            self.keepalive.watch_soon();
+        }
+        if self.keepalive.send_due(now, self.out.fields()) && !self.is_path_unconfirmed() {
+            self.events.push_back(Received::Silent);
         }
         Ok(())
     }
@@ -574,9 +623,9 @@ impl Link {
     pub fn next_wake(&self) -> Instant {
         match &self.state {
             State::Handshake(handshake) => handshake.deadline(),
-            State::Failed(_) => self.last_polled,
+            State::Failed(_) => self.keepalive.last_polled,
             State::Up => {
-                let ping = self.last_received.max(self.last_ping.0).plus(PING_AFTER);
+                let ping = self.keepalive.next_wake();
                 self.outgoing_calls.next_deadline().map_or(ping, |deadline| deadline.min(ping))
             }
         }

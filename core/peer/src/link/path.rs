@@ -112,6 +112,10 @@ impl Path {
         self.deadline.is_some()
     }
 
+    pub(super) fn is_testing(&self) -> bool {
+        self.run.is_some() || self.is_unconfirmed()
+    }
+
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }

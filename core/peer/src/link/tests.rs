@@ -8,13 +8,13 @@ use crate::auth::Secret;
 use crate::message::{RaftGroupMessage, ReadIndexReply};
 use crate::stream::Class;
 
-const START: Instant = Instant(1_000_000);
+pub(super) const START: Instant = Instant(1_000_000);
 
 fn after_ms(ms: u64) -> Instant {
     START.plus(Duration::from_millis(ms))
 }
 
-fn setup(node: u128) -> Setup {
+pub(super) fn setup(node: u128) -> Setup {
     let identity = PeerIdentity {
         control_plane: Some(ControlPlaneId(1)),
         cluster_name: None,
@@ -30,14 +30,14 @@ fn setup(node: u128) -> Setup {
 }
 
 /// A dialer and an acceptor, with the events and error of each.
-struct Pair {
-    links: [Link; 2],
-    errors: [Option<Error>; 2],
-    events: [Vec<Received>; 2],
+pub(super) struct Pair {
+    pub(super) links: [Link; 2],
+    pub(super) errors: [Option<Error>; 2],
+    pub(super) events: [Vec<Received>; 2],
 }
 
 impl Pair {
-    fn new(a: Setup, b: Setup) -> Self {
+    pub(super) fn new(a: Setup, b: Setup) -> Self {
         Self::from_links(Link::dial(a, None, START), Link::accept(b, START))
     }
 
@@ -71,7 +71,7 @@ impl Pair {
         }
     }
 
-    fn feed(&mut self, to: usize, bytes: &[u8], now: Instant) {
+    pub(super) fn feed(&mut self, to: usize, bytes: &[u8], now: Instant) {
         if self.errors[to].is_some() {
             return;
         }
@@ -103,7 +103,7 @@ impl Pair {
     }
 }
 
-fn take_all(link: &mut Link) -> Bytes {
+pub(super) fn take_all(link: &mut Link) -> Bytes {
     let mut all = BytesMut::new();
     loop {
         let out = link.outgoing();
@@ -114,7 +114,7 @@ fn take_all(link: &mut Link) -> Bytes {
     }
 }
 
-fn raft(vnode: u64, bytes: usize) -> Message {
+pub(super) fn raft(vnode: u64, bytes: usize) -> Message {
     Message::Raft(vec![RaftGroupMessage {
         vnode: VnodeId(vnode),
         message: Bytes::from(vec![vnode as u8; bytes]),

@@ -154,7 +154,7 @@ pub enum Message {
     Expelled = 0x1040,
 }
 
-/// Shows that the sender's core runs, and reports its storage. Sent on connect, on change and every second.
+/// Shows that the sender's core runs, and reports its storage. Sent on connect, on change and every 1 to 3 s.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 #[codec(valid = Self::is_valid)]
 pub struct Heartbeat {
@@ -404,6 +404,24 @@ impl Message {
     #[must_use]
     pub fn fits_stream(&self) -> bool {
         Length::of(|out| self.encode_fields(out)) <= self.stream().class().message_bytes_max()
+    }
+
+    /// Whether this request only waits for the next change of the metadata, which may never come.
+    pub(crate) fn is_idle_poll(&self) -> bool {
+        match self {
+            Self::Observe(_) => true,
+            Self::Follow(follow) => follow.missing.is_empty() && follow.until <= follow.after,
+            _ => false,
+        }
+    }
+
+    /// Whether the message belongs to lasting work, which each end must soon give up if the other falls silent.
+    pub(crate) fn needs_watch(&self) -> bool {
+        match self {
+            Self::Raft(_) | Self::RaftBulk(_) | Self::Append(_) | Self::MemberHeartbeats(_) => true,
+            Self::Replica(replica) => matches!(replica.request, replica::Request::Append { .. }),
+            _ => false,
+        }
     }
 
     /// The message's default stream. Replies use their request's stream instead.

@@ -126,7 +126,7 @@ impl Cluster {
             cluster_name: config.cluster.cluster_name.clone(),
             node: data_dirs.node,
             incarnation: data_dirs.incarnations.first,
-            features: PeerIdentity::RELAYS | PeerIdentity::TESTS_PATH,
+            features: PeerIdentity::RELAYS | PeerIdentity::TESTS_PATH | PeerIdentity::QUIET_LINKS,
             name: config.cluster.name.to_string(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             address: config.cluster.peer.to_string(),

@@ -11,7 +11,7 @@ use types::collections::SortedMap;
 
 use super::FatalSender;
 use crate::driver::PeerInput;
-use crate::peer::{Caller, Command, PeerEvent, Peers, Target, is_foreign_cluster};
+use crate::peer::{Caller, Command, Keepalive, PeerEvent, Peers, Target, is_foreign_cluster};
 
 /// Routes messages between the core and other nodes.
 #[derive(Debug)]
@@ -109,6 +109,10 @@ impl PeerRouter {
         self.enqueue(to, Command::Send(message));
     }
 
+    pub(crate) fn watch(&mut self, node: NodeId) {
+        self.enqueue(node, Command::Keepalive(Keepalive::Watch));
+    }
+
     pub(crate) fn request(
         &mut self,
         to: NodeId,
@@ -137,7 +141,9 @@ impl PeerRouter {
             let Err(commands) = self.transport.send(to, commands) else { continue };
             self.unsent.extend(commands.into_iter().filter_map(|command| match command {
                 Command::Call { token, .. } => Some((to, RpcId(token))),
-                Command::Send(_) | Command::Cancel { .. } | Command::Reply { .. } => None,
+                Command::Send(_) | Command::Cancel { .. } | Command::Reply { .. } | Command::Keepalive(_) => {
+                    None
+                }
             }));
         }
     }

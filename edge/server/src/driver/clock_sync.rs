@@ -116,8 +116,8 @@ impl ClockSync {
             return;
         }
         self.tick_due = self.now.plus(PROBE_INTERVAL);
-        for node in &self.connected {
-            router.send(*node, Message::ClockProbe(self.now));
+        for node in self.clock.peers_to_probe(self.now, self.connected.iter().copied()) {
+            router.send(node, Message::ClockProbe(self.now));
         }
         metrics.clock_skew.set(self.reading.skew_ms as f64 / 1000.0);
         metrics.retention_held.set((!self.reading.is_confirmed).into());

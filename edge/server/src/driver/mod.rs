@@ -606,6 +606,7 @@ impl Driver {
                 self.deps.peer_router.request(to, rpc, message, timeout, send_by)
             }
             Action::SendResponse { to, call, message } => self.deps.peer_router.reply(to, call, message),
+            Action::WatchPeer(node) => self.deps.peer_router.watch(node),
             Action::SetPeers(nodes) => {
                 for (node, _) in &nodes {
                     self.deps.peer_router.remember_name(*node, self.node.lookup_node_name(*node));

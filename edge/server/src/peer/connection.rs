@@ -18,7 +18,9 @@ use types::collections::SortedMap;
 use types::{NodeId, VectoredBuf};
 
 use super::table::{CommandReceiver, CommandSender, Entry, LastReceived};
-use super::{Caller, CloseCause, CloseRequest, Command, Failure, PeerEvent, Shared, relay, stopped};
+use super::{
+    Caller, CloseCause, CloseRequest, Command, Failure, Keepalive, PeerEvent, Shared, relay, stopped,
+};
 use crate::tcp::conn_limits::{ConnectionSlot, Descriptor};
 use crate::telemetry::truncate;
 
@@ -241,6 +243,7 @@ impl Connection {
             if wake < timer.deadline() {
                 timer.as_mut().reset(wake);
             }
+            let is_quiet = self.link.is_quiet();
             let (outgoing, incoming) = self.link.buffers();
             let has_outgoing = !outgoing.is_empty();
             if incoming.capacity() - incoming.len() < READ_BYTES.0 {
@@ -281,8 +284,12 @@ impl Connection {
                     Err(error) => Err(error.into()),
                 },
                 Some(commands) = self.commands.1.recv() => self.execute_batch(commands),
+                Ok(()) = retests.changed(), if is_quiet => {
+                    self.link.retest_path(*retests.borrow_and_update(), self.shared.clock.now());
+                    Ok(())
+                }
                 () = &mut timer => {
-                    // The timer fires often enough. Another branch would cost a lock per message.
+                    // Unless the link is quiet, the timer fires often enough. The branch above costs a lock per message.
                     if self.is_registered && retests.has_changed().unwrap_or(false) {
                         self.link.retest_path(*retests.borrow_and_update(), self.shared.clock.now());
                     }
@@ -337,6 +344,14 @@ impl Connection {
             }
             Received::Cancelled { call } => {
                 (PeerEvent::Cancelled { caller: Caller { connection: self.number, call } }, None)
+            }
+            Received::Silent => {
+                self.shared.report_silent(self.peer_id());
+                return Ok(());
+            }
+            Received::Reported(node) => {
+                self.shared.table.suspect(node);
+                return Ok(());
             }
             Received::Unsupported { kind } => {
                 tracing::debug!(
@@ -422,13 +437,14 @@ impl Connection {
                 self.pending.push_back((PeerEvent::Failed { node, token, failure }, None));
                 Ok(())
             }
-            Command::Call { token, send_by: Some(send_by), .. } if Instant::now() > send_by => {
-                let node = self.peer_id();
-                self.pending.push_back((PeerEvent::Failed { node, token, failure: Failure::Late }, None));
-                Ok(())
-            }
-            Command::Call { token, message, timeout, .. } => {
+            Command::Call { token, message, timeout, send_by } => {
+                // Read before the check, so that the link sees any pause that the check misses.
                 let now = self.shared.clock.now();
+                if send_by.is_some_and(|send_by| Instant::now() > send_by) {
+                    let node = self.peer_id();
+                    self.pending.push_back((PeerEvent::Failed { node, token, failure: Failure::Late }, None));
+                    return Ok(());
+                }
                 match self.link.call(&message, now, now.plus(timeout)) {
                     Ok(call) => {
                         self.tokens.insert(call, token);
@@ -457,6 +473,15 @@ impl Connection {
                 self.link.reply(caller.call, &message)
             }
             Command::Reply { .. } => Ok(()),
+            Command::Keepalive(command) => {
+                let now = self.shared.clock.now();
+                match command {
+                    Keepalive::Watch => self.link.watch(now),
+                    Keepalive::Suspect => self.link.suspect(now),
+                    Keepalive::ReportSilent(node) => self.link.report_silent(node, now),
+                }
+                Ok(())
+            }
         };
         match sent {
             Ok(()) => Ok(()),
@@ -502,7 +527,9 @@ impl Connection {
         while let Some(commands) = self.commands.1.try_recv() {
             failed.extend(commands.into_iter().filter_map(|command| match command {
                 Command::Call { token, .. } => Some(token),
-                Command::Send(_) | Command::Cancel { .. } | Command::Reply { .. } => None,
+                Command::Send(_) | Command::Cancel { .. } | Command::Reply { .. } | Command::Keepalive(_) => {
+                    None
+                }
             }));
         }
         for token in failed {

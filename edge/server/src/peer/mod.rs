@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peer::message::Category;
-use peer::{CallFailure, CallId, Message, Peer, PeerIdentity, Refusal, SendError, Setup, Trust};
+use peer::{CallFailure, CallId, Message, Peer, PeerIdentity, Refusal, ReportLimit, SendError, Setup, Trust};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -182,6 +182,16 @@ pub enum Command {
     Cancel { token: u64 },
     /// Replies to a peer's request. Ignored if that connection has closed.
     Reply { caller: Caller, message: Message },
+    /// Changes how soon the connection notices silence.
+    Keepalive(Keepalive),
+}
+
+/// Each variant calls the method of [`peer::Link`] that has its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keepalive {
+    Watch,
+    Suspect,
+    ReportSilent(NodeId),
 }
 
 impl Command {
@@ -191,7 +201,7 @@ impl Command {
             Self::Send(message) => message.kind().category() == Category::OneWay,
             Self::Call { message, .. } => message.kind().category() == Category::Request,
             Self::Reply { message, .. } => message.kind().category() == Category::Reply,
-            Self::Cancel { .. } => true,
+            Self::Cancel { .. } | Self::Keepalive(_) => true,
         }
     }
 }
@@ -225,6 +235,7 @@ struct Shared {
     clock: Clock,
     table: ConnectionTable,
     paths: paths::Paths,
+    report_limit: Mutex<ReportLimit>,
     events: mpsc::Sender<PeerEvent>,
     connections: AtomicU64,
     targets: watch::Receiver<Vec<Target>>,
@@ -254,6 +265,13 @@ impl Shared {
     /// The registered address of `node`.
     fn member(&self, node: NodeId) -> Option<Target> {
         self.targets.borrow().iter().find(|target| target.node == Some(node)).cloned()
+    }
+
+    /// Tells all other peers that `node` has not answered a ping.
+    fn report_silent(&self, node: NodeId) {
+        if self.report_limit.lock().unwrap_or_else(PoisonError::into_inner).admit(self.clock.now()) {
+            self.table.report_silent(node);
+        }
     }
 
     fn next_connection(&self) -> u64 {
@@ -328,6 +346,7 @@ impl Peers {
             clock: Clock::new(),
             table: ConnectionTable::new(),
             paths: paths::Paths::new(),
+            report_limit: Mutex::default(),
             events,
             connections: AtomicU64::new(1),
             targets: targets.subscribe(),

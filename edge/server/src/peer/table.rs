@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use types::collections::SortedMap;
 use types::{Incarnation, Instant, NodeId};
 
-use super::{CloseRequest, Command, EnqueueError};
+use super::{CloseRequest, Command, EnqueueError, Keepalive};
 
 /// If the old connection receives data this long after a contender appeared, its process is alive. Data sent
 /// before a crash would have arrived sooner.
@@ -41,6 +41,13 @@ pub(super) struct Entry {
     /// Closes once the connection has delivered its final events.
     pub(super) done: watch::Receiver<()>,
     pub(super) last_received: LastReceived,
+}
+
+impl Entry {
+    /// A connection with a full queue is not quiet, and can do without the command.
+    fn keepalive(&self, command: Keepalive) {
+        drop(self.commands.send(vec![Command::Keepalive(command)]));
+    }
 }
 
 /// The sending half of a connection's command queue.
@@ -162,6 +169,8 @@ impl ConnectionTable {
     pub(super) fn register(&self, node: NodeId, new: Entry, now: Instant) -> Result<Option<Entry>, Refusal> {
         let mut entries = self.entries();
         if let Some(old) = entries.get(&node).filter(|old| is_other_process(old, &new)) {
+            // A quiet connection would take seconds to show whether its process still runs.
+            old.keepalive(Keepalive::Watch);
             return Err(self.refuse_contender(node, old, new.incarnation, now));
         }
         let replaced = match arbitrate(entries.get(&node), &new) {
@@ -232,6 +241,18 @@ impl ConnectionTable {
             drop(entry.close.try_send(CloseRequest { refusal: Refusal::Busy, detail }));
         }
         sent
+    }
+
+    pub(super) fn report_silent(&self, silent: NodeId) {
+        for (_, entry) in self.entries().iter().filter(|(node, _)| **node != silent) {
+            entry.keepalive(Keepalive::ReportSilent(silent));
+        }
+    }
+
+    pub(super) fn suspect(&self, node: NodeId) {
+        if let Some(entry) = self.entries().get(&node) {
+            entry.keepalive(Keepalive::Suspect);
+        }
     }
 
     pub(super) fn is_connected(&self, node: NodeId) -> bool {

@@ -71,17 +71,17 @@ impl World {
             let clock = ClusterClock::new(own.clock.history().clone());
             *own = NodeClock { clock, error_ms: own.error_ms, boot_id: node.boot_id, ..NodeClock::default() };
         }
-        let mut probed = Vec::new();
+        let mut connected = Vec::new();
         if now >= own.probe_due || own.is_serving != process.ready {
             (own.probe_due, own.is_serving) = (now.plus(PROBE_INTERVAL), process.ready);
-            probed.extend(process.connections.keys().copied());
+            connected.extend(process.connections.keys().copied());
             if process.ready {
                 own.clock.set_peers(process.node.registered_peers());
             }
         }
         let time = own.clock.read(now, WallTime(true_time.saturating_add_signed(own.error_ms))).time;
         let status = own.clock.take_status().map(Event::Clock);
-        for to in probed {
+        for to in own.clock.peers_to_probe(now, connected) {
             peer_link::send_message(self, id, to, &Message::ClockProbe(now));
         }
         Some((time, status))
