@@ -16,6 +16,7 @@ mod auth;
 mod hello;
 mod link;
 pub mod message;
+mod redial;
 mod refusal;
 mod stream;
 
@@ -25,5 +26,6 @@ pub use link::{
     CallFailure, CallId, Error, Link, PathTest, Received, ReportLimit, SendError, Setup, WindowPermit,
 };
 pub use message::Message;
+pub use redial::Redial;
 pub use refusal::Refusal;
 pub use stream::{Class, StreamId};

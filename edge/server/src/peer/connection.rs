@@ -388,6 +388,7 @@ impl Connection {
         match self.shared.table.register(node, entry, self.shared.clock.now()) {
             Ok(replaced) => {
                 self.is_registered = true;
+                self.shared.on_answer(node);
                 self.predecessor = replaced.map(|entry| entry.done);
                 tracing::info!(
                     %node, node_name = self.node_name, build = truncate(&peer.identity.build),

@@ -1,14 +1,15 @@
 //! Outbound peer connections.
 //!
 //! Each target has a task that resolves the name on every attempt, tries each address and backs off after a
-//! failure. The task is idle while the node last seen at that address has a direct connection.
+//! failure, as [`Redial`] decides. The task is idle while the node last seen at that address has a direct
+//! connection.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peer::{Error, Link, Refusal};
+use peer::{Error, Link, Redial, Refusal};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,7 +21,6 @@ use super::connection::{self, Transport};
 use super::{CloseCause, Shared, Target, log_panic, relay, stopped};
 use crate::tcp::socket;
 
-const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
 /// The delay after a refusal that needs operator action.
 const REFUSED_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(10), max: Duration::from_secs(10) };
 /// Connect timeout per resolved address.
@@ -79,16 +79,21 @@ async fn dial_loop(
     let mut retries = 0;
     let mut known_node = target.node;
     let mut log = FailureLog::default();
+    let mut returns = shared.returns.subscribe();
     loop {
         let attempt = async {
-            if let Some(node) = known_node {
+            if let Some(node) = known_node.filter(|node| shared.table.is_direct(*node)) {
+                // The peer has dialed. An attempt that failed at the same time may have marked it as absent.
+                shared.redial().remove(node);
+                retries = 0;
                 shared.table.wait_not_direct(node).await;
             }
+            returns.mark_unchanged();
             start_link(connect(&target.address).await?, &target, 0, &shared).await
         };
         let opened = tokio::select! {
             opened = attempt => opened,
-            () = stopped(&mut cancelled) => return,
+            () = stopped(&mut cancelled) => break,
             () = stopped(&mut stop) => return,
         };
         let (was_connected, cause) = match opened {
@@ -103,24 +108,38 @@ async fn dial_loop(
                 (closed.was_registered && !is_refused(&closed.cause), closed.cause)
             }
         };
-        let delay = if was_connected {
+        let is_silence = !was_connected && cause.refusal().is_none() && !cause.is_bad_path();
+        if was_connected {
             log.last_cause = None;
-            retries = 1;
-            BACKOFF.jittered(0, &mut rng)
+            retries = 0;
         } else {
             report_failure(&target, known_node, &cause, &mut log, &shared);
-            if is_permanent_refusal(&cause) {
-                REFUSED_BACKOFF.jittered(0, &mut rng)
-            } else {
-                retries += 1;
-                BACKOFF.jittered(retries - 1, &mut rng)
+            if !is_silence && known_node.is_some_and(|node| shared.on_answer(node)) {
+                retries = 0;
             }
+        }
+        let delay = if is_silence {
+            shared.redial().after_silence(known_node, retries, &mut rng)
+        } else if !was_connected && is_permanent_refusal(&cause) {
+            REFUSED_BACKOFF.jittered(0, &mut rng)
+        } else {
+            Redial::after_answer(retries, &mut rng)
+        };
+        retries = retries.saturating_add(1);
+        let another_returned = async {
+            drop(returns.changed().await);
+            // Peers that return together cause one attempt.
+            sleep(Redial::after_answer(0, &mut rng)).await;
         };
         tokio::select! {
             () = sleep(delay) => {}
-            () = stopped(&mut cancelled) => return,
+            () = another_returned, if is_silence => {}
+            () = stopped(&mut cancelled) => break,
             () = stopped(&mut stop) => return,
         }
+    }
+    if let Some(node) = known_node {
+        shared.redial().remove(node);
     }
 }
 
@@ -244,7 +263,7 @@ fn host(address: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-fn seed() -> u64 {
+pub(super) fn seed() -> u64 {
     let mut seed = [0; 8];
     // On failure the seed stays zero. That only removes the jitter between nodes, so continue.
     let _ = getrandom::fill(&mut seed);

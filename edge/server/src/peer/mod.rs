@@ -17,12 +17,14 @@ mod table;
 mod tls;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use peer::message::Category;
-use peer::{CallFailure, CallId, Message, Peer, PeerIdentity, Refusal, ReportLimit, SendError, Setup, Trust};
+use peer::{
+    CallFailure, CallId, Message, Peer, PeerIdentity, Redial, Refusal, ReportLimit, SendError, Setup, Trust,
+};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -236,6 +238,9 @@ struct Shared {
     table: ConnectionTable,
     paths: paths::Paths,
     report_limit: Mutex<ReportLimit>,
+    redial: Mutex<Redial>,
+    /// Changes when an absent peer has answered.
+    returns: watch::Sender<()>,
     events: mpsc::Sender<PeerEvent>,
     connections: AtomicU64,
     targets: watch::Receiver<Vec<Target>>,
@@ -265,6 +270,19 @@ impl Shared {
     /// The registered address of `node`.
     fn member(&self, node: NodeId) -> Option<Target> {
         self.targets.borrow().iter().find(|target| target.node == Some(node)).cloned()
+    }
+
+    fn redial(&self) -> MutexGuard<'_, Redial> {
+        self.redial.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Handles a connection to `node`, or its refusal. Returns whether it was absent.
+    fn on_answer(&self, node: NodeId) -> bool {
+        let was_absent = self.redial().remove(node);
+        if was_absent {
+            self.returns.send_replace(());
+        }
+        was_absent
     }
 
     /// Tells all other peers that `node` has not answered a ping.
@@ -347,6 +365,8 @@ impl Peers {
             table: ConnectionTable::new(),
             paths: paths::Paths::new(),
             report_limit: Mutex::default(),
+            redial: Mutex::default(),
+            returns: watch::Sender::new(()),
             events,
             connections: AtomicU64::new(1),
             targets: targets.subscribe(),

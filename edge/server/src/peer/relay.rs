@@ -11,19 +11,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peer::{Link, PeerIdentity};
+use peer::{Link, PeerIdentity, Redial};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use types::{NodeId, limits};
+use types::{NodeId, Rng, limits};
 
 use super::connection::{self, Transport};
 use super::{CloseCause, Shared, Target, dial, stopped};
 
 /// Tunnels through one relay. They count against each target's limit on connections from one address.
 pub(super) const TUNNELS_MAX: usize = limits::PEER_CONNECTIONS_PER_ADDRESS_MAX / 2;
-/// The head start of direct dialing, and the pause between attempts.
-const DELAY: Duration = Duration::from_secs(1);
 /// Limits each phase of a tunnel, and its silence. A live connection pings much more often.
 const TIMEOUT: Duration = Duration::from_millis(limits::PEER_HANDSHAKE_MS);
 
@@ -35,12 +33,18 @@ pub(super) async fn dial_loop(
     mut stop: watch::Receiver<bool>,
 ) {
     let (Some(node), local) = (target.node, shared.claim().node) else { return };
-    // The connection of the lower id would replace the other, so it goes first.
-    let delay = if local < node { DELAY } else { DELAY * 3 / 2 };
+    let mut rng = Rng::new(dial::seed());
+    let mut returns = shared.returns.subscribe();
+    let mut retries = 0;
     for turn in 0_usize.. {
         let attempt = async {
+            let pause = shared.redial().after_failed_tunnel(node, retries, &mut rng);
+            if timeout(pause, returns.changed()).await.is_ok() {
+                retries = retries.min(Redial::TUNNEL_RETRIES_AFTER_RETURN);
+            }
+            retries = if shared.table.is_connected(node) { 0 } else { retries.saturating_add(1) };
             shared.table.wait_disconnected(node).await;
-            sleep(delay).await;
+            sleep(Redial::before_tunnel(local, node)).await;
             let mut relays: Vec<Target> =
                 shared.table.relays_to(node).into_iter().filter_map(|relay| shared.member(relay)).collect();
             let relay = relays.swap_remove(turn.checked_rem(relays.len())?);
@@ -53,7 +57,11 @@ pub(super) async fn dial_loop(
             () = stopped(&mut stop) => return,
         };
         if let Some((link, transport)) = opened {
-            connection::run(link, transport, Some(local), None, Arc::clone(&shared), stop.clone()).await;
+            let closed =
+                connection::run(link, transport, Some(local), None, Arc::clone(&shared), stop.clone()).await;
+            if closed.was_registered {
+                retries = 0;
+            }
         }
     }
 }

@@ -248,6 +248,26 @@ async fn dialer_reconnects_to_a_restarted_node() {
 }
 
 #[tokio::test]
+async fn absent_peer_that_returns_makes_the_node_dial_the_other_absent_ones() {
+    let mut a = Node::start(settings(1)).await;
+    // With so many, the next regular dial is hours away.
+    for node in 2..20_000 {
+        a.peers.shared.redial().after_silence(Some(NodeId(node)), u32::MAX, &mut types::Rng::new(0));
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    a.peers.dial(vec![Target { address, node: Some(NodeId(2)) }]);
+    drop(listener.accept().await.unwrap());
+    assert!(matches!(a.event().await, PeerEvent::Refused { .. }));
+    let _behind_the_partition = Node::start_on(settings(2), listener);
+    let returning = Node::start(settings(3)).await;
+    returning.dial(&[&a]);
+    for node in [3, 2] {
+        assert_eq!(a.expect_up().await.identity.node, NodeId(node));
+    }
+}
+
+#[tokio::test]
 async fn newer_incarnation_is_accepted_and_stale_or_duplicate_one_is_refused() {
     let mut a = Node::start(settings(1)).await;
     let settings_for = |incarnation| {
