@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use metadata::machine::Version;
 use metadata::{cluster, vnode};
 use peer::Message;
 use peer::message::{Heartbeat, Revocations};
 use storage::store::{self, SegmentStore};
-use types::{NodeId, Offset, RaftIndex, SegmentId, TopicId, VnodeId, WallTime};
+use types::{NodeId, Offset, RaftIndex, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::api::action::LogEvent;
 use crate::api::config::Config;
@@ -22,6 +23,8 @@ use crate::metadata::{
     StartupBarrier,
 };
 use crate::replica::{Attempts, Replicas, Source, Verdict, is_node_gone};
+use crate::runtime::awaited::Waiter;
+use crate::runtime::tags::admin::AdminTimer;
 use crate::runtime::{Completion, InternalEvent, Runtime, tags};
 
 #[derive(Debug)]
@@ -188,6 +191,21 @@ impl Context {
 
     pub(crate) fn submit_to_store(&mut self, tag: impl Into<tags::Io>, request: store::Request) {
         self.replicas.submit(&mut self.rt, tag.into(), request);
+    }
+
+    /// Has the failover of the range's active segment, or those of its ancestors, go ahead of the idle ranges.
+    pub(crate) fn await_failover(&mut self, range: RangeId, waiter: Waiter) {
+        if self.meta.cluster().version() < Version::RELEASE_0_6 {
+            return;
+        }
+        let vnode = self.meta.state_for(range.topic);
+        let unsealed =
+            if vnode.active_segment(range).is_some() { vec![range] } else { vnode.open_ancestors_of(range) };
+        for (segment, _) in unsealed.into_iter().filter_map(|range| vnode.active_segment(range)) {
+            if self.rt.awaited_failovers.add(self.rt.now, segment, waiter) {
+                self.rt.timers.set_earliest(AdminTimer::AwaitedFailovers, self.rt.now);
+            }
+        }
     }
 
     pub(crate) fn next_source(&self, segment: SegmentId, from: Offset, tried: &[Source]) -> Option<Source> {

@@ -6,6 +6,7 @@
 pub(crate) mod accept_loss;
 pub(crate) mod acls;
 pub(crate) mod announcement;
+pub(crate) mod awaited_failovers;
 pub(crate) mod awaited_seals;
 pub(crate) mod backup;
 pub(crate) mod capacity;
@@ -141,6 +142,7 @@ impl Admin {
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
         match timer {
             _ if deps.ctx.rt.is_suspended() => {}
+            AdminTimer::AwaitedFailovers => self.report_awaited_failovers(deps.ctx),
             AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
         }
     }

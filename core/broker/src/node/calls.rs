@@ -7,6 +7,7 @@ use peer::Message;
 use types::NodeId;
 
 use crate::admin::announcement::AnnounceLeader;
+use crate::admin::awaited_failovers::ExpediteFailovers;
 use crate::admin::awaited_seals::CompleteSeal;
 use crate::admin::capacity::TurnRequest;
 use crate::admin::growth::LearnGrowth;
@@ -47,6 +48,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
         overview::AskNode::KIND => serve::<overview::AskNode>(job, body).await,
         CompleteSeal::KIND => serve::<CompleteSeal>(job, body).await,
+        ExpediteFailovers::KIND => serve::<ExpediteFailovers>(job, body).await,
         AtRow::KIND => serve::<AtRow>(job, body).await,
         LearnGrowth::KIND => serve::<LearnGrowth>(job, body).await,
         PrepareHandover::KIND => serve::<PrepareHandover>(job, body).await,

@@ -11,6 +11,7 @@ use replication::source::Source;
 use storage::store;
 use types::{GroupName, NodeId, RangeId, RangeSeq, SegmentId, TopicId, VnodeId};
 
+use super::awaited::Waiter;
 use super::tags;
 use crate::api::action::{SealCause, StopReason};
 use crate::api::append::{Appended, Failure};
@@ -168,6 +169,8 @@ pub(crate) enum InternalEvent {
     TopicClosed(RequestId, TopicId, tags::admin::Closure),
     /// A primary has told this vnode leader of a `RetriesRefused`.
     SealAwaited(SegmentId),
+    /// Requests on some node wait for the failovers of these segments. Repeated while they do.
+    FailoversAwaited(Vec<(SegmentId, Waiter)>),
     /// A request that adds topics or ranges waits for this node's turn.
     TurnWanted,
     /// The lease holder needs to know the members of the vnodes' Raft groups.

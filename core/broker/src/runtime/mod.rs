@@ -5,6 +5,7 @@
 //! together with the result.
 
 pub(crate) mod abandonment;
+pub(crate) mod awaited;
 pub(crate) mod changes;
 pub(crate) mod concurrency;
 mod event;
@@ -75,6 +76,7 @@ pub(crate) struct Runtime {
     /// When this process began to serve.
     pub(crate) serving_since: Option<Instant>,
     pub(crate) abandonment: abandonment::Abandonment,
+    pub(crate) awaited_failovers: awaited::AwaitedFailovers,
     pub(crate) space: space::Space,
     pub(crate) changes: changes::Changes,
     pub(crate) kafka_readers: kafka_readers::KafkaReaders,
@@ -113,6 +115,7 @@ impl Runtime {
             traffic: traffic::Traffic::default(),
             serving_since: None,
             abandonment: abandonment::Abandonment::default(),
+            awaited_failovers: awaited::AwaitedFailovers::default(),
             space: space::Space::default(),
             changes: changes::Changes::default(),
             kafka_readers: kafka_readers::KafkaReaders::default(),

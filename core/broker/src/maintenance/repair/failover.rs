@@ -2,6 +2,8 @@
 //!
 //! Drives the sealing state machine in `core/replication` by fencing replicas, backfilling them and
 //! committing the seal to the metadata. A committed seal is then handled like any other metadata change.
+//!
+//! A loss can affect thousands of ranges. Those without waiting writes take their turn in a [`Backlog`].
 
 use std::time::Duration;
 
@@ -13,17 +15,20 @@ use types::collections::SortedMap;
 use types::{Epoch, Instant, NodeId, Offset, SegmentId, WallTime};
 
 use super::backfill::{Backfill, BackfillPurpose};
+use super::failover_backlog::Backlog;
 use super::log_throttle::{LogThrottle, ThrottleKey};
+use super::uses_whole_cluster;
 use crate::api::action::{LogEvent, SealCause};
 use crate::api::repair_log::RepairLogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::replica::{EPOCH_FIRST, EPOCH_TORN, Span};
 use crate::runtime::ReplicaResponse;
+use crate::runtime::awaited::Waiter;
 use crate::runtime::concurrency::ConcurrencyLimit;
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{FailoverStep, MaintenanceProposal, RepairIo, RepairTimer};
-use crate::write::{Writer, log_data_loss, replica_records_max};
+use crate::write::{RangeWriter, Writer, log_data_loss, replica_records_max};
 
 /// The backoff grows by this much with each failed attempt. It does not double, because writes are waiting.
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
@@ -43,6 +48,8 @@ pub(super) struct Failover {
     limit: ConcurrencyLimit,
     /// Seals waiting for a free slot.
     queued: SortedMap<SegmentId, SealCause>,
+    /// Has its own slots and queue. A retry that waits there stays in `retries`.
+    backlog: Backlog,
     /// Failed seals, and when to retry them.
     retries: SortedMap<SegmentId, (Instant, Attempt)>,
     /// A backfill continues after its job has ended, so that the slowest replica is completed too. One with large
@@ -66,6 +73,13 @@ struct SealJob {
     sizes: SortedMap<NodeId, u64>,
 }
 
+/// The limit that a job counts against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Slot {
+    Urgent,
+    Backlog,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Attempt {
     cause: SealCause,
@@ -76,6 +90,12 @@ struct Attempt {
     torn_since: Option<Instant>,
     /// The unconfirmed end that was last logged. A proposal can fail any number of times.
     logged_end: Option<Offset>,
+}
+
+impl Attempt {
+    fn first(cause: SealCause) -> Self {
+        Self { cause, failures: 0, epoch: EPOCH_FIRST.next(), torn_since: None, logged_end: None }
+    }
 }
 
 /// The state of a failover seal, for diagnostics.
@@ -108,7 +128,7 @@ impl Failover {
             let torn_until = attempt.torn_since.map(|since| since.plus(TORN_TAIL_TIMEOUT));
             return Some(SealProgress::Backoff { attempts: attempt.failures, at: *at, torn_until });
         }
-        self.queued.contains_key(&segment).then_some(SealProgress::Queued)
+        (self.queued.contains_key(&segment) || self.backlog.contains(segment)).then_some(SealProgress::Queued)
     }
 
     pub(super) fn retrying(&self) -> usize {
@@ -121,16 +141,72 @@ impl Failover {
         if self.jobs.contains_key(&segment) || self.retries.contains_key(&segment) {
             return;
         }
+        if !self.queued.contains_key(&segment) && self.can_wait(&ctx.meta, writer, segment, cause) {
+            self.backlog.push(segment, cause);
+            return self.start_from_backlog(ctx, writer);
+        }
+        self.backlog.remove(segment);
         if self.free_slots() > 0 {
-            let epoch = EPOCH_FIRST.next();
-            let attempt = Attempt { cause, failures: 0, epoch, torn_since: None, logged_end: None };
-            self.attempt(ctx, writer, segment, attempt);
+            self.attempt(ctx, writer, segment, Attempt::first(cause), Slot::Urgent);
         } else {
             self.queued.insert(segment, cause);
         }
     }
 
-    fn attempt(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId, attempt: Attempt) {
+    /// Whether the failover belongs in the backlog. A primary limits the seals after its restart by itself. A slow one
+    /// still takes writes, so nobody reports them, and neither do the nodes of release 0.5.
+    fn can_wait(&self, meta: &Catalog, writer: &Writer, segment: SegmentId, cause: SealCause) -> bool {
+        matches!(cause, SealCause::PrimaryLost | SealCause::Failure)
+            && uses_whole_cluster(meta)
+            && self.backlog.waiter(segment) != Some(Waiter::Producer)
+            && !writer.range(segment.range).is_some_and(RangeWriter::has_requests)
+    }
+
+    /// Moves the segment's failover ahead, even if that has yet to start.
+    pub(super) fn on_awaited(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        segment: SegmentId,
+        waiter: Waiter,
+    ) {
+        self.backlog.on_report(ctx.rt.now, segment, waiter);
+        if waiter == Waiter::Producer
+            && let Some(cause) = self.backlog.remove(segment)
+        {
+            if self.retries.contains_key(&segment) {
+                ctx.rt.timers.set(RepairTimer::RetrySeal(segment), ctx.rt.now);
+            } else {
+                self.start(ctx, writer, segment, cause);
+            }
+        }
+    }
+
+    /// The segments for which requests wait, the most urgent first.
+    pub(super) fn awaited(&mut self, now: Instant) -> Vec<SegmentId> {
+        self.backlog.expire_reports(now);
+        self.backlog.awaited()
+    }
+
+    fn start_from_backlog(&mut self, ctx: &mut Context, writer: &Writer) {
+        while let Some((segment, cause)) = self.backlog.pop(ctx.rt.now) {
+            ctx.rt.timers.cancel(RepairTimer::RetrySeal(segment));
+            let attempt = match self.retries.remove(&segment) {
+                Some((_, attempt)) => attempt,
+                None => Attempt::first(cause),
+            };
+            self.attempt(ctx, writer, segment, attempt, Slot::Backlog);
+        }
+    }
+
+    fn attempt(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        segment: SegmentId,
+        attempt: Attempt,
+        slot: Slot,
+    ) {
         let Some(entry) = ctx.meta.segment(segment).filter(|entry| entry.is_active()) else { return };
         let mut sealing =
             QuorumSealer::new(entry.start, entry.replicas.clone(), attempt.epoch).wait_for_all();
@@ -143,7 +219,14 @@ impl Failover {
         let last_append = WallTime::default();
         let sizes = SortedMap::new();
         self.jobs.insert(segment, SealJob { number, sealing, attempt, committing: None, last_append, sizes });
-        self.fencing.insert(segment, ctx.rt.now);
+        match slot {
+            Slot::Urgent => drop(self.fencing.insert(segment, ctx.rt.now)),
+            Slot::Backlog => self.backlog.take_slot(ctx.rt.now, segment),
+        }
+        // A range that keeps failing must not slow down all others for good.
+        if slot == Slot::Urgent && attempt.failures == 0 {
+            self.backlog.give_way(ctx.rt.now);
+        }
         ctx.rt.after(STRAGGLER_TIMEOUT, RepairTimer::Stragglers(segment));
         self.run(ctx, writer, segment, actions);
     }
@@ -189,7 +272,8 @@ impl Failover {
                 }
             }
         }
-        if job.committing.is_some() {
+        if job.committing.is_some() && self.fencing.contains_key(&segment) {
+            self.backlog.give_way(ctx.rt.now);
             self.release_slot(ctx, writer, segment);
         }
     }
@@ -260,6 +344,7 @@ impl Failover {
         self.jobs.remove(&segment);
         self.queued.remove(&segment);
         self.retries.remove(&segment);
+        self.backlog.forget(segment);
         ctx.rt.timers.cancel(RepairTimer::RetrySeal(segment));
         self.release_slot(ctx, writer, segment);
     }
@@ -276,10 +361,12 @@ impl Failover {
         while self.free_slots() > 0
             && let Some((next, cause)) = self.queued.pop_first()
         {
-            self.start(ctx, writer, next, cause);
+            self.attempt(ctx, writer, next, Attempt::first(cause), Slot::Urgent);
         }
         let now = ctx.rt.now;
-        let due = self.retries.iter().filter(|(_, (at, _))| *at <= now);
+        self.backlog.release_slot(now, segment);
+        self.start_from_backlog(ctx, writer);
+        let due = self.retries.iter().filter(|(id, (at, _))| *at <= now && !self.backlog.contains(**id));
         for (segment, _) in due.take(self.free_slots()) {
             ctx.rt.timers.set(RepairTimer::RetrySeal(*segment), now);
         }
@@ -296,9 +383,15 @@ impl Failover {
 
     /// At the concurrency limit, the retry stays due until a slot is freed.
     pub(super) fn retry(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
+        let (_, attempt) = *self.retries.get(&segment).expect("the timer is removed with the retry");
+        if self.can_wait(&ctx.meta, writer, segment, attempt.cause) {
+            self.backlog.push(segment, attempt.cause);
+            return self.start_from_backlog(ctx, writer);
+        }
+        self.backlog.remove(segment);
         if self.free_slots() > 0 {
-            let (_, attempt) = self.retries.remove(&segment).expect("the timer is removed with the retry");
-            self.attempt(ctx, writer, segment, attempt);
+            self.retries.remove(&segment);
+            self.attempt(ctx, writer, segment, attempt, Slot::Urgent);
         }
     }
 

@@ -19,6 +19,7 @@ mod assigner;
 mod backfill;
 mod balance;
 mod failover;
+mod failover_backlog;
 mod gap_copy;
 mod isr;
 mod log_throttle;
@@ -52,6 +53,7 @@ use crate::api::event::CallId;
 use crate::context::Context;
 use crate::metadata::{Catalog, assignments, forced, nodes, placement_rules};
 use crate::replica::Source;
+use crate::runtime::awaited::Waiter;
 use crate::runtime::pace::{Pace, Turn};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
@@ -198,7 +200,18 @@ impl Repair {
             {
                 ctx.rt.timers.set_earliest(RepairTimer::Pass, now.plus(EARLY_PASS_DELAY));
             }
+            // A topic is being closed or promoted. An operator waits for that, but it concerns all its ranges.
+            InternalEvent::FailoverNeeded(segment, SealCause::PrimaryLost) => {
+                self.failover.on_awaited(ctx, writer, segment, Waiter::Consumer);
+                self.failover.start(ctx, writer, segment, SealCause::PrimaryLost);
+            }
             InternalEvent::FailoverNeeded(segment, cause) => self.failover.start(ctx, writer, segment, cause),
+            InternalEvent::FailoversAwaited(ref segments) => {
+                for &(segment, waiter) in segments {
+                    self.failover.on_awaited(ctx, writer, segment, waiter);
+                    self.fail_over_if_lost(ctx, writer, segment);
+                }
+            }
             InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, writer, segment),
             InternalEvent::SealAwaited(segment) => self.queue.expedite(ctx, &mut self.limits, segment),
             // The replica may be quarantined.
@@ -419,6 +432,9 @@ impl Repair {
 
     /// Starts failover for every active segment whose primary is lost or slow.
     fn fail_over_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
+        for segment in self.failover.awaited(ctx.rt.now) {
+            self.fail_over_if_lost(ctx, writer, segment);
+        }
         self.must_rescan = self.active_segments.last().is_some();
         if !self.must_rescan && self.is_any_holder_failing(ctx) {
             self.step_lost_primaries(ctx, writer);
@@ -431,6 +447,18 @@ impl Repair {
     fn is_any_holder_failing(&self, ctx: &Context) -> bool {
         let mut holders = ctx.raft.led_groups().flat_map(|vnode| ctx.meta.vnode_state(vnode).node_totals());
         holders.any(|(node, ..)| self.is_primary_lost(ctx, node) || ctx.rt.liveness.is_slow(node))
+    }
+
+    /// Spares a segment for which requests wait the time until the scan reaches it.
+    fn fail_over_if_lost(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
+        let is_led =
+            ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.raft.is_ready_leader(vnode));
+        let primary =
+            ctx.meta.segment(segment).filter(|row| row.is_active()).and_then(|row| row.replicas.first());
+        if is_led && primary.is_some_and(|node| self.is_primary_lost(ctx, *node)) {
+            self.failover.start(ctx, writer, segment, SealCause::PrimaryLost);
+            self.upkeep.on_failover(ctx, segment.range);
+        }
     }
 
     fn review_assignments(&mut self, ctx: &mut Context) {

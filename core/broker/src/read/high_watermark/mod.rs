@@ -24,6 +24,7 @@ use types::{Instant, NodeId, Offset, RangeId, SegmentId, TopicId, limits};
 use crate::api::event::RpcId;
 use crate::context::Context;
 use crate::probe::probe;
+use crate::runtime::awaited::Waiter;
 use crate::runtime::tags::read::{ReadRpc, ReadTag, ReadTimer};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -154,6 +155,7 @@ impl Watermarks {
     pub(super) fn query_watermark(&mut self, ctx: &mut Context, range: RangeId) -> Option<SegmentId> {
         let (segment, primary) = remote_active_segment(ctx, range)?;
         if !ctx.rt.liveness.is_up(primary) {
+            ctx.await_failover(range, Waiter::Consumer);
             return None;
         }
         let tag = ReadRpc { segment, ticket: self.ticket };
@@ -176,6 +178,7 @@ impl Watermarks {
         }
         let Some(known_end) = watermark.end() else { return };
         if !ctx.rt.liveness.is_up(primary) {
+            ctx.await_failover(range, Waiter::Consumer);
             return self.mark_range_unavailable(ctx, range);
         }
         let message = Message::Watermark(WatermarkRequest { segment, known_end, wait_ms: POLL_WAIT_MS });

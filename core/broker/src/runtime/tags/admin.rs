@@ -14,6 +14,8 @@ use crate::api::kafka::assignments::Obstacle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AdminTimer {
     Summaries,
+    /// Reports the failovers for which requests have begun to wait.
+    AwaitedFailovers,
 }
 
 #[derive(Debug)]

@@ -35,6 +35,7 @@ use crate::payload::Records;
 use crate::probe::probe;
 use crate::runtime::Runtime;
 use crate::runtime::abandonment::{Receipt, Stage};
+use crate::runtime::awaited::Waiter;
 use crate::runtime::tags::write::{WriteRpc, WriteTimer};
 
 /// How long a sub-batch waits for a primary to accept it.
@@ -555,6 +556,7 @@ impl Forwarders {
                 Step::Wait => return None,
                 Step::AwaitPrimary => {
                     self.range_mut(id).unrouted_at = Some(ctx.rt.now);
+                    ctx.await_failover(id, Waiter::Producer);
                     return None;
                 }
                 Step::Retire => return Some(Released::Retired(self.release(ctx, admission, id))),

@@ -23,6 +23,7 @@ use crate::payload::{KeyLayout, Records, imported_header};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::abandonment::Stage;
+use crate::runtime::awaited::Waiter;
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 use crate::write::stuck;
 
@@ -92,6 +93,9 @@ impl RangeWriter {
             WriterState::Idle => env.follow_up(self.id, FollowUp::OpenNext),
             WriterState::CreateFailed { segment, base, .. } => self.create_segment(env, segment, base),
             WriterState::Stale { .. } => self.seal_stale_segment(env),
+            WriterState::Sealing(ref sealer) if sealer.is_delegated() => {
+                env.ctx.await_failover(self.id, Waiter::Producer);
+            }
             _ => {}
         }
     }

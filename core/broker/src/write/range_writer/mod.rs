@@ -46,6 +46,7 @@ use crate::context::Context;
 use crate::metadata::{Catalog, MetadataError};
 use crate::probe::probe;
 use crate::replica::Source;
+use crate::runtime::awaited::Waiter;
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -460,6 +461,9 @@ impl Ranges {
                 Error::Unavailable
             } else {
                 probe!("write: a child waits for its parent's seal");
+                if ancestors.iter().any(|id| self.get(*id).is_some_and(RangeWriter::is_failing_over)) {
+                    ctx.await_failover(id, Waiter::Producer);
+                }
                 return self.update(ctx, id, RangeWriter::block);
             }
         };

@@ -301,6 +301,15 @@ impl RangeWriter {
         }
     }
 
+    pub(super) fn is_failing_over(&self) -> bool {
+        self.sealer().is_some_and(Sealer::is_delegated)
+    }
+
+    /// Whether a request waits for the seal of the segment, or for the next one.
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.waiting.is_empty() || self.sealer().is_some_and(|sealer| !sealer.in_flight.is_empty())
+    }
+
     /// Whether writes are blocked on an overdue delegated seal.
     pub(in crate::write) fn is_awaiting_failover(&self) -> bool {
         self.sealer().is_some_and(|sealer| sealer.is_stuck() && sealer.is_delegated())
