@@ -219,12 +219,20 @@ impl<B: Clone> Primary<B> {
     /// Whether every replica is fully caught up, so that [`tick`](Self::tick) can be skipped.
     #[must_use]
     pub fn is_idle(&self) -> bool {
+        self.is_idle_without(|_| false)
+    }
+
+    /// Like [`is_idle`](Self::is_idle), but leaves out the followers for whose index `is_absent` holds.
+    #[must_use]
+    pub fn is_idle_without(&self, is_absent: impl Fn(usize) -> bool) -> bool {
         let is_caught_up = |follower: &Follower| {
             follower.state == FollowerState::Replicating
                 && follower.durable_end == self.appended_end
                 && !follower.rebuilding
         };
-        self.followers.iter().all(is_caught_up) && self.is_fully_committed()
+        let mut followers = (1..).zip(&self.followers);
+        self.is_fully_committed()
+            && followers.all(|(index, follower)| is_caught_up(follower) || is_absent(index))
     }
 
     /// Asks every follower to create its replica.

@@ -22,7 +22,7 @@ use std::ops::{Range, RangeInclusive};
 
 use peer::Message;
 use peer::message::primary::Newcomer;
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, Offset, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
 
 use crate::api::action::SealCause;
@@ -214,6 +214,16 @@ impl Writer {
     /// The ranges that this node has appended to or must seal a segment of.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (RangeId, &RangeWriter)> {
         self.ranges.iter()
+    }
+
+    /// Those of the [`ranges`](Self::ranges) that were written, opened or sealed in the last ten seconds or so.
+    pub(crate) fn active_ranges(&self) -> &SortedSet<RangeId> {
+        self.ranges.active()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn periodic_visits(&self) -> usize {
+        self.ranges.visits()
     }
 
     /// The next step of a scan over [`ranges`](Self::ranges), and whether it is the last.

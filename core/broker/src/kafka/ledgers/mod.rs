@@ -6,6 +6,9 @@
 //!   An outdated answer does no harm, because a marker ends only the transaction with its number.
 //! - After an undelete, it writes the markers whose outcomes the topic's row has stored. After a restore, it aborts
 //!   the other transactions that were open.
+//!
+//! A range that is not being written, and has neither an open transaction nor unscanned records, is visited only as
+//! often as [`Pace`] allows.
 
 mod scan;
 
@@ -13,7 +16,7 @@ use std::time::Duration;
 
 use metadata::vnode::TransactionKey;
 use peer::message::transaction::{Answer, Marker, Overdue};
-use types::collections::{SharedSort, SortedMap};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::transaction::OpenTransaction;
 use types::{GroupName, Instant, RangeId, TopicId};
 
@@ -25,6 +28,7 @@ use crate::api::trace::Requester;
 use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
 use crate::metadata::Catalog;
+use crate::runtime::pace::{Pace, Turn};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::write::OverdueCall;
 use crate::runtime::tags::{Barrier, Scope, Timer};
@@ -33,6 +37,8 @@ use crate::write::placement::preferred_primary;
 use crate::write::{Writer, answer_of, ask_coordinator};
 
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// A visit may have to choose the range's primary, so it counts as this many items of a scan.
+const VISIT_COST: usize = 8;
 /// How long a primary has to advance the ledger after its seal, before that is done by a scan.
 const SCAN_DELAY: Duration = Duration::from_millis(50);
 /// How long a range's last stable offset is unchanged before the coordinators are asked, and between questions.
@@ -45,6 +51,11 @@ const QUESTIONS_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Ledgers {
     pass: Scan<RangeId>,
+    pace: Pace,
+    /// Whether the current pass visits all ranges with a ledger.
+    is_round: bool,
+    /// The ranges that every pass visits, because they have changed or had work at their last visit.
+    unsettled: SortedSet<RangeId>,
     pub(crate) scans: scan::Scans,
     /// The oldest open transaction of each range that this node watches.
     blockers: SortedMap<RangeId, Blocker>,
@@ -59,6 +70,9 @@ impl Default for Ledgers {
         let (pass, scans, blockers) = Default::default();
         Self {
             pass,
+            pace: Pace::default(),
+            is_round: false,
+            unsettled: SortedSet::new(),
             scans,
             blockers,
             questions: 0,
@@ -80,16 +94,25 @@ impl Ledgers {
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
         use InternalEvent as E;
         match *event {
-            E::SegmentSealed(segment) if scan::is_due(ctx, segment.range) => {
-                ctx.rt.timers.set_earliest(Timer::Ledgers, ctx.rt.now.plus(SCAN_DELAY));
+            E::SegmentSealed(segment) if has_ledger(&ctx.meta, segment.range) => {
+                self.unsettled.insert(segment.range);
+                if scan::is_due(ctx, segment.range) {
+                    ctx.rt.timers.set_earliest(Timer::Ledgers, ctx.rt.now.plus(SCAN_DELAY));
+                }
+            }
+            E::LedgerChanged(range) => {
+                self.unsettled.insert(range);
+                Self::schedule_pass(ctx);
             }
             E::Serving
-            | E::LedgerChanged(_)
             | E::TopicCreated(_)
             | E::TopicLoaded(_)
             | E::TopicMigrated(_)
             | E::OwnershipChanged
-            | E::SnapshotInstalled(_) => Self::schedule_pass(ctx),
+            | E::SnapshotInstalled(_) => {
+                self.pace.wake();
+                Self::schedule_pass(ctx);
+            }
             _ => {}
         }
     }
@@ -100,22 +123,41 @@ impl Ledgers {
         }
     }
 
-    pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>) {
-        let meta = &deps.ctx.meta;
-        let mut ranges = Vec::new();
-        let max = deps.ctx.rt.config.scan_batch_max;
+    /// The next ranges of the pass, and whether they are its last.
+    fn next_ranges(&mut self, ctx: &Context, writer: &Writer) -> (Vec<RangeId>, bool) {
+        let max = ctx.rt.config.scan_batch_max;
         let last = self.pass.last();
-        ranges.extend(
-            meta.vnodes().flat_map(|vnode| vnode.ledgers_after(last).take(max + 1)).map(|(id, _)| id),
-        );
+        if last.is_none() {
+            self.is_round = self.pace.is_due(Turn::new(&ctx.rt.config, PASS_INTERVAL));
+            self.unsettled
+                .extend(writer.active_ranges().iter().filter(|range| has_ledger(&ctx.meta, **range)));
+        }
+        if !self.is_round {
+            return self.pass.next_keys(max, |rest| self.unsettled.range(rest).copied());
+        }
+        let ledgers = ctx.meta.vnodes().flat_map(|vnode| vnode.ledgers_after(last).take(max + 1));
+        let mut ranges = Vec::from_iter(ledgers.map(|(id, _)| id));
         ranges.shared_sort();
-        let (ranges, is_last) = self.pass.next_keys(max, |_| ranges.into_iter());
+        self.pass.next_keys(max, |_| ranges.into_iter())
+    }
+
+    pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>) {
+        let (ranges, is_last) = self.next_ranges(deps.ctx, deps.writer);
+        if self.is_round {
+            self.pace.count(ranges.len() * VISIT_COST);
+        }
         for range in ranges {
             self.scans.start_if_due(deps, range);
             self.watch(deps, range);
+            if self.blockers.contains_key(&range) || has_work(&deps.ctx.meta, range) {
+                self.unsettled.insert(range);
+            } else {
+                self.unsettled.remove(&range);
+            }
         }
         if is_last {
             self.blockers.retain(|range, _| deps.ctx.meta.is_range_active(*range));
+            self.unsettled.retain(|range| has_ledger(&deps.ctx.meta, *range));
             self.scans.forget_failures(deps.ctx);
             Self::schedule_pass(deps.ctx);
         } else {
@@ -244,6 +286,16 @@ impl Ledgers {
         let since = self.blockers.values().map(|it| it.transaction.since).min();
         Duration::from_millis(since.map_or(0, |since| ctx.rt.wall.0.saturating_sub(since.0)))
     }
+}
+
+fn has_ledger(meta: &Catalog, range: RangeId) -> bool {
+    meta.state_for(range.topic).ledger(range).is_some()
+}
+
+/// Whether the ledger is behind or has open transactions. That becomes this node's work if it is elected.
+fn has_work(meta: &Catalog, range: RangeId) -> bool {
+    let vnode = meta.state_for(range.topic);
+    vnode.ledger(range).is_some_and(|it| !it.open.is_empty() || Some(it.through) < vnode.sealed_end_of(range))
 }
 
 /// The marker of a transaction that ended while its topic was deleted, or that was open in its backup.

@@ -8,6 +8,8 @@ pub(crate) enum WriteTimer {
     Forward,
     CheckFollowers,
     ImprovePlacement,
+    /// A follower that has disconnected counts as lagging from now on, also in the idle ranges.
+    FollowerLags,
     /// Seals the next few segments that must follow their automatic assignments.
     Move,
     /// Rolls old segments and expires idle producers.
@@ -16,7 +18,7 @@ pub(crate) enum WriteTimer {
     CheckKafkaProducers,
     /// Starts the queued scans for producer snapshots.
     ScanProducers,
-    /// For a topic with its own `segment.ms`, which may be shorter than the interval of `CheckAges`.
+    /// For an idle range, and for a topic whose own `segment.ms` may be shorter than the interval of `CheckAges`.
     RollByAge(RangeId),
     RetrySeal(RangeId),
     SealIfQuarantined(RangeId),

@@ -59,6 +59,10 @@ fn transactional(base_sequence: i32, value: &str) -> Request {
 impl Fixture {
     fn new() -> Self {
         let mut cluster = Cluster::with_nodes(3);
+        // As if there were many idle ranges: nothing here may depend on a pass over all of them.
+        for node in &mut cluster.nodes {
+            node.node.ctx.rt.config.idle_scan_items = 0;
+        }
         // Leadership first moves to the vnode's preferred member. A primary that leads would ask no other node.
         cluster.advance(Duration::from_secs(15));
         let leader = cluster.leader(FIRST_VNODE).unwrap();

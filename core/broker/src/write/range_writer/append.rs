@@ -306,9 +306,7 @@ impl RangeWriter {
     /// Seals a segment that reached its roll limits. An empty one stays open, since it has nothing to expire.
     pub(super) fn roll_if_aged(&mut self, env: &mut Env<'_>) {
         let WriterState::Open(open) = &mut self.state else { return };
-        let range = env.ctx.meta.state_for(self.id.topic).range(self.id);
-        let has_deleted_records = range.is_some_and(|range| range.start > open.base);
-        if has_deleted_records
+        if open.has_deleted_records(&env.ctx.meta)
             && env.ctx.rt.now.since(open.opened_at) >= retention_rules::rewrite_delay(&env.ctx.rt.config)
         {
             self.roll(env, SealCause::Age);

@@ -91,7 +91,12 @@ impl Ranges {
             };
             let is_primary = range.is_writing() || range.segment().is_some();
             let preferred = is_primary.then(|| placement::preferred_primary(ctx, id));
-            if range.balance.is_due(now, delay, preferred.filter(|node| *node != ctx.rt.config.node))
+            let other = preferred.filter(|node| *node != ctx.rt.config.node);
+            // The move takes a second visit, and an operator is waiting for it.
+            if other.is_some() && delay <= ELECTED_DELAY {
+                self.placement_pass.pace.wake();
+            }
+            if range.balance.is_due(now, delay, other)
                 && keeps_replicas
                 && range.open().is_some()
                 && self.moved < moves_max

@@ -13,6 +13,11 @@ impl RangeWriter {
             self.has_followers(),
             "the index of replicated ranges is exact"
         );
+        assert_eq!(
+            shared.active.contains(&self.id),
+            self.active_at.is_some(),
+            "the index of active ranges is exact"
+        );
         match &self.state {
             WriterState::Open(open) => self.check_open_segment(open),
             WriterState::Stopped => assert!(self.waiting.is_empty(), "no request waits for an operator"),

@@ -7,6 +7,7 @@
 //! routed to it. Then its active segment is drained and sealed. Only after that may a child open a segment,
 //! so a child never accepts a record while an ancestor still could (INV-11).
 
+mod activity;
 mod append;
 mod append_times;
 mod balance;
@@ -47,7 +48,7 @@ use crate::metadata::{Catalog, MetadataError};
 use crate::probe::probe;
 use crate::replica::Source;
 use crate::runtime::awaited::Waiter;
-use crate::runtime::scan::{STEP_PAUSE, Scan};
+use crate::runtime::scan::Scan;
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 
@@ -83,8 +84,11 @@ pub(crate) enum PrimaryLocation {
 pub(super) struct Ranges {
     writers: SortedMap<RangeId, RangeWriter>,
     shared: Shared,
-    /// The position of each periodic pass over `writers`.
-    passes: SortedMap<WriteTimer, Scan<RangeId>>,
+    follower_scan: Scan<RangeId>,
+    #[cfg(test)]
+    follower_checks: usize,
+    placement_pass: activity::Pass,
+    age_pass: activity::Pass,
     /// Ranges that the current placement pass has moved.
     moved: usize,
     /// Requests in the producer tables that the current expiry pass has visited.
@@ -103,6 +107,10 @@ struct Shared {
     recovering: SortedSet<RangeId>,
     /// Ranges whose segment has followers.
     replicated: SortedSet<RangeId>,
+    /// Ranges that every periodic pass visits. See [`activity`].
+    active: SortedSet<RangeId>,
+    /// An upper bound on the requests in the producer tables of the other ranges.
+    idle_producer_requests: usize,
     /// No segment is opened before this instant, because the volume was recently full.
     disk_full_until: Instant,
     pacer: pacing::Pacer,
@@ -178,6 +186,7 @@ impl Ranges {
         let env = &mut Env { ctx, shared: &mut self.shared };
         let range = self.writers.entry(id).or_insert_with(|| RangeWriter::new(env.ctx, id));
         range.append(env, request);
+        range.note_activity(env);
         #[cfg(any(test, feature = "test-hooks"))]
         range.check_invariants(env.shared);
         self.run_follow_ups(ctx);
@@ -185,6 +194,7 @@ impl Ranges {
 
     pub(super) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
         use InternalEvent as E;
+        self.wake_passes(ctx, event);
         match *event {
             E::Started => ctx.rt.after(AGE_CHECK_INTERVAL, WriteTimer::CheckAges),
             E::Serving | E::VnodeLoaded => {
@@ -254,27 +264,12 @@ impl Ranges {
 
     pub(super) fn on_timer(&mut self, ctx: &mut Context, timer: WriteTimer) {
         match timer {
-            WriteTimer::CheckAges => {
-                // A producer outlives `producer.id.expiration.ms` by up to two intervals.
-                let interval = Duration::from_millis(ctx.rt.config.settings().producer_retention_ms / 10);
-                let interval = interval.clamp(AGE_CHECK_INTERVAL / 10, AGE_CHECK_INTERVAL);
-                let (ids, is_last) = self.step_pass(ctx, timer, interval);
-                for id in &ids {
-                    self.update(ctx, *id, RangeWriter::roll_if_aged);
-                }
-                self.expire_native_producers(ctx, &ids, is_last);
-                if is_last {
-                    self.check_kafka_producers(ctx);
-                }
-                self.run_follow_ups(ctx);
-                for id in ids {
-                    self.forget_if_removed(&ctx.meta, id);
-                }
-            }
+            WriteTimer::CheckAges => self.check_ages(ctx),
             WriteTimer::CheckKafkaProducers => self.check_kafka_producers(ctx),
             WriteTimer::ScanProducers => self.start_snapshot_scans(ctx),
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
+            WriteTimer::FollowerLags => self.placement_pass.pace.wake(),
             WriteTimer::Move => self.step_moves(ctx),
             WriteTimer::RollByAge(id) => self.update(ctx, id, RangeWriter::roll_if_aged),
             WriteTimer::AwaitLedger(id) => self.update(ctx, id, RangeWriter::on_ledger_timeout),
@@ -283,6 +278,28 @@ impl Ranges {
             WriteTimer::Forward => unreachable!("the forwarder handles its own timer"),
         }
         self.run_follow_ups(ctx);
+    }
+
+    fn check_ages(&mut self, ctx: &mut Context) {
+        // A producer outlives `producer.id.expiration.ms` by up to two intervals.
+        let interval = Duration::from_millis(ctx.rt.config.settings().producer_retention_ms / 10);
+        let interval = interval.clamp(AGE_CHECK_INTERVAL / 10, AGE_CHECK_INTERVAL);
+        let (ids, is_last) =
+            self.age_pass.step(ctx, &self.writers, &self.shared.active, WriteTimer::CheckAges, interval);
+        for id in &ids {
+            self.update(ctx, *id, |range, env| {
+                range.roll_if_aged(env);
+                range.rest_if_quiet(env);
+            });
+        }
+        self.expire_native_producers(ctx, &ids, is_last);
+        if is_last {
+            self.check_kafka_producers(ctx);
+        }
+        self.run_follow_ups(ctx);
+        for id in ids {
+            self.forget_if_removed(&ctx.meta, id);
+        }
     }
 
     pub(super) fn on_replica(
@@ -373,6 +390,7 @@ impl Ranges {
             let env = &mut Env { ctx, shared: &mut self.shared };
             change(range, env);
             range.release_slot_if_done(env);
+            range.note_activity(env);
             #[cfg(any(test, feature = "test-hooks"))]
             range.check_invariants(env.shared);
         }
@@ -383,6 +401,7 @@ impl Ranges {
         for range in self.writers.values_mut() {
             change(range, env);
             range.release_slot_if_done(env);
+            range.note_activity(env);
             #[cfg(any(test, feature = "test-hooks"))]
             range.check_invariants(env.shared);
         }
@@ -493,6 +512,7 @@ impl Ranges {
         let state = meta.state_for(id.topic);
         if self.get(id).is_some_and(is_unused) && (state.is_range_removed(id) || state.is_trashed(id.topic)) {
             self.shared.handed_back.remove(&id);
+            self.shared.active.remove(&id);
             self.writers.remove(&id);
         }
     }
@@ -532,7 +552,7 @@ impl Ranges {
             let floor = self.time_floor(ctx, id);
             let range = self.writers.entry(id).or_insert_with(|| RangeWriter::new(ctx, id));
             range.appended_at = range.appended_at.max(floor);
-            range.mark_if_stale(&mut Env { ctx, shared: &mut self.shared });
+            self.update(ctx, id, RangeWriter::mark_if_stale);
         }
     }
 
@@ -554,20 +574,6 @@ impl Ranges {
 
     pub(super) fn next_ids(&self, ctx: &Context, scan: &mut Scan<RangeId>) -> (Vec<RangeId>, bool) {
         scan.next_keys(ctx.rt.config.scan_batch_max, |rest| self.writers.range(rest).map(|(id, _)| *id))
-    }
-
-    /// The next ranges of a periodic pass, and whether they are its last. Sets the timer for what follows.
-    fn step_pass(
-        &mut self,
-        ctx: &mut Context,
-        timer: WriteTimer,
-        interval: Duration,
-    ) -> (Vec<RangeId>, bool) {
-        let mut scan = self.passes.remove(&timer).unwrap_or_default();
-        let (ids, is_last) = self.next_ids(ctx, &mut scan);
-        self.passes.insert(timer, scan);
-        ctx.rt.after(if is_last { interval } else { STEP_PAUSE }, timer);
-        (ids, is_last)
     }
 
     pub(super) fn open_meter_mut(&mut self, id: RangeId) -> Option<&mut Meter> {

@@ -17,6 +17,7 @@ use crate::api::append::StoredBatch;
 use crate::api::trace::Requester;
 use crate::cluster_clock::FUTURE_MS;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::payload::Records;
 use crate::replica::Source;
 use crate::runtime::abandonment::{Receipt, Stage, Subject};
@@ -32,6 +33,8 @@ pub(crate) struct RangeWriter {
     pub(crate) replica_set: Option<Box<ReplicaSet>>,
     /// Admitted requests waiting for an open segment, in arrival order.
     pub(crate) waiting: VecDeque<PendingAppend>,
+    /// When the range last was not quiet. `None` unless it is among the active ranges.
+    pub(super) active_at: Option<Instant>,
     /// Lower bound for the next batch's append time.
     pub(super) appended_at: WallTime,
     /// When requests started waiting for the range's parents to be sealed.
@@ -132,6 +135,17 @@ pub(crate) struct PendingAppend {
 }
 
 impl OpenSegment {
+    /// Whether every append has been answered and is readable.
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.in_flight.is_empty() && self.committed_end == self.appended_end
+    }
+
+    /// Whether the start of the range has been moved into this segment.
+    pub(super) fn has_deleted_records(&self, meta: &Catalog) -> bool {
+        let range = self.segment.range;
+        meta.state_for(range.topic).range(range).is_some_and(|row| row.start > self.base)
+    }
+
     /// Imported batches precede all others, so it is enough to look at the oldest uncommitted batch.
     pub(crate) fn has_committed_all_imports(&self) -> bool {
         match self.in_flight.front() {
@@ -188,6 +202,7 @@ impl RangeWriter {
             summary: None,
             transactions: Default::default(),
             appended_at: append_times::recorded_floor(ctx, id),
+            active_at: None,
             paused_at: None,
             rolled_at: None,
             waited_in_vain_at: None,
@@ -231,6 +246,7 @@ impl RangeWriter {
         for index in [&mut env.shared.stale, &mut env.shared.recovering, &mut env.shared.replicated] {
             index.remove(&self.id);
         }
+        env.shared.active.remove(&self.id);
         if let Some((in_flight, _)) = self.state.progress_mut() {
             for append in in_flight.iter() {
                 env.complete_append(self.id, append, Err(Error::NoSuchTopic));
@@ -281,8 +297,8 @@ impl RangeWriter {
     /// flight.
     pub(super) fn is_idle(&self) -> bool {
         let WriterState::Open(open) = &self.state else { return false };
-        let all_acked = open.in_flight.is_empty() && open.committed_end == open.appended_end;
-        all_acked && self.replica_set.as_ref().is_some_and(|replica_set| replica_set.primary.is_idle())
+        open.is_acknowledged()
+            && self.replica_set.as_ref().is_some_and(|replica_set| replica_set.primary.is_idle())
     }
 
     /// The segment that this node is creating, writing or sealing.

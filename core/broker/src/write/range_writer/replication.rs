@@ -35,6 +35,7 @@ use crate::context::Context;
 use crate::metadata::{assignments, placement_rules};
 use crate::probe::probe;
 use crate::replica::{BUSY_CREATE_TIMEOUT, EPOCH_FIRST, create_extra};
+use crate::runtime::scan::STEP_PAUSE;
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::stuck;
@@ -43,6 +44,8 @@ use crate::write::stuck;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between searches for better replica sets.
 const PLACEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// What such a search adds to the cost of visiting a range.
+const PLACEMENT_EXTRA_COST: usize = 7;
 /// Timeout for creating a new segment's replicas. The wait for a slot of the pacer does not count.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of segments rolled per placement check, so that a returning node does not pause all ranges
@@ -440,8 +443,13 @@ impl Ranges {
         if self.shared.replicated.is_empty() {
             return;
         }
-        let (ids, _) = self.step_pass(ctx, WriteTimer::CheckFollowers, CHECK_INTERVAL);
-        // Skip idle ranges. They are the majority on a large node, and this runs ten times a second.
+        let active = |rest| self.shared.active.range(rest).copied();
+        let (ids, is_last) = self.follower_scan.next_keys(ctx.rt.config.scan_batch_max, active);
+        ctx.rt.after(if is_last { CHECK_INTERVAL } else { STEP_PAUSE }, WriteTimer::CheckFollowers);
+        #[cfg(test)]
+        {
+            self.follower_checks += ids.len();
+        }
         let busy = ids.iter().filter(|id| !self.writers[id].is_idle() && self.shared.replicated.contains(id));
         for id in busy.copied().collect::<Vec<RangeId>>() {
             self.update(ctx, id, |range, env| {
@@ -455,7 +463,24 @@ impl Ranges {
 
     pub(super) fn improve_placement(&mut self, ctx: &mut Context) {
         let eligible = placement::eligible_nodes(ctx);
-        let (ids, is_last) = self.step_pass(ctx, WriteTimer::ImprovePlacement, PLACEMENT_CHECK_INTERVAL);
+        let timer = WriteTimer::ImprovePlacement;
+        let (ids, is_last) = self.placement_pass.step(
+            ctx,
+            &self.writers,
+            &self.shared.active,
+            timer,
+            PLACEMENT_CHECK_INTERVAL,
+        );
+        if self.placement_pass.is_round {
+            self.placement_pass.pace.count(ids.len() * PLACEMENT_EXTRA_COST);
+        }
+        // `check_followers` leaves out the idle ranges, even if they have lost a follower.
+        for id in &ids {
+            let range = &self.writers[id];
+            if range.active_at.is_none() && range.has_followers() && !range.is_idle() {
+                self.update(ctx, *id, RangeWriter::check_replica_set);
+            }
+        }
         // These moves have no limit, because waiting costs each range more than its pause does.
         for id in &ids {
             if self.writers[id].is_slowed(ctx) {
@@ -473,6 +498,10 @@ impl Ranges {
         });
         let moves = ids.filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
         let moves: Vec<_> = moves.take(MOVES_PER_CHECK - self.moved).collect();
+        // The limit may have left some ranges for the next pass.
+        if self.placement_pass.is_round && self.moved + moves.len() > 0 {
+            self.placement_pass.pace.wake();
+        }
         self.moved = if is_last { 0 } else { self.moved + moves.len() };
         for (id, mut lagging) in moves {
             // Placement already skips unreachable nodes.

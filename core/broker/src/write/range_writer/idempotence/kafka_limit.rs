@@ -16,9 +16,11 @@ use types::{Instant, Offset, ProducerId, RangeId, UserTag, VnodeId, WallTime, li
 use super::{RangeWriter, Ranges};
 use crate::budget::{Table, has_slot};
 use crate::context::Context;
+use crate::runtime::pace::{Pace, Turn};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::write::WriteTimer;
+use crate::write::range_writer::AGE_CHECK_INTERVAL;
 
 /// A producer may stay longer by this fraction of its idle time, so that one Raft entry forgets many.
 const SLACK_DIVISOR: u64 = 64;
@@ -34,6 +36,9 @@ pub(crate) struct KafkaLimit {
     /// What the current pass has counted so far.
     counted: Usage,
     pass: Scan<(VnodeId, RangeId)>,
+    pub(crate) pace: Pace,
+    #[cfg(test)]
+    pub(crate) visits: usize,
     /// The names of the users who were refused since the last pass.
     refused: SortedMap<UserTag, String>,
     /// Only for the ranges that have producers.
@@ -154,6 +159,17 @@ impl Ranges {
     /// One step of the pass.
     pub(in crate::write) fn check_kafka_producers(&mut self, ctx: &mut Context) {
         let limit = &mut self.shared.kafka_limit;
+        if limit.pass.last().is_none() {
+            // Only a pass forgets producers, or repeats the scan of a snapshot that has failed.
+            let has_scanned = self.snapshot_scans.take_has_started();
+            let expires_soon = ctx.rt.config.settings().producer_retention_ms < limits::PRODUCER_IDLE_MS;
+            if has_scanned || expires_soon || limit.is_under_pressure(ctx) || !limit.refused.is_empty() {
+                limit.pace.wake();
+            }
+            if !limit.pace.is_due(Turn::new(&ctx.rt.config, AGE_CHECK_INTERVAL)) {
+                return;
+            }
+        }
         let expiry = limit.expiry(ctx);
         let mut ids = Vec::new();
         let mut budget = ctx.rt.config.scan_batch_max;
@@ -167,6 +183,11 @@ impl Ranges {
             let in_table = self.writers.get(&id).map_or(0, |range| range.producers.kafka.table.len().0);
             Visit::Cost(1 + (in_table + row.producer_rows().count()) / PRODUCERS_PER_VISIT)
         });
+        limit.pace.count(ids.len());
+        #[cfg(test)]
+        {
+            limit.visits += ids.len();
+        }
         for id in ids {
             let idle_end = limit.observe(ctx, id, self.writers.get(&id));
             let mut forgotten = expire_snapshot(ctx, id, expiry, idle_end);
@@ -186,6 +207,9 @@ impl Ranges {
         }
         if !is_finished {
             return ctx.rt.after(STEP_PAUSE, WriteTimer::CheckKafkaProducers);
+        }
+        if limit.counted.snapshots_behind > 0 {
+            limit.pace.wake();
         }
         limit.usage = std::mem::take(&mut limit.counted);
         limit.refused.clear();

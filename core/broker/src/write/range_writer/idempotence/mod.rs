@@ -54,7 +54,9 @@ use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::payload::{KeyLayout, Records, kafka_checksum};
 use crate::probe::probe;
+use crate::runtime::scan::STEP_PAUSE;
 use crate::runtime::tags::Proposal;
+use crate::runtime::tags::write::WriteTimer;
 
 /// The deduplication state of one range.
 #[derive(Debug, Default)]
@@ -71,6 +73,10 @@ pub(crate) struct ProducerState {
 }
 
 impl ProducerState {
+    pub(super) fn native_requests(&self) -> usize {
+        self.table.len().1
+    }
+
     /// The numbers of tracked producers and requests.
     pub(crate) fn len(&self) -> (usize, usize) {
         let native = self.table.len();
@@ -514,7 +520,7 @@ impl Ranges {
     }
 
     /// Drops the idle producers of these ranges. The last step evicts more if the node exceeds its limit.
-    pub(super) fn expire_native_producers(&mut self, ctx: &Context, ids: &[RangeId], is_last: bool) {
+    pub(super) fn expire_native_producers(&mut self, ctx: &mut Context, ids: &[RangeId], is_last: bool) {
         let mut requests = std::mem::take(&mut self.producer_requests);
         for id in ids {
             let range = self.writers.get_mut(id).expect("the range was listed in this step");
@@ -526,6 +532,14 @@ impl Ranges {
             self.producer_requests = requests;
             return;
         }
+        if !self.age_pass.is_round {
+            if requests + self.shared.idle_producer_requests > ctx.rt.config.budget.producer_requests {
+                self.age_pass.pace.wake();
+                ctx.rt.after(STEP_PAUSE, WriteTimer::CheckAges);
+            }
+            return;
+        }
+        self.shared.idle_producer_requests = requests;
         while requests > ctx.rt.config.budget.producer_requests {
             // Evict from the largest tables, so that a flood of producer ids hurts only its own topics.
             let largest = self.writers.values().map(|range| range.producers.table.len().1).max().unwrap_or(0);

@@ -36,6 +36,8 @@ pub(crate) struct SnapshotScans {
     queued: SortedSet<RangeId>,
     /// The queue is served in turn, so that ranges whose scans keep failing block no others.
     last_started: Option<RangeId>,
+    /// A scan has started since the periodic pass last asked.
+    has_started: bool,
 }
 
 #[derive(Debug)]
@@ -63,6 +65,10 @@ impl SnapshotScans {
         true
     }
 
+    pub(super) fn take_has_started(&mut self) -> bool {
+        std::mem::take(&mut self.has_started)
+    }
+
     fn dequeue(&mut self) -> Option<RangeId> {
         let next = self.last_started.and_then(|last| self.queued.range(last..).find(|id| **id != last));
         let id = *next.or(self.queued.first())?;
@@ -79,6 +85,7 @@ impl SnapshotScans {
         {
             return;
         }
+        self.has_started = true;
         let vnode = env.ctx.meta.state_for(id.topic);
         let oldest = vnode.segment_at(id, vnode.producers_end(id));
         let end = oldest.and_then(|(_, row)| row.next_start()).or(vnode.sealed_end_of(id));

@@ -1,0 +1,158 @@
+//! Keeps the periodic checks to the ranges in which something happens.
+//!
+//! A range is *active* from the moment that it is not [quiet](RangeWriter::is_quiet), until it has been quiet for
+//! [`ACTIVE_FOR`]. Every pass visits the active ranges. One that visits the idle ones too is a *round*.
+//!
+//! | What is due | How it is found |
+//! |---|---|
+//! | A roll by age | A timer for the range |
+//! | A change of settings, nodes or assignments | Its event makes the next pass a round |
+//! | A follower connects or disconnects | The event visits every range, and a round follows once the follower lags |
+//! | Anything else | The next round, which [`Pace`] allows within a minute |
+
+use std::time::Duration;
+
+use types::RangeId;
+use types::collections::{SortedMap, SortedSet};
+
+use super::{Env, RangeWriter, Ranges, WriterState};
+use crate::context::Context;
+use crate::metadata::retention_rules;
+use crate::runtime::InternalEvent;
+use crate::runtime::pace::{Pace, Turn};
+use crate::runtime::scan::{STEP_PAUSE, Scan};
+use crate::runtime::tags::write::WriteTimer;
+
+const ACTIVE_FOR: Duration = Duration::from_secs(10);
+/// Far enough ahead that some round sees each deadline within it.
+const DEADLINE_HORIZON: Duration = Duration::from_secs(300);
+
+/// A periodic pass over the active ranges, and at times over all.
+#[derive(Debug, Default)]
+pub(super) struct Pass {
+    scan: Scan<RangeId>,
+    pub(super) pace: Pace,
+    /// Whether the current or latest pass includes the idle ranges.
+    pub(super) is_round: bool,
+    #[cfg(test)]
+    visits: usize,
+}
+
+impl Pass {
+    /// The next ranges, and whether they are the last. Sets `timer` for what follows.
+    pub(super) fn step(
+        &mut self,
+        ctx: &mut Context,
+        all: &SortedMap<RangeId, RangeWriter>,
+        active: &SortedSet<RangeId>,
+        timer: WriteTimer,
+        interval: Duration,
+    ) -> (Vec<RangeId>, bool) {
+        if self.scan.last().is_none() {
+            self.is_round = self.pace.is_due(Turn::new(&ctx.rt.config, interval));
+        }
+        let max = ctx.rt.config.scan_batch_max;
+        let (ids, is_last) = if self.is_round {
+            self.scan.next_keys(max, |rest| all.range(rest).map(|(id, _)| *id))
+        } else {
+            self.scan.next_keys(max, |rest| active.range(rest).copied())
+        };
+        if self.is_round {
+            self.pace.count(ids.len());
+        }
+        #[cfg(test)]
+        {
+            self.visits += ids.len();
+        }
+        ctx.rt.after(if is_last { interval } else { STEP_PAUSE }, timer);
+        (ids, is_last)
+    }
+}
+
+impl RangeWriter {
+    /// Whether nothing happens in the range until a request, an event or a deadline comes. A follower that is
+    /// disconnected needs no retries, because its return is an event.
+    pub(super) fn is_quiet(&self, ctx: &Context) -> bool {
+        let is_settled = match (&self.state, &self.replica_set) {
+            (WriterState::Idle | WriterState::Stopped, _) => true,
+            (WriterState::Open(open), Some(set)) => {
+                open.is_acknowledged()
+                    && set.primary.is_idle_without(|follower| !ctx.rt.liveness.is_up(set.replicas[follower]))
+            }
+            _ => false,
+        };
+        is_settled && self.waiting.is_empty()
+    }
+
+    /// Call after each change.
+    pub(super) fn note_activity(&mut self, env: &mut Env<'_>) {
+        if !self.is_quiet(env.ctx) && self.active_at.replace(env.ctx.rt.now).is_none() {
+            env.shared.active.insert(self.id);
+        }
+    }
+
+    /// Ends the range's activity if it has been quiet for long enough. An idle range gets a timer for its roll, unless
+    /// another round comes first.
+    pub(super) fn rest_if_quiet(&mut self, env: &mut Env<'_>) {
+        let now = env.ctx.rt.now;
+        if !self.is_quiet(env.ctx) || self.active_at.is_some_and(|at| now.since(at) < ACTIVE_FOR) {
+            return;
+        }
+        if self.active_at.take().is_some() {
+            env.shared.active.remove(&self.id);
+            env.shared.idle_producer_requests += self.producers.native_requests();
+        }
+        if let Some(open) = self.open()
+            && let Some(age) = self.roll_age(env.ctx)
+            && age.saturating_sub(now.since(open.opened_at)) <= DEADLINE_HORIZON
+        {
+            env.ctx.rt.timers.set(WriteTimer::RollByAge(self.id), open.opened_at.plus(age));
+        }
+    }
+
+    /// The age at which [`roll_if_aged`](Self::roll_if_aged) seals the open segment, if no record is added.
+    fn roll_age(&self, ctx: &Context) -> Option<Duration> {
+        let open = self.open().filter(|open| open.bytes > 0)?;
+        let limit =
+            retention_rules::roll_limits(&ctx.meta, &ctx.rt.config, self.id.topic).map(|(age, _)| age);
+        let rewrite =
+            open.has_deleted_records(&ctx.meta).then(|| retention_rules::rewrite_delay(&ctx.rt.config));
+        limit.into_iter().chain(rewrite).min()
+    }
+}
+
+impl Ranges {
+    /// Asks for the rounds that may find work after the event.
+    pub(super) fn wake_passes(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        use InternalEvent as E;
+        for pace in
+            [&mut self.placement_pass.pace, &mut self.age_pass.pace, &mut self.shared.kafka_limit.pace]
+        {
+            pace.on_event(event);
+            if matches!(event, E::Serving | E::VnodeLoaded | E::TopicLoaded(_)) {
+                pace.wake();
+            }
+        }
+        match event {
+            E::NodeBecameSlow | E::NodeBecameNearlyFull | E::LogVolumeFull => self.placement_pass.pace.wake(),
+            E::TopicDeleted { .. } | E::ClockChecked => self.shared.kafka_limit.pace.wake(),
+            E::PeerConnection { .. } => {
+                ctx.rt.after(ctx.rt.config.follower_lag_max, WriteTimer::FollowerLags)
+            }
+            _ => {}
+        }
+    }
+
+    pub(in crate::write) fn active(&self) -> &SortedSet<RangeId> {
+        &self.shared.active
+    }
+
+    /// How many ranges the periodic checks have visited.
+    #[cfg(test)]
+    pub(in crate::write) fn visits(&self) -> usize {
+        self.follower_checks
+            + self.placement_pass.visits
+            + self.age_pass.visits
+            + self.shared.kafka_limit.visits
+    }
+}
