@@ -309,6 +309,11 @@ impl Switches {
             if self.barriers.get(&(*connection, range)).is_some_and(|own| Rank::of_own(ctx, own) > rank) {
                 continue;
             }
+            // Its first batches have come, for other ranges. A producer that starts on several nodes at once would
+            // otherwise wait for itself.
+            if !self.ranges.contains_key(&range) && self.is_held_above(ctx, *connection, rank) {
+                continue;
+            }
             let client = &self.clients[connection];
             let is_stuck = client.flushing_since.is_some_and(|since| now.since(since) >= BARRIER_TIME_MAX);
             let may_matter =

@@ -287,6 +287,21 @@ fn producer_that_swaps_the_nodes_of_two_ranges_is_not_refused() {
 }
 
 #[test]
+fn producer_that_starts_by_filling_two_connections_does_not_wait_for_itself() {
+    let mut cluster = assigned(3, 2, &[0, 1, 2]);
+    for node in [0, 1] {
+        cluster.call(node, Request::CheckProduce { topic: name("t"), is_kafka: true });
+        cluster.nodes[node].unread.push(CLIENT);
+    }
+    let at_leader = send_to_partition(&mut cluster, 0, 0);
+    let at_follower = send_to_partition(&mut cluster, 1, 1);
+    offsets(&mut cluster, &[at_follower]);
+    cluster.nodes[1].unread.clear();
+    offsets(&mut cluster, &[at_leader]);
+    assert_eq!([0, 1].map(|node| stats(&cluster, node).unconfirmed), [0, 0]);
+}
+
+#[test]
 fn producer_that_returns_before_its_switch_is_over_keeps_its_order() {
     let mut cluster = assigned(3, 1, &[0, 1, 2]);
     write(&mut cluster, 0);
