@@ -31,13 +31,14 @@ TRANSFER_SECONDS_MAX = 5
 
 def run(steps: Steps, parts: list[str]) -> None:
     with fleet.start(steps, "million", NODES, SETTINGS) as nodes:
+        started_at = time.time()
         client = Client(nodes)
         client.create_topics([rig.TOPIC], BUSY_PARTITIONS)
         java = Bystanders(nodes, BUSY_PARTITIONS, BUSY_RECORDS_PER_SECOND)
 
         @contextlib.contextmanager
         def step(title: str) -> Iterator[None]:
-            with steps.step(title), java.watching(), watching_nodes(steps, nodes):
+            with steps.step(title), watching_nodes(steps, nodes), java.watching():
                 timeouts_before = client.timeouts + java.timeouts()
                 try:
                     yield
@@ -69,6 +70,7 @@ def run(steps: Steps, parts: list[str]) -> None:
         zones.read_back(steps, [client])
         with steps.step("the whole run"):
             steps.judge("client timeouts", client.timeouts + java.timeouts(), high=0)
+            judge_leaders(steps, nodes, started_at)
 
 
 @contextlib.contextmanager
@@ -79,12 +81,14 @@ def watching_nodes(steps: Steps, nodes: Fleet) -> Iterator[None]:
     finally:
         print(f"resident memory, MiB: {usage.memory_mib(nodes, 'VmRSS')}")
         steps.judge("its peak so far, MiB", max(usage.memory_mib(nodes, "VmHWM"), default=0), high=MEMORY_MIB)
-        deposed = [
-            loss for node in range(len(nodes.services)) for loss in unplanned_losses(nodes, node, start)
-        ]
-        for loss in deposed:
-            print(f"  {loss}")
-        steps.judge("Raft leaders that stayed up and were deposed", len(deposed), high=0)
+        judge_leaders(steps, nodes, start)
+
+
+def judge_leaders(steps: Steps, nodes: Fleet, since: float) -> None:
+    deposed = [loss for node in range(len(nodes.services)) for loss in unplanned_losses(nodes, node, since)]
+    for loss in deposed:
+        print(f"  {loss}")
+    steps.judge("Raft leaders that stayed up and were deposed", len(deposed), high=0)
 
 
 def unplanned_losses(nodes: Fleet, node: int, since: float) -> Iterator[str]:
