@@ -142,6 +142,8 @@ fn keep_lowest<K: Ord, T>(found: &mut SortedMap<K, T>, key: K, item: T) {
 impl Scan {
     /// `None` if no scan is due.
     async fn complete(job: &JobContext, pacer: &mut Pacer) -> Option<Self> {
+        // Asked before the states are cloned, or the pacer would take a change as seen that this scan cannot see.
+        let is_due = pacer.is_due(job).await;
         let (states, mut scan) = job
             .with_env(|env| {
                 let meta = &env.ctx.meta;
@@ -170,10 +172,7 @@ impl Scan {
         if !states.is_empty() {
             scan.excess = evict::measure(job).await;
         }
-        if !scan.excess.is_empty() || !scan.damaged.is_empty() {
-            pacer.pace.wake();
-        }
-        if !pacer.is_due(job).await {
+        if !is_due && scan.excess.is_empty() && scan.damaged.is_empty() {
             return None;
         }
         for (_, state) in &states {
