@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use types::collections::{SortedMap, SortedSet};
+use types::collections::SortedMap;
 use types::{Instant, SegmentId};
 
 use crate::api::action::SealCause;
@@ -23,9 +23,13 @@ const REPORT_RETENTION: Duration = Duration::from_secs(5);
 pub(super) struct Backlog {
     /// What the nodes have reported, and when.
     waiters: SortedMap<SegmentId, (Waiter, Instant)>,
-    queued: SortedMap<SegmentId, SealCause>,
-    /// Those of `queued` for which a consumer waits.
-    read: SortedSet<SegmentId>,
+    /// Each with its ticket. Turns follow the tickets, so that failovers which keep failing starve no others.
+    queued: SortedMap<SegmentId, (u64, SealCause)>,
+    last_ticket: u64,
+    /// Those of `queued` for which a consumer waits, by ticket.
+    read: SortedMap<u64, SegmentId>,
+    /// The rest of them, likewise.
+    idle: SortedMap<u64, SegmentId>,
     /// The jobs that hold a slot, and since when.
     running: SortedMap<SegmentId, Instant>,
     limit: ConcurrencyLimit,
@@ -39,8 +43,9 @@ impl Backlog {
             None if self.waiters.len() >= AWAITED_MAX => {}
             _ => drop(self.waiters.insert(segment, (waiter, now))),
         }
-        if self.queued.contains_key(&segment) {
-            self.read.insert(segment);
+        if let Some(&(ticket, _)) = self.queued.get(&segment) {
+            self.idle.remove(&ticket);
+            self.read.insert(ticket, segment);
         }
     }
 
@@ -62,16 +67,22 @@ impl Backlog {
         self.queued.contains_key(&segment)
     }
 
+    /// A segment that is queued already keeps its place.
     pub(super) fn push(&mut self, segment: SegmentId, cause: SealCause) {
-        self.queued.insert(segment, cause);
-        if self.waiters.contains_key(&segment) {
-            self.read.insert(segment);
+        if self.contains(segment) {
+            return;
         }
+        self.last_ticket += 1;
+        self.queued.insert(segment, (self.last_ticket, cause));
+        let turns = if self.waiters.contains_key(&segment) { &mut self.read } else { &mut self.idle };
+        turns.insert(self.last_ticket, segment);
     }
 
     pub(super) fn remove(&mut self, segment: SegmentId) -> Option<SealCause> {
-        self.read.remove(&segment);
-        self.queued.remove(&segment)
+        let (ticket, cause) = self.queued.remove(&segment)?;
+        self.read.remove(&ticket);
+        self.idle.remove(&ticket);
+        Some(cause)
     }
 
     /// Forgets a segment that needs no failover any more.
@@ -91,7 +102,7 @@ impl Backlog {
         if is_yielding || self.limit.free(self.running.len()) == 0 {
             return None;
         }
-        let segment = *self.read.first().or_else(|| self.queued.keys().next())?;
+        let segment = *self.read.values().chain(self.idle.values()).next()?;
         Some((segment, self.remove(segment)?))
     }
 
@@ -103,6 +114,36 @@ impl Backlog {
     pub(super) fn release_slot(&mut self, now: Instant, segment: SegmentId) {
         if let Some(since) = self.running.remove(&segment) {
             self.limit.on_finished(now.since(since), !self.read.is_empty());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{RangeId, RangeSeq, SegmentSeq, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn retry_takes_its_turn_behind_the_failovers_that_were_queued_before_it() {
+        let range = RangeId { topic: TopicId(1), seq: RangeSeq(0) };
+        let [failing, other] = [0, 1].map(|seq| SegmentId { range, seq: SegmentSeq(seq) });
+        let (now, cause) = (Instant::default(), SealCause::PrimaryLost);
+        for has_consumer in [false, true] {
+            let mut backlog = Backlog::default();
+            for segment in [failing, other] {
+                backlog.push(segment, cause);
+                if has_consumer {
+                    backlog.on_report(now, segment, Waiter::Consumer);
+                }
+            }
+            assert_eq!(backlog.pop(now), Some((failing, cause)));
+            backlog.push(failing, cause);
+            // The scan of the active segments finds this one again.
+            backlog.push(other, cause);
+            assert_eq!(backlog.pop(now), Some((other, cause)));
+            assert_eq!(backlog.pop(now), Some((failing, cause)));
+            assert_eq!(backlog.pop(now), None);
         }
     }
 }
