@@ -275,6 +275,9 @@ impl Failover {
         if job.committing.is_some() && self.fencing.contains_key(&segment) {
             self.backlog.give_way(ctx.rt.now);
             self.release_slot(ctx, writer, segment);
+        } else if job.committing.is_some() && ctx.raft.is_topic_in_doubt(&ctx.meta, segment.range.topic) {
+            // The proposal would keep the slot until its timeout, and hold up the failovers of other vnodes.
+            self.release_slot(ctx, writer, segment);
         }
     }
 
