@@ -105,6 +105,7 @@ impl Ledgers {
                 Self::schedule_pass(ctx);
             }
             E::Serving
+            | E::VnodeLoaded
             | E::TopicCreated(_)
             | E::TopicLoaded(_)
             | E::TopicMigrated(_)
