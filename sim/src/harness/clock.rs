@@ -1,5 +1,7 @@
 //! The virtual clock, its event queue, and the trace of what happened when.
 
+use std::collections::VecDeque;
+
 use types::collections::SortedMap;
 
 use super::{Options, Report};
@@ -13,11 +15,12 @@ const EVENTS_PER_INSTANT_MAX: u32 = 200_000;
 pub(crate) struct Clock<E = ()> {
     /// Microseconds.
     pub(crate) now: u64,
-    /// Ordered by time and then by insertion.
-    queue: SortedMap<(u64, u64), Box<E>>,
+    /// The events of each instant, oldest first. A large cluster has many events, but few instants.
+    queue: SortedMap<u64, VecDeque<E>>,
     scheduled: u64,
     scheduled_max: u64,
     events_this_instant: u32,
+    events_per_instant_max: u32,
     trace: u64,
     verbose: bool,
 }
@@ -30,6 +33,7 @@ impl<E> Clock<E> {
             scheduled: 0,
             scheduled_max: EVENTS_MAX,
             events_this_instant: 0,
+            events_per_instant_max: EVENTS_PER_INSTANT_MAX,
             trace: 0,
             verbose,
         }
@@ -37,7 +41,7 @@ impl<E> Clock<E> {
 
     /// For a run whose events grow with its size, and which bounds its virtual time instead.
     pub(crate) fn without_total_limit(self) -> Self {
-        Self { scheduled_max: u64::MAX, ..self }
+        Self { scheduled_max: u64::MAX, events_per_instant_max: 100 * EVENTS_PER_INSTANT_MAX, ..self }
     }
 
     pub(crate) fn schedule_in(&mut self, micros: u64, event: E) {
@@ -46,25 +50,29 @@ impl<E> Clock<E> {
 
     pub(crate) fn schedule_at(&mut self, at: u64, event: E) {
         self.scheduled += 1;
-        self.queue.insert((at, self.scheduled), Box::new(event));
+        self.queue.entry(at).or_insert_with(|| VecDeque::with_capacity(1)).push_back(event);
     }
 
     /// Advances to the next event, if there is one.
     pub(crate) fn next_event(&mut self) -> Result<Option<E>, Violation> {
-        let Some(((at, _), event)) = self.queue.pop_first() else { return Ok(None) };
+        let Some((&at, events)) = self.queue.iter_mut().next() else { return Ok(None) };
+        let event = events.pop_front();
+        if events.is_empty() {
+            self.queue.pop_first();
+        }
         self.events_this_instant = if at == self.now { self.events_this_instant + 1 } else { 0 };
         self.now = at;
         ensure(
-            self.events_this_instant < EVENTS_PER_INSTANT_MAX && self.scheduled < self.scheduled_max,
+            self.events_this_instant < self.events_per_instant_max && self.scheduled < self.scheduled_max,
             "LIVELOCK",
             || format!("{} events, {} of them at one instant", self.scheduled, self.events_this_instant),
         )?;
-        Ok(Some(*event))
+        Ok(event)
     }
 
     /// Advances to the next event if it is due by `end`, and otherwise to `end`.
     pub(crate) fn next_until(&mut self, end: u64) -> Result<Option<E>, Violation> {
-        if self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= end) {
+        if self.queue.first_key_value().is_some_and(|(at, _)| *at <= end) {
             return self.next_event();
         }
         self.now = end;
