@@ -12,7 +12,8 @@ make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make test-kafka     Kafka clients' own test suites and Kafka's tools (see compat/README.md for what they need):
                     ALL=1 ONLY=name,name TESTS=pattern BINARY=path RECORD=kafka|malachi|page RESUME=1 SEEDS=a-b
 make screenshots    Capture every page of the console in both themes, into console/screenshots
-make certify        Fresh seeds in every world, the mutants, all drills and the docs (needs root, minio, mdbook).
+make certify        Fresh seeds in every world, the mutants, 300 nodes, all drills and the docs
+                    (needs root, minio, mdbook).
                     Runs the stages whose inputs have changed since CERTIFICATION.md recorded their pass.
                     LIST=1 only says which, FORCE=1 runs the others too. STAGES=name,name SIM_SECONDS=n DRILL_SECONDS=n
 make fix            Apply clippy's fixes and format the code
@@ -24,6 +25,7 @@ make check-arm64    Cross-build, then produce, kill and read under qemu-user: BI
 make check-move     Follow the upgrade guide from a broker before 0.4: OLD_BINARY=path BINARY=path
 make sim            Simulate every world, for about ten minutes: FROM=n
                     Or select a run: WORLD=name SEED=n SEEDS=n ARGS=...
+                    A cluster of 300 nodes, with limits on each node's work: WORLD=scale NODES=n
 make mutants        Show that the simulator detects each bug in sim/mutants: ONLY=name,name
 make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n
@@ -118,7 +120,8 @@ SIM = $(CARGO) xtask sim
 flag = $(if $($2),--$1 $($2))
 
 sim:
-	@$(SIM) $(call flag,world,WORLD) $(call flag,seed,SEED) $(call flag,seeds,SEEDS) $(call flag,from,FROM) $(ARGS)
+	@$(SIM) $(call flag,world,WORLD) $(call flag,seed,SEED) $(call flag,seeds,SEEDS) $(call flag,from,FROM) \
+	    $(call flag,nodes,NODES) $(ARGS)
 
 mutants:
 	@$(CARGO) xtask mutants

@@ -54,6 +54,9 @@ struct Arguments {
     /// Ignore the time limit until a world has run this many seeds. `--world all` exempts the scenarios.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     min_seeds: u64,
+    /// The size of the `scale` world's cluster.
+    #[arg(long, default_value_t = 300)]
+    nodes: u32,
     /// Continue with the next seed after a failure.
     #[arg(long)]
     keep_going: bool,

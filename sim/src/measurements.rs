@@ -1,4 +1,4 @@
-//! Part of the binary: runs that print figures instead of checking invariants.
+//! Part of the binary: runs that print figures.
 
 use std::time::Instant;
 
@@ -27,41 +27,32 @@ pub(crate) fn idle(arguments: &Arguments) {
     );
 }
 
-/// Prints what a node does in clusters of 5 to 50. Returns whether the growth is within its limit.
+/// Prints the figures of a large cluster as they become known. Returns whether all are within their limits.
 pub(crate) fn scale(arguments: &Arguments) -> bool {
-    const NODES: [u32; 4] = [5, 10, 25, 50];
-    let seed = arguments.from;
-    let runs = NODES.map(|nodes| {
-        scale::measure(scale::Setup { seed, nodes, topics_per_node: 20, rounds: 40, records_per_segment: 8 })
-    });
-    let runs = runs.each_ref();
-    let row = |name: &str, [a, b, c, d]: [f64; 4]| {
-        println!("| {name} | {a:.0} | {b:.0} | {c:.0} | {d:.0} | {:.2} |", d / a);
+    let seed = arguments.seed.unwrap_or(arguments.from);
+    let nodes = arguments.nodes;
+    println!(
+        "scale: {nodes} nodes, seed {seed}; limits on growth come from {} nodes\n",
+        scale::SMALL_CLUSTER
+    );
+    let small = if nodes == scale::SMALL_CLUSTER {
+        Vec::new()
+    } else {
+        scale::run(scale::Setup { seed, nodes: scale::SMALL_CLUSTER, verbose: false }, &[], &mut |_| {})
     };
-    println!("| per node | {} nodes | growth |", NODES.map(|nodes| nodes.to_string()).join(" | "));
-    println!("|---|---:|---:|---:|---:|---:|");
-    for (name, figures) in [
-        ("commands applied/s", runs.map(|run| run.loaded.commands)),
-        ("metadata held, bytes", runs.map(|run| run.metadata_bytes)),
-        ("messages sent/s", runs.map(|run| run.loaded.messages)),
-    ] {
-        row(name, figures.map(|figure| figure.mean));
-        row(&format!("{name}, highest node"), figures.map(|figure| figure.max));
+    println!("| figure | value | limit | real seconds so far |\n|---|---:|---:|---:|");
+    let started = Instant::now();
+    let mut print = |figure: &scale::Figure| println!("{figure} {} |", started.elapsed().as_secs());
+    let figures =
+        scale::run(scale::Setup { seed, nodes, verbose: arguments.seed.is_some() }, &small, &mut print);
+    println!();
+    let excessive: Vec<_> = figures.iter().filter(|figure| figure.is_excessive()).collect();
+    for figure in &excessive {
+        println!("{figure}");
     }
-    row("idle messages sent/s", runs.map(|run| run.idle.messages.mean));
-    row("new leaders after a node dies, ms", runs.map(|run| run.failover_ms as f64));
-    for (phase, rates) in [("loaded", runs.map(|run| &run.loaded)), ("idle", runs.map(|run| &run.idle))] {
-        row(&format!("{phase}: bytes sent/s"), rates.map(|it| it.sent_bytes.mean));
-        for kind in rates[3].kinds.keys() {
-            row(&format!("{phase}: {kind}/s"), rates.map(|it| it.kinds.get(kind).copied().unwrap_or(0.0)));
-        }
-    }
-    let gossip = membership::loss::Setup { loss: 0.0, seconds: 60, ..membership::loss::Setup::standard() };
-    let gossip = NODES.map(|nodes| membership::loss::Setup { count: nodes.into(), ..gossip });
-    row("gossip bytes sent/s", gossip.map(|setup| membership::loss::measure(seed, setup).bytes_per_second));
-    let excess = runs[3].excess_over(runs[0]);
-    println!("\nscale: grew more than {} times: {excess:?}", scale::GROWTH_MAX);
-    excess.is_empty()
+    let limits = figures.iter().filter(|figure| figure.limit.is_some()).count();
+    println!("summary: {nodes} nodes, seed {seed}; {} of {limits} limits exceeded", excessive.len());
+    excessive.is_empty()
 }
 
 /// Measures failure detection among 50 members under packet loss.

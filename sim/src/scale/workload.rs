@@ -1,156 +1,258 @@
-//! One producer and one consumer group member per topic, each connected to a random node.
+//! The clients, each on a random node. Busy topics have a producer and a member of a consumer group. Wide topics
+//! have many partitions, and are seldom written.
 //!
-//! Any failed request, and any missing, repeated or reordered record, is a panic.
+//! Each write has one record for each key of its topic, whose value is the number of the write. A client repeats a
+//! request that fails, so only such a write may be stored twice. Any other missing, repeated or reordered record is a
+//! panic.
 
-use broker::{Fetch, FetchFormat, Fetched, Produce, Reply, Request};
+use broker::api::kafka::{Listener, groups};
+use broker::{Fetch, FetchFormat, Produce, Reply, Request};
 use bytes::{Bytes, BytesMut};
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
 use types::NodeId;
+use types::codec::Reader;
 use types::record::Record;
-use wire::Payload;
 use wire::request::Commit;
+use wire::{Payload, Reason};
 
-use super::Setup;
-use super::cluster::Cluster;
+use super::cluster::{Answer, Cluster, node_at};
 
-/// In one round, each topic gets one produce, one fetch and one commit.
+/// In one round, each busy topic gets one produce, one fetch and one commit.
 const ROUND_MS: u64 = 500;
 const PHASE_MS: u64 = 140;
-pub(super) const VALUE_BYTES: usize = 1000;
+const BUSY_TOPICS_PER_NODE: usize = 4;
+const LOOKUPS_PER_NODE: usize = 4;
+/// There is one wide topic for each node. Its keys reach most of its partitions.
+const WIDE_PARTITIONS: u32 = 16;
+const WIDE_KEYS: u32 = 48;
 const GROUP: Option<Bytes> = Some(Bytes::from_static(b"group"));
 
 pub(super) struct Workload {
-    topics: Vec<Topic>,
-    /// Records acknowledged in each topic.
-    produced: u32,
+    nodes: usize,
+    busy: Vec<Topic>,
+    wide: Vec<Topic>,
+}
+
+/// How some requests went.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Outcome {
+    pub(super) requests: u64,
+    pub(super) failures: u64,
+    /// Includes the retries.
+    pub(super) longest_ms: u64,
 }
 
 struct Topic {
     name: Option<Bytes>,
+    keys: u32,
     producer: NodeId,
     consumer: NodeId,
     /// Used only for the final read-back.
     auditor: NodeId,
+    /// How often each acknowledged write was sent.
+    attempts: Vec<u32>,
+    /// Where the consumer is, and has committed.
+    member: Position,
+}
+
+#[derive(Clone)]
+struct Position {
     cursor: Option<Bytes>,
-    consumed: u32,
+    /// The next write of each key.
+    next: Vec<usize>,
+}
+
+impl Outcome {
+    pub(super) fn and(self, other: Self) -> Self {
+        Self {
+            requests: self.requests + other.requests,
+            failures: self.failures + other.failures,
+            longest_ms: self.longest_ms.max(other.longest_ms),
+        }
+    }
+
+    fn of(answers: &[Answer]) -> Self {
+        Self {
+            requests: answers.len() as u64,
+            failures: answers.iter().map(|answer| u64::from(answer.attempts - 1)).sum(),
+            longest_ms: answers.iter().map(|answer| answer.elapsed_ms).max().unwrap_or(0),
+        }
+    }
 }
 
 impl Workload {
-    /// Creates the topics.
-    pub(super) fn new(cluster: &mut Cluster, setup: Setup) -> Self {
-        let mut rng = SmallRng::seed_from_u64(setup.seed);
-        let topic = |number| {
-            let [producer, consumer, auditor] =
-                [(); 3].map(|()| NodeId(rng.random_range(1..=setup.nodes).into()));
-            let name = Some(format!("topic-{number:06}").into());
-            Topic { name, producer, consumer, auditor, cursor: None, consumed: 0 }
+    pub(super) fn new(cluster: &mut Cluster, nodes: usize) -> Self {
+        let mut topic = |name: String, keys: u32| {
+            let [producer, consumer, auditor] = [(); 3].map(|()| node_at(cluster.rng.u64() as usize % nodes));
+            let member = Position::start(keys);
+            Topic { name: Some(name.into()), keys, producer, consumer, auditor, attempts: Vec::new(), member }
         };
-        let topics: Vec<Topic> = (0..setup.nodes * setup.topics_per_node).map(topic).collect();
-        let creates = topics.iter().map(|topic| {
+        let busy =
+            (0..nodes * BUSY_TOPICS_PER_NODE).map(|number| topic(format!("busy-{number}"), 1)).collect();
+        let wide = (0..nodes).map(|number| topic(format!("wide-{number}"), WIDE_KEYS)).collect();
+        Self { nodes, busy, wide }
+    }
+
+    /// Asks every node for the coordinators of some Kafka groups, which are the leaders of their vnodes.
+    pub(super) fn find_coordinators(&self, cluster: &mut Cluster) -> Outcome {
+        let requests = (0..self.nodes * LOOKUPS_PER_NODE).map(|number| {
+            let group = format!("group-{number}").into();
+            let find = groups::Request::FindCoordinator { group, listener: Listener::Main };
+            (node_at(number % self.nodes), find.into())
+        });
+        Outcome::of(&cluster.call_all(ROUND_MS, requests))
+    }
+
+    pub(super) fn create_topics(&self, cluster: &mut Cluster) -> Outcome {
+        let busy = self.busy.iter().map(|topic| {
             (
-                topic.producer,
+                topic.auditor,
                 wire::Request::CreateTopic { topic: topic.name.clone(), keyspace_bits: 16 }.into(),
             )
         });
-        expect_all(&cluster.call_all(PHASE_MS, creates), &Reply::DONE);
-        Self { topics, produced: 0 }
+        let wide = self.wide.iter().map(|topic| {
+            let create = wire::Request::CreateFixedTopic {
+                topic: topic.name.clone(),
+                partitions: WIDE_PARTITIONS,
+                settings: Default::default(),
+                dry_run: false,
+                assignments: Vec::new(),
+            };
+            (topic.auditor, create.into())
+        });
+        let answers = cluster.call_all(ROUND_MS, Vec::from_iter(busy.chain(wide)).into_iter());
+        for Answer { reply, attempts, .. } in &answers {
+            let is_repeat = *attempts > 1 && *reply == Reply::Failed(Reason::AlreadyExists);
+            assert!(*reply == Reply::DONE || is_repeat, "creating a topic: {reply:?}");
+        }
+        Outcome::of(&answers)
     }
 
-    pub(super) fn run_round(&mut self, cluster: &mut Cluster) {
+    pub(super) fn write_busy_topics(&mut self, cluster: &mut Cluster) -> Outcome {
+        write(cluster, &mut self.busy)
+    }
+
+    pub(super) fn write_wide_topics(&mut self, cluster: &mut Cluster) -> Outcome {
+        write(cluster, &mut self.wide)
+    }
+
+    pub(super) fn run_round(&mut self, cluster: &mut Cluster) -> Outcome {
         let end = cluster.now_ms() + ROUND_MS;
-        self.produce(cluster);
-        let fetches = self.topics.iter().map(|topic| {
-            let member = Some("member".into());
-            let cursor = topic.cursor.clone();
-            (topic.consumer, Request::Fetch(Fetch { group: GROUP, member, cursor, ..topic.fetch() }))
+        let writes = self.write_busy_topics(cluster);
+        let fetches = self.busy.iter().map(|topic| {
+            let fetch = Fetch { group: GROUP, member: Some("member".into()), ..topic.fetch(&topic.member) };
+            (topic.consumer, Request::Fetch(fetch))
         });
-        let replies = cluster.call_all(PHASE_MS, fetches);
-        for (topic, reply) in self.topics.iter_mut().zip(replies) {
-            let fetched = topic.check(reply, topic.consumed);
-            (topic.consumed, topic.cursor) = (topic.consumed + fetched.count, Some(fetched.cursor));
+        let fetched = cluster.call_all(PHASE_MS, fetches);
+        let reads = Outcome::of(&fetched);
+        for (topic, answer) in self.busy.iter_mut().zip(fetched) {
+            topic.member = topic.advance(topic.member.clone(), answer.reply);
         }
-        let commits = self.topics.iter().map(|topic| {
-            let commit = Commit { topic: topic.name.clone(), group: GROUP, cursor: topic.cursor.clone() };
+        let commits = self.busy.iter().map(|topic| {
+            let commit =
+                Commit { topic: topic.name.clone(), group: GROUP, cursor: topic.member.cursor.clone() };
             (topic.consumer, wire::Request::Commit(commit).into())
         });
-        expect_all(&cluster.call_all(PHASE_MS, commits), &Reply::DONE);
-        cluster.run_until(end);
-    }
-
-    fn produce(&mut self, cluster: &mut Cluster) {
-        let requests = self.topics.iter().map(|topic| {
-            let records = topic.records(self.produced..self.produced + 1);
-            (topic.producer, Request::Produce(Produce::new(topic.name.clone(), records, 1)))
-        });
-        expect_all(&cluster.call_all(PHASE_MS, requests), &Payload::Stored(1).into());
-        self.produced += 1;
-    }
-
-    /// Reads every topic through another node: from its start, and from the group's committed position.
-    pub(super) fn read_back(mut self, cluster: &mut Cluster) {
-        let committed = self.produced;
-        self.produce(cluster);
-        for (group, first) in [(None, 0), (GROUP, committed)] {
-            let mut readers: Vec<_> = self.topics.iter().map(|topic| (topic, None, first)).collect();
-            while !readers.is_empty() {
-                let fetches = readers.iter().map(|(topic, cursor, _)| {
-                    let fetch =
-                        Fetch { group: group.clone(), cursor: Option::clone(cursor), ..topic.fetch() };
-                    (topic.auditor, Request::Fetch(fetch))
-                });
-                let replies = cluster.call_all(PHASE_MS, fetches);
-                for ((topic, cursor, next), reply) in readers.iter_mut().zip(replies) {
-                    let fetched = topic.check(reply, *next);
-                    assert!(fetched.count > 0, "{:?} ends before record {next}", topic.name);
-                    (*cursor, *next) = (Some(fetched.cursor), *next + fetched.count);
-                }
-                readers.retain(|(.., next)| *next < self.produced);
-            }
+        let committed = cluster.call_all(PHASE_MS, commits);
+        for answer in &committed {
+            assert_eq!(answer.reply, Reply::DONE);
         }
+        cluster.run_until(end);
+        writes.and(reads).and(Outcome::of(&committed))
+    }
+
+    /// Reads every topic through another node from its start, and the busy ones from their committed positions.
+    pub(super) fn read_back(&self, cluster: &mut Cluster) -> Outcome {
+        let all = self.busy.iter().chain(&self.wide).map(|topic| (topic, Position::start(topic.keys)));
+        let from_start = read_to_end(cluster, None, all.collect());
+        let groups = self.busy.iter().map(|topic| (topic, Position { cursor: None, ..topic.member.clone() }));
+        from_start.and(read_to_end(cluster, GROUP, groups.collect()))
+    }
+}
+
+fn write(cluster: &mut Cluster, topics: &mut [Topic]) -> Outcome {
+    let requests = topics.iter().map(|topic| {
+        (topic.producer, Request::Produce(Produce::new(topic.name.clone(), topic.next_write(), topic.keys)))
+    });
+    let answers = cluster.call_all(PHASE_MS, requests);
+    for (topic, answer) in topics.iter_mut().zip(&answers) {
+        assert_eq!(answer.reply, Payload::Stored(topic.keys).into());
+        topic.attempts.push(answer.attempts);
+    }
+    Outcome::of(&answers)
+}
+
+fn read_to_end(cluster: &mut Cluster, group: Option<Bytes>, mut readers: Vec<(&Topic, Position)>) -> Outcome {
+    let mut outcome = Outcome::default();
+    while !readers.is_empty() {
+        let fetches = readers.iter().map(|(topic, position)| {
+            (topic.auditor, Request::Fetch(Fetch { group: group.clone(), ..topic.fetch(position) }))
+        });
+        let answers = cluster.call_all(PHASE_MS, fetches);
+        outcome = outcome.and(Outcome::of(&answers));
+        for ((topic, position), answer) in readers.iter_mut().zip(answers) {
+            let is_empty = matches!(&answer.reply, Reply::Fetched(fetched) if fetched.count == 0);
+            assert!(!is_empty, "INV-3 violated: {:?} ends before the writes {:?}", topic.name, position.next);
+            *position = topic.advance(position.clone(), answer.reply);
+        }
+        readers.retain(|(topic, position)| position.next.iter().any(|next| *next < topic.attempts.len()));
+    }
+    outcome
+}
+
+impl Position {
+    fn start(keys: u32) -> Self {
+        Self { cursor: None, next: vec![0; keys as usize] }
     }
 }
 
 impl Topic {
-    fn records(&self, numbers: std::ops::Range<u32>) -> Bytes {
+    fn next_write(&self) -> Bytes {
         let mut records = BytesMut::new();
-        for number in numbers {
-            let value = format!("{number:VALUE_BYTES$}").into();
-            Record { key: self.name.clone(), value, timestamp: 0, headers: Vec::new() }.encode(&mut records);
+        for key in 0..self.keys {
+            let key = Some(key.to_string().into());
+            let value = self.attempts.len().to_string().into();
+            Record { key, value, timestamp: 0, headers: Vec::new() }.encode(&mut records);
         }
         records.freeze()
     }
 
-    fn fetch(&self) -> Fetch {
-        let topic = self.name.clone();
-        let format = FetchFormat::Records;
+    fn fetch(&self, position: &Position) -> Fetch {
         Fetch {
-            topic,
-            cursor: None,
+            topic: self.name.clone(),
+            cursor: position.cursor.clone(),
             group: None,
             member: None,
             max: 0,
             wait_ms: 5000,
-            format,
+            format: FetchFormat::Records,
             scan: None,
             stops_at_loss: false,
         }
     }
 
-    /// Checks that the reply has this topic's records from number `first` on.
-    fn check(&self, reply: Reply, first: u32) -> Fetched {
+    /// Checks that the records of the reply continue each key, and returns the position behind them.
+    fn advance(&self, mut position: Position, reply: Reply) -> Position {
         let Reply::Fetched(fetched) = reply else { panic!("fetching {:?}: {reply:?}", self.name) };
-        let slices: Vec<_> = fetched
-            .slices
-            .iter()
-            .map(|slice| slice.batch.decompressed().expect("stored records decode"))
-            .collect();
-        let is_expected = self.records(first..first + fetched.count) == slices.concat();
-        assert!(is_expected, "{:?} does not continue with record {first}", self.name);
-        fetched
+        for slice in &fetched.slices {
+            let mut records = Reader::new(slice.batch.decompressed().expect("stored records decode"));
+            for _ in 0..slice.batch.count {
+                let record = Record::decode(&mut records).expect("stored records decode");
+                let key = number(&record.key.expect("every record has a key"));
+                let write = number(&record.value);
+                let next = &mut position.next[key];
+                let is_repeat = write < *next && self.attempts[write] > 1;
+                assert!(
+                    write == *next || is_repeat,
+                    "INV-3 violated: key {key} of {:?} has write {write} in place of {next}",
+                    self.name
+                );
+                *next = (write + 1).max(*next);
+            }
+        }
+        Position { cursor: Some(fetched.cursor), ..position }
     }
 }
 
-fn expect_all(replies: &[Reply], expected: &Reply) {
-    replies.iter().for_each(|reply| assert_eq!(reply, expected));
+fn number(text: &[u8]) -> usize {
+    String::from_utf8_lossy(text).parse().expect("keys and values are numbers")
 }

@@ -4,7 +4,7 @@ use malachi_sim::cluster::scenarios;
 use malachi_sim::consensus::idle::IdleCluster;
 use malachi_sim::harness::Options;
 use malachi_sim::membership::loss;
-use malachi_sim::scale::{Setup, measure};
+use malachi_sim::scale::{self, Figure, SMALL_CLUSTER, Setup};
 use malachi_sim::{SCENARIOS, World};
 
 use crate::seeds::run;
@@ -100,18 +100,15 @@ fn no_false_positives_at_ten_percent_packet_loss() {
     }
 }
 
-/// As a unit test, this would compile the cluster world a second time.
+/// As a unit test, this would compile the cluster world a second time. `make certify` runs 300 nodes.
 #[test]
-fn three_times_the_nodes_and_load_do_not_double_the_work_of_a_node() {
-    let run =
-        |nodes| measure(Setup { seed: 0, nodes, topics_per_node: 10, rounds: 6, records_per_segment: 4 });
-    let small = run(5);
-    let large = run(15);
-    assert!(
-        small.loaded.commands.mean > 0.0 && large.excess_over(&small).is_empty(),
-        "{small:#?} {large:#?}"
-    );
-    // One to two election timeouts, plus another round after a split vote.
-    assert!((900..8000).contains(&large.failover_ms), "{large:?}");
-    assert_eq!(run(5), small, "the run is deterministic");
+fn work_of_a_node_stays_within_its_limits_in_a_larger_cluster() {
+    let run = |nodes, smaller: &[Figure]| {
+        scale::run(Setup { seed: 0, nodes, verbose: false }, smaller, &mut |_| {})
+    };
+    let small = run(SMALL_CLUSTER, &[]);
+    let mut excessive = run(3 * SMALL_CLUSTER, &small);
+    excessive.retain(Figure::is_excessive);
+    assert!(excessive.is_empty(), "{excessive:#?}");
+    assert_eq!(run(SMALL_CLUSTER, &[]), small, "the run is deterministic");
 }
