@@ -20,7 +20,7 @@ use inputs::{APART_FROM_DRILLS, APART_FROM_SIMULATOR, Inputs};
 use record::{Conditions, RECORD, Record, Run, Verdict};
 
 /// They run one at a time: the first two use every processor, and the drills have deadlines.
-const CHECKS: [Check; 12] = [
+const CHECKS: [Check; 13] = [
     Check {
         stage: Stage::new("seeds", "certify seeds"),
         ignored_areas: APART_FROM_SIMULATOR,
@@ -32,6 +32,12 @@ const CHECKS: [Check; 12] = [
         ignored_areas: APART_FROM_SIMULATOR,
         length: None,
         narrowed_by: &["ONLY"],
+    },
+    Check {
+        stage: Stage::new("scale", "certify scale"),
+        ignored_areas: APART_FROM_SIMULATOR,
+        length: None,
+        narrowed_by: &[],
     },
     Check::drill("drill-chaos", "certify drill-chaos"),
     Check::drill("drill-storage", "certify drill-storage"),
@@ -212,6 +218,7 @@ pub(crate) fn stage(name: &str) -> Result {
                 .args(["--from", &variable("FROM").unwrap_or_else(|| fresh.to_string())])
                 .args(["--seconds", &SIM_SECONDS.seconds(variable)?.to_string()]))
         }
+        "scale" => run(Simulator::build()?.command().args(["--world", "scale"])),
         "docs" => {
             crate::docs()?;
             run(cargo("doc --locked --workspace --no-deps --document-private-items")

@@ -47,8 +47,8 @@ fn shared_and_unknown_files_void_every_stage() {
 
 #[test]
 fn simulator_and_server_void_their_own_stages() {
-    assert_eq!(voided_by("sim/mutants/ack-early.patch"), ["seeds", "mutants", "docs"]);
-    let all_but_the_simulator: Vec<&str> = CHECKS[2..].iter().map(|check| check.stage.name).collect();
+    assert_eq!(voided_by("sim/mutants/ack-early.patch"), ["seeds", "mutants", "scale", "docs"]);
+    let all_but_the_simulator: Vec<&str> = CHECKS[3..].iter().map(|check| check.stage.name).collect();
     for file in ["edge/server/src/lib.rs", "bench/load/src/lib.rs", "compat/brokers.py"] {
         assert_eq!(voided_by(file), all_but_the_simulator, "{file}");
     }
