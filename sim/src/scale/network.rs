@@ -1,21 +1,19 @@
 //! What the server does for a node's connections: it dials the seeds and the registered nodes, and probes their clocks.
 //!
-//! The network loses nothing. A dial succeeds at once if its target runs, and otherwise fails at once.
+//! The network loses nothing. A dial succeeds at once if its target runs, and otherwise fails at once. So only a
+//! restart ends an absence, and the restarted node dials the others itself.
 
 use std::time::Duration;
 
 use broker::PeerEvent;
 use broker::cluster_clock::{ClusterClock, PROBE_INTERVAL};
 use bytes::Bytes;
-use peer::Message;
-use types::{Backoff, Instant, NodeId};
+use peer::{Message, Redial};
+use types::{Instant, NodeId, Rng, WallTime};
 
 use super::cluster::{Cluster, SEED_NODES, SimEvent, index, node_at};
 use crate::driver::peer_link::{self, End, LinkId};
 use crate::driver::{self, DriverEvent};
-
-const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
-const RELAY_DELAY: Duration = Duration::from_millis(1250);
 
 /// The connections of one process.
 #[derive(Default)]
@@ -24,6 +22,8 @@ pub(super) struct Network {
     peers: Vec<Peer>,
     /// How many peers the node had asked for when they were last dialed. None is ever removed.
     wanted_count: usize,
+    redial: Redial,
+    clock: ClusterClock,
 }
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ struct Peer {
 pub(super) enum NetworkEvent {
     ProbeClocks,
     Dial { peer: NodeId, outage: u32, retries: u32 },
-    DialRelay { peer: NodeId, outage: u32 },
+    Tunnel { peer: NodeId, outage: u32, retries: u32 },
 }
 
 impl Cluster {
@@ -58,6 +58,7 @@ impl Cluster {
         if std::mem::replace(&mut process.state.network.wanted_count, count) == count {
             return false;
         }
+        process.state.network.clock.set_peers(process.peers.iter().copied());
         for peer in Vec::from_iter(process.peers.iter().copied()) {
             self.add_target(id, peer);
         }
@@ -73,7 +74,8 @@ impl Cluster {
     fn start_dialing(&mut self, id: NodeId, peer: NodeId, delay: Duration) {
         let outage = self.peer(id, peer).outage;
         self.schedule_network_event(id, delay, NetworkEvent::Dial { peer, outage, retries: 0 });
-        self.schedule_network_event(id, RELAY_DELAY, NetworkEvent::DialRelay { peer, outage });
+        let tunnel = NetworkEvent::Tunnel { peer, outage, retries: 1 };
+        self.schedule_network_event(id, Redial::before_tunnel(id, peer), tunnel);
     }
 
     pub(super) fn on_network_event(&mut self, id: NodeId, event: NetworkEvent) {
@@ -81,14 +83,18 @@ impl Cluster {
             NetworkEvent::ProbeClocks => self.probe_clocks(id),
             NetworkEvent::Dial { peer, outage, retries } => {
                 if !self.dial(id, peer, outage) {
-                    let delay = BACKOFF.jittered(retries, &mut self.rng);
+                    let mut rng = Rng::new(self.rng.u64());
+                    let delay = self.state(id).network.redial.after_silence(Some(peer), retries, &mut rng);
                     let retries = retries + 1;
                     self.schedule_network_event(id, delay, NetworkEvent::Dial { peer, outage, retries });
                 }
             }
-            NetworkEvent::DialRelay { peer, outage } => {
+            NetworkEvent::Tunnel { peer, outage, retries } => {
                 if !self.dial(id, peer, outage) {
-                    self.schedule_network_event(id, RELAY_DELAY, NetworkEvent::DialRelay { peer, outage });
+                    let mut rng = Rng::new(self.rng.u64());
+                    let pause = self.state(id).network.redial.after_failed_tunnel(peer, retries, &mut rng);
+                    let tunnel = NetworkEvent::Tunnel { peer, outage, retries: retries + 1 };
+                    self.schedule_network_event(id, pause + Redial::before_tunnel(id, peer), tunnel);
                 }
             }
         }
@@ -112,6 +118,7 @@ impl Cluster {
 
     fn open_link(&mut self, link: LinkId, is_dialer: bool) {
         peer_link::close_to(self, link.node, link.peer);
+        self.state(link.node).network.redial.remove(link.peer);
         self.peer(link.node, link.peer).linked_to = self.process_id(link.peer);
         peer_link::open(self, End::new(link, is_dialer, [u8::from(is_dialer); 32], Instant(self.clock.now)));
     }
@@ -122,7 +129,7 @@ impl Cluster {
         assert_ne!(peer.linked_to.take(), running, "{link:?} has closed, although both nodes are running");
         peer.outage += 1;
         if peer.is_target {
-            let delay = BACKOFF.jittered(0, &mut self.rng);
+            let delay = Redial::after_answer(0, &mut self.rng);
             self.start_dialing(link.node, link.peer, delay);
         }
     }
@@ -143,8 +150,11 @@ impl Cluster {
 
     fn probe_clocks(&mut self, id: NodeId) {
         let now = Instant(self.clock.now);
-        let peers: Vec<NodeId> = driver::process(self, id).connections.keys().copied().collect();
-        for peer in peers {
+        let wall = WallTime(driver::WALL_MS + self.now_ms());
+        let process = driver::process(self, id);
+        let clock = &mut process.state.network.clock;
+        clock.read(now, wall);
+        for peer in clock.peers_to_probe(now, process.connections.keys().copied()) {
             self.send_clock_message(id, peer, &Message::ClockProbe(now));
         }
         self.schedule_network_event(id, PROBE_INTERVAL, NetworkEvent::ProbeClocks);
@@ -157,13 +167,17 @@ impl Cluster {
         peer: NodeId,
         event: PeerEvent,
     ) -> Option<PeerEvent> {
+        let now = Instant(self.clock.now);
         match event {
             PeerEvent::Message(Message::ClockProbe(probed_at)) => {
-                let sample = ClusterClock::default().sample(Instant(self.clock.now), probed_at);
+                let sample = self.state(id).network.clock.sample(now, probed_at);
                 self.send_clock_message(id, peer, &Message::ClockSample(sample));
                 None
             }
-            PeerEvent::Message(Message::ClockSample(_)) => None,
+            PeerEvent::Message(Message::ClockSample(sample)) => {
+                self.state(id).network.clock.on_sample(now, peer, sample);
+                None
+            }
             event => Some(event),
         }
     }
