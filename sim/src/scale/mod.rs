@@ -175,15 +175,13 @@ impl Run<'_> {
     }
 
     fn apply_load(&mut self) {
-        let mut outcome = self.workload.write_wide_topics(&mut self.cluster);
         // The first round waits for the consumer groups to form.
-        outcome = outcome.and(self.workload.run_round(&mut self.cluster));
+        let mut outcome = self.workload.run_round(&mut self.cluster);
         self.reset_work();
         let start_ms = self.cluster.now_ms();
         for _ in 0..LOADED_ROUNDS {
             outcome = outcome.and(self.workload.run_round(&mut self.cluster));
         }
-        self.figures.limit("load: failed requests", outcome.failures as f64, 0.0);
         let commands = self.per_node(|process| process.node.take_applied_count());
         self.figures
             .limit_growth("load: commands applied in a round", commands.mean / f64::from(LOADED_ROUNDS));
@@ -199,6 +197,10 @@ impl Run<'_> {
             states.map(|state| state.segments().count() as u64).sum()
         });
         self.figures.limit_growth("load: segments in a node's metadata", segments.mean);
+        // These come last. A node holds all metadata of a topic that has a replica on it, so its share of the wide
+        // topics grows until the cluster has more nodes than such a topic has replicas.
+        outcome = outcome.and(self.workload.write_wide_topics(&mut self.cluster));
+        self.figures.limit("load: failed requests", outcome.failures as f64, 0.0);
         self.compare_states();
     }
 
