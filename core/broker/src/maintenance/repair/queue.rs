@@ -17,6 +17,9 @@ use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
 
+/// Healthy segments that a pass checks again. Nodes report their own broken replicas, so this is only a safety net.
+const RECHECKS_MAX: usize = 16;
+
 /// All leaders together run about this many jobs for each node. Sources and targets are chosen by a hash, so with
 /// fewer, many nodes would be idle.
 const JOBS_PER_NODE: usize = 4;
@@ -361,9 +364,10 @@ impl RepairQueue {
     }
 
     /// Unmarks and returns the next batch of healthy segments, so that all are eventually checked again.
-    pub(super) fn schedule_rechecks(&mut self) -> Vec<SegmentId> {
-        let (next, _) =
-            self.rechecks.next_keys(PASS_BATCH_MAX, |rest| self.healthy.range(rest).map(|(id, _)| *id));
+    pub(super) fn schedule_rechecks(&mut self, meta: &Catalog) -> Vec<SegmentId> {
+        // A node of release 0.5 does not report a replica that it has quarantined, so only a recheck finds that.
+        let count = if uses_whole_cluster(meta) { RECHECKS_MAX } else { PASS_BATCH_MAX };
+        let (next, _) = self.rechecks.next_keys(count, |rest| self.healthy.range(rest).map(|(id, _)| *id));
         for segment in &next {
             self.healthy.remove(segment);
         }
