@@ -283,6 +283,7 @@ impl Records {
         config.store.join_bytes = settings.join_bytes;
         (config.store.interval, config.records_in_flight_max) = settings.group_commit;
         config.scan_batch_max = settings.scan_max;
+        config.idle_scan_items = settings.scan_max;
         config.store.removal_chunk_bytes = settings.removal_piece_bytes;
         config.store.preallocate_bytes = settings.preallocate_bytes;
         config.store.preallocate_below_bytes = 2000;
