@@ -17,7 +17,7 @@ use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
 
-/// Healthy segments that a pass checks again. Nodes report their own broken replicas, so this is only a safety net.
+/// Healthy segments that a pass checks again although nothing [depends on that](depends_on_recheck).
 const RECHECKS_MAX: usize = 16;
 
 /// All leaders together run about this many jobs for each node. Sources and targets are chosen by a hash, so with
@@ -65,6 +65,8 @@ pub(super) struct RepairQueue {
     moves: SortedMap<SegmentId, Move>,
     /// Picks healthy segments for a periodic recheck.
     rechecks: Scan<SegmentId>,
+    /// Goes through them faster, and picks those that depend on a recheck.
+    needed_rechecks: Scan<SegmentId>,
     /// Some segment may need a job that only a survey would give it.
     needs_survey: bool,
 }
@@ -364,15 +366,32 @@ impl RepairQueue {
     }
 
     /// Unmarks and returns the next batch of healthy segments, so that all are eventually checked again.
-    pub(super) fn schedule_rechecks(&mut self, meta: &Catalog) -> Vec<SegmentId> {
+    pub(super) fn schedule_rechecks(&mut self, ctx: &Context) -> Vec<SegmentId> {
+        let (mut next, _) = self
+            .needed_rechecks
+            .next_keys(PASS_BATCH_MAX, |rest| self.healthy.range(rest).map(|(id, _)| *id));
         // A node of release 0.5 does not report a replica that it has quarantined, so only a recheck finds that.
-        let count = if uses_whole_cluster(meta) { RECHECKS_MAX } else { PASS_BATCH_MAX };
-        let (next, _) = self.rechecks.next_keys(count, |rest| self.healthy.range(rest).map(|(id, _)| *id));
+        if uses_whole_cluster(&ctx.meta) {
+            next.retain(|segment| depends_on_recheck(ctx, *segment));
+            let (mut routine, _) =
+                self.rechecks.next_keys(RECHECKS_MAX, |rest| self.healthy.range(rest).map(|(id, _)| *id));
+            routine.retain(|segment| !next.contains(segment));
+            next.extend(routine);
+        }
         for segment in &next {
             self.healthy.remove(segment);
         }
         next
     }
+}
+
+/// Whether a node's report of a broken replica could fail to start its repair. An only replica has no lag, although its
+/// upload can rebuild it. And a lag has only the first broken replica of its range checked, once.
+fn depends_on_recheck(ctx: &Context, segment: SegmentId) -> bool {
+    let state = ctx.meta.state_for(segment.range.topic);
+    let Some(row) = state.segment(segment) else { return false };
+    let is_running_holder = |node: NodeId| row.replicas.contains(&node) && ctx.rt.liveness.is_up(node);
+    row.replicas.len() == 1 && row.is_uploaded() || state.lagging_nodes(segment.range).any(is_running_holder)
 }
 
 fn prune_next<T>(

@@ -99,7 +99,7 @@ impl Survey {
             if queue.take_needs_survey() {
                 self.pace.wake();
             }
-            let rechecks = queue.schedule_rechecks(&ctx.meta);
+            let rechecks = queue.schedule_rechecks(ctx);
             let is_due = self.pace.is_due(Turn::new(&ctx.rt.config, PASS_INTERVAL));
             self.only_rechecks = (!is_due).then_some(rechecks);
             // Moves that wait behind repairs keep their turn, or endless checks could keep them from ever starting.

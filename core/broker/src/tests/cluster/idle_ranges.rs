@@ -13,6 +13,7 @@ use super::*;
 use crate::api::event::VolumeSpace;
 use crate::api::kafka::produce as api;
 use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, ScrubResult};
+use crate::maintenance::quarantine_replica;
 use crate::runtime::tags::maintenance::RepairIo;
 use crate::tests::expiry_order::delete_below;
 use crate::tests::policies::{alter, changes};
@@ -200,6 +201,30 @@ fn repair_finds_a_replica_that_an_idle_range_has_lost_in_silence() {
         cluster.advance(TWO_INTERVALS);
         assert!(cluster.is_fully_replicated(0, "t", 3));
     }
+}
+
+/// No lag reports these, and they are more than the routine rechecks reach in that time.
+#[test]
+fn only_replicas_that_are_quarantined_are_soon_rebuilt_from_their_uploads() {
+    let mut cluster = Cluster::tiered(OnDisk, 1, |_| {});
+    let space = VolumeSpace { total_bytes: 1 << 40, free_bytes: 1 << 40, headroom_bytes: 0 };
+    cluster.nodes[0].step(Event::VolumeMeasured(Volume::Log, space));
+    for _ in 0..80 {
+        assert_eq!(cluster.call(0, produce("t", &[&"x".repeat(SEGMENT_BYTES)])), produced(1));
+    }
+    cluster.advance(TWO_INTERVALS);
+    let mut uploaded = cluster.segments(0, "t");
+    uploaded.retain(|(_, row)| row.is_uploaded());
+    assert!(uploaded.len() > 64, "{} uploads", uploaded.len());
+    let complete = |cluster: &Cluster| uploaded.iter().filter(|it| cluster.is_complete(0, it)).count();
+    for (segment, _) in &uploaded {
+        cluster.with_context(0, |ctx| quarantine_replica(ctx, id(0), *segment));
+    }
+    cluster.nodes[0].step(Event::Timer);
+    cluster.deliver_all();
+    assert_eq!(complete(&cluster), 0);
+    cluster.advance(TWO_INTERVALS);
+    assert_eq!(complete(&cluster), uploaded.len());
 }
 
 #[test]
