@@ -158,6 +158,8 @@ fn queues() {
 #[test]
 fn balance() {
     let total = run("balance", 0..12);
+    // A vnode's new leader has not heard of a replica's registration, and must not take it for removed.
+    run("balance", 12099..12100);
     exceeds(&total, &[("range_moves", 100), ("move_bursts", 30), ("segment_moves", 20), ("vnode_moves", 20)]);
     exceeds(&total, &[("full_isrs", 5000), ("shrunk_isrs", 100), ("records_acknowledged", 5000)]);
     exceeds(&total, &[("broker_switches", 20)]);

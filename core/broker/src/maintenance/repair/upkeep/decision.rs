@@ -43,8 +43,8 @@ pub(super) struct Findings {
     pub(super) cluster: plan::Cluster,
     /// The vnodes with a range that cannot be placed as well as it could with all nodes healthy.
     pub(super) waiting: SortedSet<VnodeId>,
-    /// These would refuse a change.
-    pub(super) migrating: SortedSet<TopicId>,
+    /// These are migrating, and would refuse a change, or have a replica that this node does not know yet.
+    pub(super) deferred: SortedSet<TopicId>,
 }
 
 pub(super) struct Batch<'a> {
@@ -92,6 +92,15 @@ pub(super) fn must_give_up(node: &plan::Node) -> bool {
         || node.load.disk.is_some_and(DiskUse::is_nearly_full)
 }
 
+/// Whether this node may only have missed the registration of `node`, which the planner would take for a removal. A
+/// forced recovery can lose a registration for good, so an absent node gets the benefit of the doubt only for seconds.
+fn is_yet_unknown(ctx: &Context, node: NodeId) -> bool {
+    let cluster = ctx.meta.cluster();
+    cluster.node(node).is_none()
+        && (ctx.rt.liveness.is_up(node) || !nodes::is_steady(&ctx.rt, ctx.rt.config.node))
+        && !cluster.removed_nodes().any(|removed| removed == node)
+}
+
 /// The topic's vnode, if this node leads it and it has automatic assignments.
 pub(super) fn led_vnode(ctx: &Context, topic: TopicId) -> Option<VnodeId> {
     let vnode = ctx.meta.owner_of(topic).filter(|vnode| ctx.raft.is_ready_leader(*vnode))?;
@@ -104,7 +113,7 @@ impl<'a> Batch<'a> {
             planned: SortedMap::new(),
             cluster,
             waiting: SortedSet::new(),
-            migrating: SortedSet::new(),
+            deferred: SortedSet::new(),
         };
         let are_returns_on = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some();
         Self { ctx, lost, are_returns_on, goal: None, counts: SortedMap::new(), cost: 0, found }
@@ -121,8 +130,12 @@ impl<'a> Batch<'a> {
         if !state.range(range).is_some_and(|row| row.is_leaf() && row.assignment.is_none()) {
             return Visit::Cost(1);
         }
-        if state.migration_of(range.topic).is_some() {
-            self.found.migrating.insert(range.topic);
+        let has_unknown_node =
+            |row: &AutoAssignment| row.replicas.iter().any(|node| is_yet_unknown(ctx, *node));
+        if state.migration_of(range.topic).is_some()
+            || state.auto_assignment(range).is_some_and(has_unknown_node)
+        {
+            self.found.deferred.insert(range.topic);
             return Visit::Cost(1);
         }
         match self.found.planned.get(&range.topic) {

@@ -34,7 +34,7 @@ pub(crate) struct Upkeep {
     /// The vnodes that this node leads. Those below machine version 6 have no work.
     led: SortedMap<VnodeId, Led>,
     due: Backlog,
-    /// What has failed, or belongs to a migrating topic. The next repair pass makes it due.
+    /// What has failed, or could not be decided yet. The next repair pass makes it due.
     deferred: Backlog,
     in_flight: SortedMap<TopicId, SortedMap<RangeSeq, Planned>>,
     recent: RecentPlans,
@@ -193,7 +193,7 @@ impl Upkeep {
         for (vnode, led) in &mut self.led {
             led.is_waiting |= found.waiting.contains(vnode);
         }
-        for topic in found.migrating {
+        for topic in found.deferred {
             self.deferred.add_topic(topic);
         }
         for (topic, planned) in found.planned {
