@@ -105,7 +105,7 @@ pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
     };
     plan::Cluster::new(meta.cluster().nodes().map(|(id, _)| {
         let load = rt.loads.of(id);
-        // Only a successful write ends a node's own verdict, and a node without ranges would never get one.
+        // A node's own verdict can rest on one failed write, which is no reason to move all its ranges.
         let is_confirmed_full = is_full(rt, id) && load.disk.is_some_and(DiskUse::is_nearly_full);
         (id, plan::Node { load, standing: standing(id), is_full: is_confirmed_full })
     }))

@@ -1,6 +1,6 @@
 //! Tracks whether the segment volume is full, failing or slow.
 //!
-//! This is for diagnostics only and does not affect placement or sealing. One successful write clears a
+//! Of these, only a full volume affects placement, and none affects sealing. One successful write clears a
 //! failure. Latency is sampled one append at a time, including appends from remote primaries, so followers
 //! report their own slow disks.
 
@@ -14,6 +14,8 @@ use crate::api::stats::StorageFailures;
 
 /// How long a disk is still reported after it was last slow.
 const SLOW_REPORT_DURATION: Duration = Duration::from_secs(60);
+/// How long a write that found no space speaks against a volume whose measurement shows some.
+const FULL_REPORT_DURATION: Duration = Duration::from_secs(60);
 /// An append that takes at least this long counts as slow.
 const SLOW_APPEND_THRESHOLD: Duration = Duration::from_millis(100);
 /// Consecutive slow appends that mark the disk as slow. A process pause delays only one.
@@ -31,6 +33,8 @@ pub(crate) enum DiskProblem {
 pub(crate) struct DiskHealth {
     /// When the current run of failures started, and the latest reason.
     failing: Option<(Instant, FailReason)>,
+    /// The latest failure of that run.
+    failed_at: Instant,
     /// When the disk was last seen to be slow.
     slow_at: Option<Instant>,
     /// The append being timed and its start time.
@@ -95,6 +99,17 @@ impl DiskHealth {
         *count += 1;
         let since = self.failing.map_or(now, |(since, _)| since);
         self.failing = Some((since, reason));
+        self.failed_at = now;
+    }
+
+    /// Returns whether the volume has ceased to count as full. A full node gets no new replicas, so one that has no open
+    /// ones would never make the write that clears it.
+    pub(crate) fn expire_lack_of_space(&mut self, now: Instant) -> bool {
+        let has_expired = self.is_full() && now.since(self.failed_at) >= FULL_REPORT_DURATION;
+        if has_expired {
+            self.failing = None;
+        }
+        has_expired
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -148,6 +163,17 @@ mod tests {
         assert_eq!(health.problem(at(8)).unwrap().0, DiskProblem::Slow);
         assert!(health.problem(at(68)).is_none());
         assert_eq!(health.failures, StorageFailures { enospc: 1, eio: 1, erofs: 0, other: 1 });
+    }
+
+    #[test]
+    fn lack_of_space_expires_a_minute_after_its_last_failed_write() {
+        let mut health = DiskHealth::default();
+        let at = |seconds| Instant(0).plus(Duration::from_secs(seconds));
+        health.on_reply(at(0), ID, &failed(ErrorKind::Io));
+        assert!(!health.expire_lack_of_space(at(60)));
+        health.on_reply(at(100), ID, &failed(ErrorKind::Full));
+        assert!(!health.expire_lack_of_space(at(159)) && health.is_full());
+        assert!(health.expire_lack_of_space(at(160)) && !health.is_full());
     }
 
     #[test]

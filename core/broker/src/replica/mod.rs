@@ -157,6 +157,10 @@ impl Replicas {
         } else if timer == ReplicaTimer::StoreTick {
             rt.after(STORE_TICK, timer);
             self.written_at.retain(|_, at| rt.now.since(*at) < WRITE_TIMEOUT);
+            let is_measured_full = rt.space.log_volume.is_some_and(|volume| volume.is_full());
+            if !is_measured_full && self.disk_health.expire_lack_of_space(rt.now) {
+                rt.set_log_volume_full(false);
+            }
             self.remote.tick(rt, meta);
             self.tick_zone_reads(rt, meta);
             self.store.set_erasure_period(rt.config.settings().erase_files);

@@ -16,7 +16,7 @@ const FULL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Space {
-    /// The latest write to the log volume failed for lack of space.
+    /// The latest write to the log volume failed for lack of space. That expires unless a measurement confirms it.
     pub(crate) is_log_volume_full: bool,
     /// A job on the Raft volume ran out of space, and no I/O error has followed.
     pub(crate) was_raft_volume_full: bool,
