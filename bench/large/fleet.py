@@ -113,9 +113,12 @@ class Fleet(rig.Nodes):
 
     def vnode_leader(self, topic: str) -> int:
         facts = self.cli("explain", "range", topic, "0")
-        found = re.search(r"^vnode\s.*led by n(\d+)", facts, re.M)
-        require(found, f"the vnode of {topic} has no leader: {facts}")
-        return int(found[1])
+        found = re.search(r"^vnode\s+(\d+)", facts, re.M)
+        require(found, f"the vnode of {topic} is unknown: {facts}")
+        # The range's primary answers `explain`, and need not know that leader.
+        leader = next(vnode["leader"] for vnode in self.ring()["vnodes"] if vnode["vnode"] == int(found[1]))
+        require(leader, f"the vnode of {topic} has no leader")
+        return next(number_of(node) for node in self.status()["nodes"] if node["id"] == leader)
 
     def set_balance_delay(self, milliseconds: int) -> None:
         self.cli("config", "set", f"balance.delay.ms={milliseconds}")
