@@ -36,6 +36,8 @@ pub(super) struct List {
     pub(super) replicas: Vec<NodeId>,
     /// The first replica, or its stand-in.
     leader: NodeId,
+    /// The open segment, and its primary.
+    open: Option<(SegmentId, NodeId)>,
 }
 
 /// The node that has opened a partition's latest segments.
@@ -187,9 +189,14 @@ impl Watch {
             )
         };
         let (after, leader) = row.ok_or_else(missing)?;
-        let list = List { range, replicas: after.clone(), leader };
+        let open = vnode.active_segment(range).map(|(id, segment)| (id, segment.replicas[0]));
+        let list = List { range, replicas: after.clone(), leader, open };
         let Some(before) = self.lists.insert(partition, list) else { return Ok(false) };
-        self.on_leader(partition, before.leader, leader)?;
+        // A primary that is back before its failover has committed never lost the range, so it gets nothing.
+        let has_kept_segment = open == before.open && open.is_some_and(|(_, primary)| primary == leader);
+        if !has_kept_segment {
+            self.on_leader(partition, before.leader, leader)?;
+        }
         if before.replicas == *after {
             return Ok(false);
         }
