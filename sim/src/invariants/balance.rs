@@ -61,7 +61,10 @@ impl Change<'_> {
     pub(crate) fn keeps_tolerance(self, subject: impl Debug) -> Result<(), Violation> {
         let survives_any_zone = |members| Zones::of(members).indispensable().is_none();
         let keeps_zones = survives_any_zone(self.after) || !survives_any_zone(self.before);
-        ensure(self.after.len() >= self.before.len() && keeps_zones, SAFE, || {
+        // With a third zone, three members may survive a zone's loss where five cannot.
+        let gains_zones = survives_any_zone(self.after) && !survives_any_zone(self.before);
+        let keeps_number = self.after.len() >= self.before.len() || gains_zones && self.after.len() == 3;
+        ensure(keeps_number && keeps_zones, SAFE, || {
             format!("{subject:?} tolerates fewer failures: {self:?}")
         })
     }
