@@ -128,7 +128,8 @@ mod tests {
     fn retry_takes_its_turn_behind_the_failovers_that_were_queued_before_it() {
         let range = RangeId { topic: TopicId(1), seq: RangeSeq(0) };
         let [failing, other] = [0, 1].map(|seq| SegmentId { range, seq: SegmentSeq(seq) });
-        let (now, cause) = (Instant::default(), SealCause::PrimaryLost);
+        let now = Instant::default();
+        let cause = SealCause::PrimaryLost;
         for has_consumer in [false, true] {
             let mut backlog = Backlog::default();
             for segment in [failing, other] {
