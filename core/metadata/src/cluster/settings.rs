@@ -201,8 +201,10 @@ impl Cluster {
     #[must_use]
     pub fn effective_setting<'a>(&'a self, node: NodeId, name: &str, own: &'a Arc<str>) -> &'a Arc<str> {
         let Some(stored) = self.settings.stored.get(name).filter(|stored| *stored != own) else { return own };
-        let agrees = |value: Option<&DeclaredValue>| value.is_some_and(|value| value.text == *own);
-        if self.declarations_of(name).all(|(id, value)| id == node || agrees(value)) { own } else { stored }
+        let agrees = |id: NodeId| {
+            self.declared_settings(id).and_then(|all| all.get(name)).is_some_and(|value| value.text == *own)
+        };
+        if self.registered_nodes().all(|id| id == node || agrees(id)) { own } else { stored }
     }
 
     pub(super) fn declare_settings(
@@ -231,7 +233,9 @@ impl Cluster {
         declared.retain(|node, _| self.nodes.by_id.contains_key(node));
         stored.retain(|name, _| declared.values().any(|settings| settings.contains_key(name)));
         let names = self.settings.declared.0.values().take(1).flat_map(|declaration| declaration.keys());
-        let decided: Vec<_> = names.filter_map(|name| Some((name.clone(), self.decide(name)?))).collect();
+        let votes = self.distinct_declarations().unwrap_or_default();
+        let decided: Vec<_> =
+            names.filter_map(|name| Some((name.clone(), self.decide(name, &votes)?))).collect();
         self.settings.stored.extend(decided);
         self.record_default_factor();
     }
@@ -249,11 +253,25 @@ impl Cluster {
         self.settings.default_factor_max = self.settings.default_factor_max.max(factor);
     }
 
-    fn decide(&self, name: &str) -> Option<Arc<str>> {
+    /// The declarations with the number of nodes that share each, in the order of their first nodes. `None` while a
+    /// registered node has made none. Every join decides all settings again, which must not visit every node for each.
+    fn distinct_declarations(&self) -> Option<Vec<(&Arc<Declaration>, usize)>> {
+        let mut distinct: Vec<(&Arc<Declaration>, usize)> = Vec::new();
+        for node in self.registered_nodes() {
+            let declaration = self.settings.declared.0.get(&node)?;
+            match distinct.iter_mut().find(|(known, _)| Arc::ptr_eq(known, declaration)) {
+                Some((_, nodes)) => *nodes += 1,
+                None => distinct.push((declaration, 1)),
+            }
+        }
+        Some(distinct)
+    }
+
+    fn decide(&self, name: &str, votes: &[(&Arc<Declaration>, usize)]) -> Option<Arc<str>> {
         let mut counts = SortedMap::<&Arc<str>, (u64, usize)>::new();
-        for (_, value) in self.declarations_of(name) {
-            let value = value?;
-            counts.entry(&value.text).or_insert((value.safety, 0)).1 += 1;
+        for (declaration, nodes) in votes {
+            let value = declaration.get(name)?;
+            counts.entry(&value.text).or_insert((value.safety, 0)).1 += nodes;
         }
         if counts.len() > 1 && self.settings.stored.contains_key(name) {
             return None;
@@ -262,9 +280,8 @@ impl Cluster {
     }
 
     /// A node that has never registered has no say, because it may never start.
-    fn declarations_of(&self, name: &str) -> impl Iterator<Item = (NodeId, Option<&DeclaredValue>)> {
-        let registered = self.nodes.by_id.iter().filter(|(_, node)| node.incarnation > Incarnation::ZERO);
-        registered.map(move |(id, _)| (*id, self.declared_settings(*id).and_then(|all| all.get(name))))
+    fn registered_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.by_id.iter().filter(|(_, node)| node.incarnation > Incarnation::ZERO).map(|(id, _)| *id)
     }
 }
 
