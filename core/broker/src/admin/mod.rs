@@ -87,7 +87,7 @@ pub(crate) struct Admin {
     pub(crate) capacity: capacity::Capacity,
     pub(crate) inspections: segments::Inspections,
     directory: kafka::directory::Directory,
-    topic_ids: kafka::topic_ids::TopicIds,
+    pub(crate) topic_ids: kafka::topic_ids::TopicIds,
     /// Each user's share of the jobs.
     job_shares: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,

@@ -7,6 +7,7 @@ use wire::Reason;
 
 use super::gate::{Gate, Inbound};
 use super::recheck::Recheck;
+use crate::admin::Admin;
 use crate::api::event::ConnectionId;
 use crate::api::kafka;
 use crate::api::needs::Needs;
@@ -37,15 +38,23 @@ impl Intake {
         check(ctx, session, &needs).is_ok() && needs::lacks_name(ctx, session, &needs).is_none()
     }
 
-    /// The sender of each Kafka batch that is waiting.
-    pub(super) fn batch_senders(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
+    /// The sender of each Kafka batch that is waiting, here or for the name of a topic id.
+    pub(super) fn batch_senders<'a>(
+        &'a self,
+        admin: &'a Admin,
+    ) -> impl Iterator<Item = (ConnectionId, &'a Session)> {
         let held = self.access.requests().chain(self.gate.requests()).chain(self.names.requests());
         let has_batches = |request: &Request| match request {
-            Request::Kafka(request) => matches!(**request, kafka::Request::Produce(_)),
+            Request::Kafka(request) => matches!(
+                **request,
+                kafka::Request::Produce(_)
+                    | kafka::Request::Admin(kafka::admin::Request::TopicNames { has_batches: true, .. })
+            ),
             _ => matches!(request, Request::CheckProduce { is_kafka: true, .. }),
         };
         held.filter(move |(.., request)| has_batches(request))
             .map(|(id, session, _)| (id.connection, session))
+            .chain(admin.topic_ids.batch_senders())
     }
 
     /// Returns the request unless it has to wait.

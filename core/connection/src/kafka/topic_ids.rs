@@ -31,6 +31,15 @@ pub(super) type Names = SortedMap<Uuid, Result<TopicName, Reason>>;
 
 /// Has an entry for each id. Waits only if one is new to the connection.
 pub(super) async fn resolve(cx: &Call, ids: Vec<Uuid>) -> Names {
+    resolve_for(cx, ids, false).await
+}
+
+/// Like [`resolve`], and lets the node know meanwhile that batches are waiting.
+pub(super) async fn resolve_for_batches(cx: &Call, ids: Vec<Uuid>) -> Names {
+    resolve_for(cx, ids, true).await
+}
+
+async fn resolve_for(cx: &Call, ids: Vec<Uuid>, has_batches: bool) -> Names {
     let mut names = Names::new();
     let mut new = Vec::new();
     for uuid in ids {
@@ -44,13 +53,13 @@ pub(super) async fn resolve(cx: &Call, ids: Vec<Uuid>) -> Names {
         names.insert(uuid, known.map_or(Err(Reason::NoSuchTopic), |answer| answer.name));
     }
     for part in new.chunks(IDS_AT_ONCE) {
-        look_up(cx, part, &mut names).await;
+        look_up(cx, part, has_batches, &mut names).await;
     }
     names
 }
 
-async fn look_up(cx: &Call, ids: &[TopicId], names: &mut Names) {
-    let found = match cx.send(Request::TopicNames(ids.to_vec())).await {
+async fn look_up(cx: &Call, ids: &[TopicId], has_batches: bool, names: &mut Names) {
+    let found = match cx.send(Request::TopicNames { ids: ids.to_vec(), has_batches }).await {
         Ok(Reply::TopicNames(found)) => found,
         _ => vec![Err(Reason::Unavailable); ids.len()],
     };

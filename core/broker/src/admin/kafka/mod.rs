@@ -63,7 +63,10 @@ impl Admin {
             }
             Request::AllTopics => self.directory.list(&mut self.jobs, id, Some(session)),
             Request::UnfilteredTopics => self.directory.list(&mut self.jobs, id, None),
-            Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.jobs, id, session, topics),
+            Request::TopicNames { ids, has_batches } => {
+                let request = topic_ids::Pending { id, session: session.clone(), topics: ids, has_batches };
+                self.topic_ids.resolve(ctx, &mut self.jobs, request)
+            }
             Request::DeleteTopic(name, topic) => {
                 ctx.meta.topic_by_name(&name).filter(|(it, _)| *it == topic).ok_or(Reason::NoSuchTopic)?;
                 topics::delete(

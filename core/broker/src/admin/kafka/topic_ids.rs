@@ -45,28 +45,28 @@ struct Lookup {
     queued: VecDeque<Pending>,
 }
 
-type Pending = (RequestId, Session, Vec<TopicId>);
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) id: RequestId,
+    pub(super) session: Session,
+    pub(super) topics: Vec<TopicId>,
+    pub(super) has_batches: bool,
+}
 
 impl TopicIds {
-    pub(super) fn resolve(
-        &mut self,
-        ctx: &mut Context,
-        jobs: &mut Jobs<Admin>,
-        id: RequestId,
-        session: &Session,
-        topics: Vec<TopicId>,
-    ) -> Outcome {
+    pub(super) fn resolve(&mut self, ctx: &mut Context, jobs: &mut Jobs<Admin>, request: Pending) -> Outcome {
+        let Pending { session, topics, .. } = &request;
         if topics.iter().all(|topic| local_name(&ctx.meta, *topic).is_some()) {
-            return ready(answer(ctx, session, &topics, |_| Err(Reason::Unavailable)));
+            return ready(answer(ctx, session, topics, |_| Err(Reason::Unavailable)));
         }
-        let is_idle = !self.users.contains_key(&session.user);
-        let lookup = self.users.entry(session.user.clone()).or_default();
+        let user = session.user.clone();
+        let is_idle = !self.users.contains_key(&user);
+        let lookup = self.users.entry(user.clone()).or_default();
         if lookup.queued.len() >= REQUESTS_MAX {
             return Err(Reason::Overloaded);
         }
-        lookup.queued.push_back((id, session.clone(), topics));
+        lookup.queued.push_back(request);
         if is_idle {
-            let user = session.user.clone();
             jobs.spawn(move |job| look_up(job, user));
         }
         PENDING
@@ -80,7 +80,7 @@ impl TopicIds {
             None if asked.contains(&topic) => Err(answers.failure.unwrap_or(Reason::NoSuchTopic)),
             None => Err(Reason::Overloaded),
         };
-        for (id, session, topics) in lookup.waiting.drain(..) {
+        for Pending { id, session, topics, .. } in lookup.waiting.drain(..) {
             ctx.reply(id, answer(ctx, &session, &topics, remote_name));
         }
     }
@@ -95,10 +95,18 @@ impl TopicIds {
         Some(lookup.start(meta))
     }
 
+    /// The connections whose batches wait for the name of their topic.
+    pub(crate) fn batch_senders(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
+        let requests = self.users.values().flat_map(|lookup| lookup.waiting.iter().chain(&lookup.queued));
+        requests
+            .filter(|request| request.has_batches)
+            .map(|request| (request.id.connection, &request.session))
+    }
+
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
         for lookup in self.users.values_mut() {
-            lookup.waiting.retain(|(id, ..)| id.connection != connection);
-            lookup.queued.retain(|(id, ..)| id.connection != connection);
+            lookup.waiting.retain(|request| request.id.connection != connection);
+            lookup.queued.retain(|request| request.id.connection != connection);
         }
     }
 }
@@ -122,7 +130,7 @@ impl Lookup {
         while topics.len() < IDS_MAX
             && let Some(request) = self.queued.pop_front()
         {
-            let unknown = request.2.iter().copied().filter(|topic| local_name(meta, *topic).is_none());
+            let unknown = request.topics.iter().copied().filter(|topic| local_name(meta, *topic).is_none());
             topics.extend(unknown.take(IDS_MAX - topics.len()));
             self.waiting.push(request);
         }

@@ -105,7 +105,7 @@ fn topics_of_a_silent_vnode_stay_listed_and_are_never_unknown() {
     assert_eq!(names(&mut cluster, outsider), TOPICS.concat());
     assert_eq!(names(&mut cluster, others[1]), "t");
     assert_eq!(
-        ask(&mut cluster, outsider, Ask::TopicNames(vec![known])),
+        ask(&mut cluster, outsider, Ask::TopicNames { ids: vec![known], has_batches: false }),
         Answer::TopicNames(vec![Err(Reason::Unavailable)])
     );
     assert_eq!(cluster.call(outsider, Ask::Topic(topic_name("a"))), failed(Reason::Unavailable));
@@ -114,7 +114,8 @@ fn topics_of_a_silent_vnode_stay_listed_and_are_never_unknown() {
 #[test]
 fn lookups_of_unknown_ids_are_spaced_per_user() {
     let (mut cluster, outsider) = cluster_with_outsider(1);
-    let lookup = Ask::TopicNames(vec![list(&mut cluster, outsider)[0].topic.id, TopicId(5)]);
+    let ids = vec![list(&mut cluster, outsider)[0].topic.id, TopicId(5)];
+    let lookup = Ask::TopicNames { ids, has_batches: false };
     let found = |first| Reply::from(Answer::TopicNames(vec![first, Err(Reason::NoSuchTopic)]));
     assert_eq!(cluster.call(outsider, lookup.clone()), found(Ok("a".into())));
     let again = cluster.nodes[outsider].send(lookup.clone());

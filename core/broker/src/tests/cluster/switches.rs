@@ -10,6 +10,7 @@ use super::members::coordinator;
 use super::moves::{When, assign, assigned};
 use super::races::{carries_entries, make_leader};
 use super::*;
+use crate::api::kafka::admin;
 use crate::api::kafka::produce::Error;
 use crate::api::stats::SwitchStats;
 use crate::arrival::Arrival;
@@ -160,6 +161,24 @@ fn batch_waits_for_first_ones_whose_connection_has_only_checked_their_topic() {
     cluster.advance(A_WHILE);
     let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
     cluster.nodes[0].unread.clear();
+    assert_stored_in_order(&mut cluster, &[earlier, switched]);
+}
+
+#[test]
+fn batch_waits_for_first_ones_whose_connection_looks_up_a_topic_id() {
+    let mut cluster = assigned(3, 1, &[1, 2, 0]);
+    if coordinator(&cluster) == 0 {
+        make_leader(&mut cluster, FIRST_VNODE, 1);
+    }
+    cluster.hold(|from, _, message| from == 0 && matches!(message, Message::ReadIndex { .. }));
+    let arrived_at = cluster.nodes[0].now;
+    let ids = vec![types::TopicId(5)];
+    let lookup = cluster.nodes[0].send(admin::Request::TopicNames { ids, has_batches: true });
+    let switched = send(&mut cluster, 1);
+    cluster.advance(A_WHILE);
+    assert_eq!(cluster.nodes[0].reply(lookup), None);
+    let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+    cluster.release();
     assert_stored_in_order(&mut cluster, &[earlier, switched]);
 }
 

@@ -148,7 +148,9 @@ async fn admit(cx: &Call, topic_count: usize) -> Result<u32, Reason> {
 }
 
 pub(super) async fn name_of(cx: &Call, id: TopicId) -> Result<TopicName, Reason> {
-    let name = ask!(cx, Request::TopicNames(vec![id]), TopicNames)?.pop().ok_or(Reason::InternalError)??;
+    let name = ask!(cx, Request::TopicNames { ids: vec![id], has_batches: false }, TopicNames)?
+        .pop()
+        .ok_or(Reason::InternalError)??;
     TopicName::new(&name).map_err(|_| Reason::NoSuchTopic)
 }
 

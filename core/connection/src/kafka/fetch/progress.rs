@@ -151,7 +151,7 @@ async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> 
     let name = match key {
         Key::Name(name) => name.clone(),
         Key::Id(id) => {
-            let reply = cx.send(admin::Request::TopicNames(vec![*id])).await?;
+            let reply = cx.send(admin::Request::TopicNames { ids: vec![*id], has_batches: false }).await?;
             let admin::Reply::TopicNames(mut names) = reply else { return Err(Reason::InternalError) };
             TopicName::new(&names.pop().ok_or(Reason::InternalError)??).map_err(|_| Reason::NoSuchTopic)?
         }

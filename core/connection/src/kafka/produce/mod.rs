@@ -92,7 +92,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         .filter(|_| cx.version >= TOPIC_ID_VERSION)
         .map(|topic| topic.topic_id)
         .collect();
-    let names = topic_ids::resolve(cx, ids).await;
+    let names = topic_ids::resolve_for_batches(cx, ids).await;
     // Together, so that the waits for topics that the node has yet to load do not add up.
     let mut targets = Vec::with_capacity(request.topic_data.len());
     for topics in request.topic_data.chunks(FAN_OUT) {

@@ -41,7 +41,11 @@ pub enum Request {
         topics: Vec<(TopicName, Vec<u32>)>,
     },
     /// Ids that this node does not know cost a query of every vnode, so a user's requests may have to queue.
-    TopicNames(Vec<TopicId>),
+    TopicNames {
+        ids: Vec<TopicId>,
+        /// The connection has batches for these topics, which a producer's later ones must not overtake.
+        has_batches: bool,
+    },
     /// Deletes the topic only if its name still has this id. Answered like the native request.
     DeleteTopic(TopicName, TopicId),
     /// The values in effect. With `to_change`, needs the permission to change them.
@@ -191,7 +195,7 @@ impl Request {
             }
             Self::Conflict(..) => Needs::on(Operation::AlterConfigs, Resource::Cluster),
             // The replies leave out the topics that the session may not see.
-            Self::AllTopics | Self::TopicNames(_) => {
+            Self::AllTopics | Self::TopicNames { .. } => {
                 Needs { reported: Metadata::Cluster, ..Needs::default() }
             }
             Self::LedElsewhere(..) | Self::ReadReplicas { .. } | Self::Operations(_) => Needs::default(),
