@@ -13,6 +13,8 @@ mod backlog;
 mod decision;
 mod inputs;
 
+use std::time::Duration;
+
 use metadata::machine::Version;
 use metadata::vnode::{Command, Refusal};
 use types::collections::{SortedMap, SortedSet};
@@ -27,6 +29,10 @@ use crate::metadata::{Catalog, assignments};
 use crate::runtime::scan::{STEP_PAUSE, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairTimer};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
+
+/// A review visits every node. When a zone starts or fails, an event comes for each of its nodes, so in a larger cluster
+/// more of them share one review.
+const REVIEW_DELAY_PER_TEN_NODES: Duration = Duration::from_millis(15);
 
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
@@ -107,10 +113,14 @@ impl Upkeep {
                 request_review(ctx);
             }
             InternalEvent::BecameLeader
-            | InternalEvent::ClusterChanged
-            | InternalEvent::PeerConnection { .. }
             | InternalEvent::NodeBecameNearlyFull
-            | InternalEvent::NodeBecameSlow => request_review(ctx),
+            | InternalEvent::NodeBecameSlow => {
+                request_review(ctx);
+            }
+            InternalEvent::ClusterChanged | InternalEvent::PeerConnection { .. } if ctx.rt.is_serving() => {
+                let delay = REVIEW_DELAY_PER_TEN_NODES * (ctx.meta.cluster().size() / 10) as u32;
+                ctx.rt.timers.set_earliest(RepairTimer::UpkeepReview, ctx.rt.now.plus(delay));
+            }
             _ => {}
         }
     }
