@@ -41,7 +41,7 @@ fn sealers_of(ctx: &Context, segment: SegmentId) -> SortedSet<NodeId> {
         return SortedSet::from([primary]);
     }
     let Some(vnode) = ctx.meta.owner_of(segment.range.topic) else { return SortedSet::new() };
-    ctx.meta.placement(vnode).into_iter().chain(ctx.raft.leader_hint(&ctx.meta, vnode)).collect()
+    ctx.meta.placement(vnode).iter().copied().chain(ctx.raft.leader_hint(&ctx.meta, vnode)).collect()
 }
 
 #[derive(Debug, Codec)]

@@ -332,7 +332,7 @@ fn group_size(ctx: &Context, vnode: VnodeId) -> usize {
 /// The members of a new vnode that takes topics from `source`, with the preferred leader first.
 fn initial_vnode_members(ctx: &Context, vnode: VnodeId, source: VnodeId, is_requested: bool) -> Vec<NodeId> {
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
-    let mut spare = ctx.meta.placement(source);
+    let mut spare = ctx.meta.placement(source).to_vec();
     let mut members = if is_finalized(&ctx.meta) {
         let planner = if is_requested { requested_planner(ctx) } else { automatic_planner(ctx) };
         ring_growth::new_members(ctx, &planner, &spare)

@@ -68,7 +68,7 @@ impl Balancer {
         if !self.moving.is_empty()
             && let Some(report) = survey.current(now)
         {
-            self.moving.retain(|vnode, _| !report.has_members(*vnode, &ctx.meta.placement(*vnode)));
+            self.moving.retain(|vnode, _| !report.has_members(*vnode, ctx.meta.placement(*vnode)));
         }
     }
 

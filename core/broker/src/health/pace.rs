@@ -63,7 +63,7 @@ fn take_failover_starters(ctx: &mut Context) -> SortedSet<NodeId> {
         topics.into_iter().filter_map(|topic| ctx.meta.owner_of(topic)).collect();
     let mut nodes = SortedSet::new();
     for vnode in vnodes {
-        nodes.extend(ctx.meta.placement(vnode));
+        nodes.extend(ctx.meta.placement(vnode).iter().copied());
         nodes.extend(ctx.raft.leader(vnode));
     }
     nodes

@@ -153,7 +153,7 @@ pub(crate) fn raft_status_sources(
     let mut nodes = SortedSet::new();
     for group in groups {
         nodes.extend(raft.leader(*group));
-        nodes.extend(meta.placement(*group));
+        nodes.extend(meta.placement(*group).iter().copied());
         let members = raft.group(*group).into_iter().flat_map(|group| group.members().iter());
         nodes.extend(members.map(|(member, _)| member.node));
         // The cluster Raft group has no placement, so a non-member queries every peer.

@@ -336,7 +336,7 @@ impl RaftGroups {
     /// Connected peers, with the hinted leader and the assigned members of `group` first.
     pub(crate) fn candidates(&self, meta: &Catalog, group: VnodeId) -> Vec<NodeId> {
         let hint = self.hints.get(&group).copied().into_iter();
-        let members = meta.placement(group);
+        let members = meta.placement(group).iter().copied();
         let mut nodes: Vec<NodeId> =
             hint.chain(members).filter(|node| self.connected.contains(node)).collect();
         nodes.extend(self.connected.iter().filter(|node| !nodes.contains(node)).copied().collect::<Vec<_>>());
@@ -364,7 +364,7 @@ impl RaftGroups {
     /// which the ring does not list, only the hinted leader is known.
     pub(super) fn likely_members(&self, meta: &Catalog, group: VnodeId) -> Vec<NodeId> {
         let mut members =
-            if group == CLUSTER { Vec::from_iter(self.hint(group)) } else { meta.placement(group) };
+            if group == CLUSTER { Vec::from_iter(self.hint(group)) } else { meta.placement(group).to_vec() };
         members.retain(|node| self.connected.contains(node));
         members
     }

@@ -313,7 +313,7 @@ impl RingState {
 pub(super) fn sources(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
     let local = ctx.rt.config.node;
     let leader = ctx.raft.leader(vnode);
-    let mut nodes: Vec<NodeId> = ctx.meta.placement(vnode).into_iter().rev().chain(leader).collect();
+    let mut nodes: Vec<NodeId> = ctx.meta.placement(vnode).iter().copied().rev().chain(leader).collect();
     nodes.retain(|node| *node != local && ctx.raft.is_connected(*node));
     nodes.shared_sort_by_key(|node| (ctx.rt.liveness.is_usable(*node), Some(*node) == leader));
     nodes.dedup();

@@ -108,7 +108,10 @@ impl Evidence<'_> {
                 return view.leaderless_cause(vnode);
             }
             let text = format!("no member of vnode {vnode} has answered {local} as the group's {role}");
-            let next = format!("retry, or ask one of {}", view.node_names(view.ctx.meta.placement(vnode)));
+            let next = format!(
+                "retry, or ask one of {}",
+                view.node_names(view.ctx.meta.placement(vnode).iter().copied())
+            );
             return Cause::waiting(NOT_RESPONDING, text, next);
         };
         let name = view.node_name(leader);

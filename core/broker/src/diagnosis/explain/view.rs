@@ -174,7 +174,7 @@ impl View<'_> {
         let voters: Vec<NodeId> = match self.ctx.raft.group(group) {
             Some(replica) if replica.has_recent_leader() => return None,
             Some(replica) => replica.members().voters().map(|member| member.node).collect(),
-            None => self.ctx.meta.placement(group),
+            None => self.ctx.meta.placement(group).to_vec(),
         };
         let describe = |node: &NodeId| {
             let fault = self.health.fault_of(*node).or((!self.is_up(*node)).then_some("unreachable"))?;

@@ -51,7 +51,9 @@ pub(crate) fn report(
                 .after_census(id, question, Barriers::Peers, vnodes, |_, _, answers| on_listed(answers));
         }
         Request::Poll(poll) => match &poll {
-            Poll::LagHistory { topic, .. } => (Some(meta.placement(meta.vnode_for_name(topic))), poll),
+            Poll::LagHistory { topic, .. } => {
+                (Some(meta.placement(meta.vnode_for_name(topic)).to_vec()), poll)
+            }
             _ => (None, poll),
         },
         Request::Local(poll) => (Some(vec![local]), poll),

@@ -149,7 +149,7 @@ fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> boo
         let recipients = if ctx.raft.hosts_group(vnode) {
             Vec::from_iter(ctx.raft.leader(vnode))
         } else {
-            meta.placement(vnode)
+            meta.placement(vnode).to_vec()
         };
         recipients.into_iter().for_each(|to| report.by_recipient.entry(to).or_default().push(load.clone()));
     }

@@ -366,11 +366,11 @@ impl Catalog {
     }
 
     /// The nodes that the cluster metadata assigns to `group`.
-    pub(crate) fn placement(&self, group: VnodeId) -> Vec<NodeId> {
-        let Some(topology) = self.cluster().topology() else { return Vec::new() };
+    pub(crate) fn placement(&self, group: VnodeId) -> &[NodeId] {
+        let Some(topology) = self.cluster().topology() else { return &[] };
         let joining =
-            topology.joining_vnode().filter(|(vnode, _)| *vnode == group).map(|(_, nodes)| nodes.to_vec());
-        topology.placements.get(&group).cloned().or(joining).unwrap_or_default()
+            || topology.joining_vnode().filter(|(vnode, _)| *vnode == group).map(|(_, nodes)| nodes);
+        topology.placements.get(&group).map(Vec::as_slice).or_else(joining).unwrap_or_default()
     }
 
     /// The vnode responsible for `name`. During a ring change, this is the new owner once it has taken over

@@ -168,7 +168,7 @@ fn hot_partitions_spread_within_three_delays_and_then_stay() {
 
     // Neither a new leader of the vnode nor the end of the rests changes the figures or the plan.
     let leader = cluster.leader(FIRST_VNODE).unwrap();
-    let members = cluster.nodes[leader].node.ctx.meta.placement(FIRST_VNODE);
+    let members = cluster.nodes[leader].node.ctx.meta.placement(FIRST_VNODE).to_vec();
     let successor = members.into_iter().find(|node| *node != id(leader));
     cluster.with_context(leader, |ctx| ctx.raft.transfer_leadership(&mut ctx.rt, FIRST_VNODE, successor));
     cluster.deliver_all();

@@ -168,7 +168,7 @@ fn vnode_that_does_not_answer_is_reported() {
     assert_eq!(names(cluster.call(outsider, list(None, 0))).0, TOPICS, "a follower answers");
     assert_eq!(as_explanation(cluster.call(outsider, explain_node(outsider))).cause, "drained");
 
-    for member in cluster.nodes[leader].node.ctx.meta.placement(FIRST_VNODE) {
+    for member in cluster.nodes[leader].node.ctx.meta.placement(FIRST_VNODE).to_vec() {
         cluster.disconnect(outsider, node_index(member));
     }
     let stop = wire::Request::UpgradeStatus { stop: Some(id(outsider)) };

@@ -34,7 +34,7 @@ impl Outage {
         let meta = &cluster.nodes[0].node.ctx.meta;
         let dead = FIRST_VNODE;
         let placements = &meta.cluster().topology().unwrap().placements;
-        let mut members = meta.placement(dead);
+        let mut members = meta.placement(dead).to_vec();
         let (other, others) =
             placements.iter().find(|(_, nodes)| nodes.iter().any(|node| !members.contains(node))).unwrap();
         members.sort_by_key(|node| others.contains(node));

@@ -50,7 +50,7 @@ fn cut_off_node_says_that_its_view_is_stale() {
 fn vnode_without_a_quorum_stalls_its_topics_and_nodes_that_have_no_other() {
     let (mut cluster, _) = with_record(InMemory, 5);
     cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
-    let members = cluster.nodes[0].node.ctx.meta.placement(FIRST_VNODE);
+    let members = cluster.nodes[0].node.ctx.meta.placement(FIRST_VNODE).to_vec();
     let down = [node_index(members[0]), node_index(members[1])];
     down.iter().for_each(|node| cluster.isolate(*node));
     cluster.advance(Duration::from_secs(6));

@@ -31,7 +31,7 @@ impl Disaster {
         cluster.reshard(vnodes);
         cluster.advance(Duration::from_secs(3));
         let placement = cluster.nodes[0].node.ctx.meta.placement(FIRST_VNODE);
-        let mut members: Vec<usize> = placement.into_iter().map(node_index).collect();
+        let mut members: Vec<usize> = placement.iter().copied().map(node_index).collect();
         members.sort_by_key(|node| Some(*node) != cluster.leader(FIRST_VNODE));
         let mut disaster = Self { cluster, written: SortedMap::new(), lost: Vec::new(), members };
         TOPICS.into_iter().for_each(|topic| disaster.create(topic));
@@ -315,7 +315,8 @@ fn one_run_on_any_node_forces_the_cluster_raft_group_and_vnodes_with_different_s
         // On six nodes, two vnodes have the same members or none in common.
         let mut disaster = Disaster::new(7, 6);
         let meta = disaster.meta(0);
-        let placements: Vec<_> = meta.all_vnodes().into_iter().map(|vnode| meta.placement(vnode)).collect();
+        let placements: Vec<_> =
+            meta.all_vnodes().into_iter().map(|vnode| meta.placement(vnode).to_vec()).collect();
         let mut sets = placements.clone();
         let segments = (0..7).flat_map(|node| TOPICS.map(|topic| disaster.cluster.segments(node, topic)));
         sets.extend(segments.flatten().map(|(_, segment)| segment.replicas));

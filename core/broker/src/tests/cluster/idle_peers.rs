@@ -55,7 +55,7 @@ fn primary_watches_the_members_of_its_vnode_only_while_it_is_busy() {
 
     assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
     cluster.advance(Duration::from_millis(300));
-    let members = cluster.nodes[primary].node.ctx.meta.placement(FIRST_VNODE);
+    let members = cluster.nodes[primary].node.ctx.meta.placement(FIRST_VNODE).to_vec();
     let others: SortedSet<NodeId> = members.into_iter().filter(|node| *node != id(primary)).collect();
     assert!((2..5).contains(&others.len()));
     assert_eq!(cluster.nodes[primary].watched, others);
