@@ -18,9 +18,10 @@ TOPICS = max(1, 250 // rig.SCALE)
 PARTITIONS = 100
 BUSY = partitions_of(["busy"], 60)
 WINDOW_SECONDS = 10
-# The last two windows count. In the earlier ones, the nodes finish what the writes have left to do.
-EMPTY_WINDOWS = 3
-FULL_WINDOWS = 7
+IDLE_WINDOWS = 3
+# A node that writes more than this in a window is still catching up, with the `copy.meta` files for example.
+IDLE_WRITE_BYTES_MAX = 1 << 20
+CATCH_UP_WINDOWS_MAX = 60
 
 
 def run(steps: Steps, parts: list[str]) -> None:
@@ -44,7 +45,7 @@ def measure(steps: Steps, parts: list[str], topics: int) -> dict[str, float]:
             client.write(partitions_of(names, PARTITIONS))
         if "cpu" in parts:
             with steps.step("idle"):
-                figures["CPU"] = idle_cpu(nodes, FULL_WINDOWS if topics else EMPTY_WINDOWS)
+                figures["CPU"] = idle_cpu(nodes)
         if "disk" in parts and topics:
             with steps.step("disk space"):
                 if "cpu" not in parts:
@@ -61,9 +62,23 @@ def measure(steps: Steps, parts: list[str], topics: int) -> dict[str, float]:
     return figures
 
 
-def idle_cpu(nodes: Fleet, windows: int) -> float:
-    percents = [mean(usage.cpu_percent(nodes, WINDOW_SECONDS).values()) for _ in range(windows)]
+def idle_cpu(nodes: Fleet) -> float:
+    catching_up = []
+    for _ in range(CATCH_UP_WINDOWS_MAX):
+        before = usage.written_bytes(nodes)
+        percent = window_cpu(nodes)
+        if usage.written_bytes(nodes) - before <= NODES * IDLE_WRITE_BYTES_MAX:
+            break
+        catching_up.append(percent)
+    if catching_up:
+        seconds = len(catching_up) * WINDOW_SECONDS
+        print(f"the nodes write for another {seconds} s, with {mean(catching_up):.2f} % of a core each")
+    percents = [window_cpu(nodes) for _ in range(IDLE_WINDOWS)]
     series = ", ".join(f"{percent:.2f}" for percent in percents)
     print(f"% of a core on each node, every {WINDOW_SECONDS} s: {series}")
     print(f"resident memory, MiB: {usage.memory_mib(nodes, 'VmRSS')}")
-    return mean(percents[-2:])
+    return mean(percents)
+
+
+def window_cpu(nodes: Fleet) -> float:
+    return mean(usage.cpu_percent(nodes, WINDOW_SECONDS).values())

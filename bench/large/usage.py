@@ -62,6 +62,12 @@ def cpu_seconds(nodes: Fleet) -> dict[int, float]:
     return {node: time.clock_gettime(~nodes.pid(node) << 3 | 2) for node in nodes.running()}
 
 
+def written_bytes(nodes: Fleet) -> int:
+    """What all nodes have written to their disks."""
+    texts = [Path(f"/proc/{nodes.pid(node)}/io").read_text() for node in nodes.running()]
+    return sum(int(re.findall(r"^write_bytes: (\d+)", text, re.MULTILINE)[0]) for text in texts)
+
+
 def memory_mib(nodes: Fleet, field: str) -> list[int]:
     """The field is `VmRSS`, or `VmHWM` for its peak."""
     texts = [Path(f"/proc/{nodes.pid(node)}/status").read_text() for node in nodes.running()]
