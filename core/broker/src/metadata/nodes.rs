@@ -90,6 +90,17 @@ pub(crate) fn is_steady(rt: &Runtime, node: NodeId) -> bool {
     rt.liveness.is_steady(node, rt.now) && !(node == rt.config.node && has_just_started)
 }
 
+/// Whether this node may only have missed the registration of `node`, and must not take that for a removal. A forced
+/// recovery can lose a registration for good, so an absent node gets the benefit of the doubt only for seconds.
+pub(crate) fn is_yet_unknown(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
+    let cluster = meta.cluster();
+    let may_be_behind =
+        || !is_steady(rt, rt.config.node) || rt.liveness.has_rejoined_within(rt.now, STEADY_AFTER);
+    cluster.node(node).is_none()
+        && (rt.liveness.is_up(node) || may_be_behind())
+        && !cluster.removed_nodes().any(|removed| removed == node)
+}
+
 /// The nodes as the planner needs them, with the loads that were last reported.
 pub(crate) fn plan_cluster(rt: &Runtime, meta: &Catalog) -> plan::Cluster {
     let view = node_view(rt, meta);

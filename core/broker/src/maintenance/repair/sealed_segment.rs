@@ -540,6 +540,9 @@ impl RepairJob {
 
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
+        if self.replicas.iter().any(|node| nodes::is_yet_unknown(&ctx.rt, &ctx.meta, *node)) {
+            return Progress::Unresolved;
+        }
         let segment = self.segment;
         let mut view = nodes::node_view(&ctx.rt, &ctx.meta);
         for node in self.given_up_replicas() {

@@ -92,15 +92,6 @@ pub(super) fn must_give_up(node: &plan::Node) -> bool {
         || node.load.disk.is_some_and(DiskUse::is_nearly_full)
 }
 
-/// Whether this node may only have missed the registration of `node`, which the planner would take for a removal. A
-/// forced recovery can lose a registration for good, so an absent node gets the benefit of the doubt only for seconds.
-fn is_yet_unknown(ctx: &Context, node: NodeId) -> bool {
-    let cluster = ctx.meta.cluster();
-    cluster.node(node).is_none()
-        && (ctx.rt.liveness.is_up(node) || !nodes::is_steady(&ctx.rt, ctx.rt.config.node))
-        && !cluster.removed_nodes().any(|removed| removed == node)
-}
-
 /// The topic's vnode, if this node leads it and it has automatic assignments.
 pub(super) fn led_vnode(ctx: &Context, topic: TopicId) -> Option<VnodeId> {
     let vnode = ctx.meta.owner_of(topic).filter(|vnode| ctx.raft.is_ready_leader(*vnode))?;
@@ -130,10 +121,12 @@ impl<'a> Batch<'a> {
         if !state.range(range).is_some_and(|row| row.is_leaf() && row.assignment.is_none()) {
             return Visit::Cost(1);
         }
-        let has_unknown_node =
-            |row: &AutoAssignment| row.replicas.iter().any(|node| is_yet_unknown(ctx, *node));
+        let in_use = match state.auto_assignment(range) {
+            Some(row) => &row.replicas[..],
+            None => state.segments_of(range).next_back().map_or(&[][..], |(_, newest)| &newest.replicas[..]),
+        };
         if state.migration_of(range.topic).is_some()
-            || state.auto_assignment(range).is_some_and(has_unknown_node)
+            || in_use.iter().any(|node| nodes::is_yet_unknown(&ctx.rt, &ctx.meta, *node))
         {
             self.found.deferred.insert(range.topic);
             return Visit::Cost(1);
