@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metadata::vnode::Vnode;
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, TopicId, VnodeId};
+use types::{Codec, TopicId, UserTag, VnodeId};
 use wire::Reason;
 
 use crate::admin::census::{Answers, Barriers, Question};
@@ -24,6 +24,7 @@ use crate::auth;
 use crate::context::Context;
 use crate::jobs::Jobs;
 use crate::metadata::Catalog;
+use crate::runtime::InternalEvent;
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// Per census. A request's further ids fail with a transient error.
@@ -53,10 +54,25 @@ pub(super) struct Pending {
     pub(super) has_batches: bool,
 }
 
+impl Pending {
+    /// Covers the time from the reply until the connection checks the topics.
+    fn announce_batches(&self, ctx: &mut Context) {
+        if self.has_batches {
+            let user = UserTag::of(&self.session.user);
+            ctx.emit(InternalEvent::BatchesExpected {
+                connection: self.id.connection,
+                user,
+                since: ctx.rt.now,
+            });
+        }
+    }
+}
+
 impl TopicIds {
     pub(super) fn resolve(&mut self, ctx: &mut Context, jobs: &mut Jobs<Admin>, request: Pending) -> Outcome {
         let Pending { session, topics, .. } = &request;
         if topics.iter().all(|topic| local_name(&ctx.meta, *topic).is_some()) {
+            request.announce_batches(ctx);
             return ready(answer(ctx, session, topics, |_| Err(Reason::Unavailable)));
         }
         let user = session.user.clone();
@@ -80,8 +96,9 @@ impl TopicIds {
             None if asked.contains(&topic) => Err(answers.failure.unwrap_or(Reason::NoSuchTopic)),
             None => Err(Reason::Overloaded),
         };
-        for Pending { id, session, topics, .. } in lookup.waiting.drain(..) {
-            ctx.reply(id, answer(ctx, &session, &topics, remote_name));
+        for request in lookup.waiting.drain(..) {
+            request.announce_batches(ctx);
+            ctx.reply(request.id, answer(ctx, &request.session, &request.topics, remote_name));
         }
     }
 

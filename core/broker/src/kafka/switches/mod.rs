@@ -373,6 +373,9 @@ impl Switches {
                 self.clients.remove(connection);
                 self.expected.remove(connection);
             }
+            InternalEvent::BatchesExpected { connection, user, since } => {
+                self.expected.insert(*connection, (*user, *since));
+            }
             InternalEvent::PeerConnection { is_up: true, .. } => self.connected_at = self.last_step.advance(),
             _ => {}
         }

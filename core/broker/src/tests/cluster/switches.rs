@@ -153,15 +153,19 @@ fn batch_waits_for_those_that_wait_for_metadata_at_the_old_leader() {
 
 #[test]
 fn batch_waits_for_first_ones_whose_connection_has_only_checked_their_topic() {
-    let mut cluster = assigned(3, 1, &[1, 2, 0]);
-    let arrived_at = cluster.nodes[0].now;
-    cluster.call(0, Request::CheckProduce { topic: name("t"), is_kafka: true });
-    cluster.nodes[0].unread.push(CLIENT);
-    let switched = send(&mut cluster, 1);
-    cluster.advance(A_WHILE);
-    let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
-    cluster.nodes[0].unread.clear();
-    assert_stored_in_order(&mut cluster, &[earlier, switched]);
+    let by_name = Request::CheckProduce { topic: name("t"), is_kafka: true };
+    let by_id = admin::Request::TopicNames { ids: Vec::new(), has_batches: true }.into();
+    for check in [by_name, by_id] {
+        let mut cluster = assigned(3, 1, &[1, 2, 0]);
+        let arrived_at = cluster.nodes[0].now;
+        cluster.call(0, check);
+        cluster.nodes[0].unread.push(CLIENT);
+        let switched = send(&mut cluster, 1);
+        cluster.advance(A_WHILE);
+        let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+        cluster.nodes[0].unread.clear();
+        assert_stored_in_order(&mut cluster, &[earlier, switched]);
+    }
 }
 
 #[test]
