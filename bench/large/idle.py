@@ -11,6 +11,8 @@ from clients import Client, partitions_of
 from fleet import Fleet
 from steps import Steps
 
+from part import require
+
 PARTS = ["cpu", "disk", "pause"]
 NODES = 3
 SETTINGS = {"MEMORY_LIMIT": "4GiB"}
@@ -70,6 +72,7 @@ def idle_cpu(nodes: Fleet) -> float:
         if usage.written_bytes(nodes) - before <= NODES * IDLE_WRITE_BYTES_MAX:
             break
         catching_up.append(percent)
+    require(len(catching_up) < CATCH_UP_WINDOWS_MAX, "the idle nodes do not stop writing")
     if catching_up:
         seconds = len(catching_up) * WINDOW_SECONDS
         print(f"the nodes write for another {seconds} s, with {mean(catching_up):.2f} % of a core each")
