@@ -95,6 +95,11 @@ impl<T> Deferred<T> {
         true
     }
 
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (&RequestId, &T)> {
+        let entries = self.rounds.values().flat_map(|round| round.waiting.iter().chain(&round.queued));
+        entries.map(|entry| (&entry.id, &entry.request))
+    }
+
     fn enqueue(&mut self, ctx: &mut Context, scope: Scope, entry: Entry<T>) {
         match self.rounds.get_mut(&scope) {
             Some(round) => round.queued.push(entry),

@@ -288,8 +288,10 @@ impl Node {
             Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
             Event::InputFlushed { connection, before } => {
-                let is_waiting =
-                    self.intake.batch_senders(&self.admin).any(|(sender, _)| sender == connection);
+                let is_waiting = self
+                    .intake
+                    .batch_senders(&self.waiting, &self.admin)
+                    .any(|(sender, _)| sender == connection);
                 self.kafka.produces.switches.on_flushed(connection, (!is_waiting).then_some(before));
             }
             Event::ClientClosed(connection) => ctx.rt.abandonment.on_closed(connection),
@@ -445,7 +447,7 @@ impl Node {
             Message::CopyCharge { bytes } => self.maintenance.repair_mut().on_charge(ctx, node, call, bytes),
             Message::Newcomer(question) => ctx.rt.respond(node, call, self.writer.confirm_newcomer(question)),
             Message::SwitchBarrier(barrier) => {
-                let waiting = self.intake.batch_senders(&self.admin).collect();
+                let waiting = self.intake.batch_senders(&self.waiting, &self.admin).collect();
                 self.kafka.produces.switches.on_barrier(ctx, node, call, barrier, &waiting)
             }
             Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),

@@ -50,6 +50,11 @@ impl Waiting {
         if has_room { Ok(true) } else { Err(Reason::Overloaded) }
     }
 
+    pub(super) fn requests(&self) -> impl Iterator<Item = (&RequestId, &Session, &Request)> {
+        let all = self.required.requests().chain(self.reported.requests());
+        all.map(|(id, (session, request))| (id, session, request))
+    }
+
     pub(super) fn forget(&mut self, connection: ConnectionId) {
         self.required.forget(connection);
         self.reported.forget(connection);

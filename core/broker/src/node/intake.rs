@@ -5,6 +5,7 @@
 
 use wire::Reason;
 
+use super::freshness::Waiting;
 use super::gate::{Gate, Inbound};
 use super::recheck::Recheck;
 use crate::admin::Admin;
@@ -38,9 +39,10 @@ impl Intake {
         check(ctx, session, &needs).is_ok() && needs::lacks_name(ctx, session, &needs).is_none()
     }
 
-    /// The sender of each Kafka batch that is waiting, here or for the name of a topic id.
+    /// The sender of each Kafka batch that is waiting: here, for a read barrier, or for the name of a topic id.
     pub(super) fn batch_senders<'a>(
         &'a self,
+        waiting: &'a Waiting,
         admin: &'a Admin,
     ) -> impl Iterator<Item = (ConnectionId, &'a Session)> {
         let held = self.access.requests().chain(self.gate.requests()).chain(self.names.requests());
@@ -52,7 +54,8 @@ impl Intake {
             ),
             _ => matches!(request, Request::CheckProduce { is_kafka: true, .. }),
         };
-        held.filter(move |(.., request)| has_batches(request))
+        held.chain(waiting.requests())
+            .filter(move |(.., request)| has_batches(request))
             .map(|(id, session, _)| (id.connection, session))
             .chain(admin.topic_ids.batch_senders())
     }
