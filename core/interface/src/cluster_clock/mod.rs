@@ -7,7 +7,8 @@
 //! Invariants:
 //! - Once a majority has confirmed the time, a minority moves it by at most twice [`TOLERANCE_MS`].
 //! - Only raw clocks vote. Otherwise one wrong clock could gain a majority through the nodes that adopt it.
-//! - Without a majority, time continues on the monotonic clock and no segment expires by age.
+//! - Without a majority, time continues on the monotonic clock. Segments then expire by age only while some peers are
+//!   left, and no clock disputes that time. A cluster can lose a zone with most of its nodes, and still take writes.
 //! - A step of the cluster time does not age the segments that were sealed before it. On a single node, neither
 //!   does a long downtime that the driver could not measure, which looks the same.
 //! - Nodes that agree on the time learn from each other of the steps that led to it.
@@ -234,7 +235,7 @@ impl ClusterClock {
         let supported = match self.peers.as_ref().map(|peers| peers.len() + 1) {
             None => None,
             Some(1) => self.single_node_offset(now, jumped_at.unwrap_or(now)),
-            Some(node_count) => self.majority_offset(node_count / 2 + 1),
+            Some(node_count) => self.majority_offset(node_count / 2 + 1).or_else(|| self.undisputed_offset()),
         };
         self.confirmed = supported.is_some();
         self.ever_confirmed |= self.confirmed;
@@ -266,6 +267,12 @@ impl ClusterClock {
         let clocks = self.sorted_clocks();
         let closest = clocks.windows(quorum).min_by_key(|group| group[0].abs_diff(group[quorum - 1]))?;
         lower_median(closest).filter(|_| agree(closest[0], closest[quorum - 1]))
+    }
+
+    /// The time that a majority once confirmed, if the remaining clocks all agree with it. They cannot move it.
+    fn undisputed_offset(&self) -> Option<i64> {
+        let is_undisputed = || self.sorted_clocks().into_iter().all(|clock| agree(clock, self.offset));
+        (self.ever_confirmed && !self.samples.is_empty() && is_undisputed()).then_some(self.offset)
     }
 
     /// A single node can check its wall clock only against its monotonic clock. The offset stays fixed while

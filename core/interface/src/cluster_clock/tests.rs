@@ -258,6 +258,18 @@ fn two_nodes_hold_for_as_long_as_they_disagree() {
 }
 
 #[test]
+fn survivors_of_a_large_zone_keep_the_confirmed_time_but_cannot_move_it() {
+    let mut rig = Rig::new(8);
+    assert_eq!(rig.after(1, &[0; 4]), (0, false), "no majority has confirmed it yet");
+    assert_eq!(rig.after(1, &[0; 8]), (0, true));
+    assert_eq!(rig.after(60, &[0; 4]), (0, true));
+    assert_eq!(rig.after(60, &[0, 0, 0, MONTH]), (0, false));
+    assert_eq!(rig.after(60, &[MONTH; 4]), (0, false));
+    assert_eq!(rig.after(60, &[0; 4]), (0, true));
+    assert_eq!(rig.after(60, &[0]), (0, false));
+}
+
+#[test]
 fn correction_of_a_majority_is_followed_and_keeps_ages() {
     let mut rig = Rig::new(3);
     assert_eq!(rig.after(1, &[-MONTH; 3]), (-MONTH, true));
