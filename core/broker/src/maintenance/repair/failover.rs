@@ -11,7 +11,7 @@ use metadata::vnode::{Command, Doubt, SealSegment, Segment};
 use replication::sealing::{FenceReply, QuorumSealer, SealAction, SealDecision};
 use replication::status::{Health, ReplicaStatus};
 use storage::store::{self, Extent, FailReason, State};
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::{Epoch, Instant, NodeId, Offset, SegmentId, WallTime};
 
 use super::backfill::{Backfill, BackfillPurpose};
@@ -26,6 +26,7 @@ use crate::replica::{EPOCH_FIRST, EPOCH_TORN, Span};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::awaited::Waiter;
 use crate::runtime::concurrency::ConcurrencyLimit;
+use crate::runtime::scan::STEP_PAUSE;
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{FailoverStep, MaintenanceProposal, RepairIo, RepairTimer};
 use crate::write::{RangeWriter, Writer, log_data_loss, replica_records_max};
@@ -52,6 +53,8 @@ pub(super) struct Failover {
     backlog: Backlog,
     /// Failed seals, and when to retry them.
     retries: SortedMap<SegmentId, (Instant, Attempt)>,
+    /// Those of `retries` that are due, and have found no free slot.
+    overdue: SortedSet<SegmentId>,
     /// A backfill continues after its job has ended, so that the slowest replica is completed too. One with large
     /// batches is left to repair instead, because other failovers may need its memory.
     backfills: SortedMap<u64, Backfill>,
@@ -188,7 +191,7 @@ impl Failover {
         self.backlog.awaited()
     }
 
-    fn start_from_backlog(&mut self, ctx: &mut Context, writer: &Writer) {
+    pub(super) fn start_from_backlog(&mut self, ctx: &mut Context, writer: &Writer) {
         while let Some((segment, cause)) = self.backlog.pop(ctx.rt.now) {
             ctx.rt.timers.cancel(RepairTimer::RetrySeal(segment));
             let attempt = match self.retries.remove(&segment) {
@@ -196,6 +199,9 @@ impl Failover {
                 None => Attempt::first(cause),
             };
             self.attempt(ctx, writer, segment, attempt, Slot::Backlog);
+        }
+        if self.backlog.has_filled_step(ctx.rt.now) {
+            ctx.rt.timers.set_earliest(RepairTimer::FailoverBacklog, ctx.rt.now.plus(STEP_PAUSE));
         }
     }
 
@@ -347,6 +353,7 @@ impl Failover {
         self.jobs.remove(&segment);
         self.queued.remove(&segment);
         self.retries.remove(&segment);
+        self.overdue.remove(&segment);
         self.backlog.forget(segment);
         ctx.rt.timers.cancel(RepairTimer::RetrySeal(segment));
         self.release_slot(ctx, writer, segment);
@@ -369,8 +376,7 @@ impl Failover {
         let now = ctx.rt.now;
         self.backlog.release_slot(now, segment);
         self.start_from_backlog(ctx, writer);
-        let due = self.retries.iter().filter(|(id, (at, _))| *at <= now && !self.backlog.contains(**id));
-        for (segment, _) in due.take(self.free_slots()) {
+        for segment in self.overdue.iter().take(self.free_slots()) {
             ctx.rt.timers.set(RepairTimer::RetrySeal(*segment), now);
         }
     }
@@ -387,6 +393,7 @@ impl Failover {
     /// At the concurrency limit, the retry stays due until a slot is freed.
     pub(super) fn retry(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
         let (_, attempt) = *self.retries.get(&segment).expect("the timer is removed with the retry");
+        self.overdue.remove(&segment);
         if self.can_wait(&ctx.meta, writer, segment, attempt.cause) {
             self.backlog.push(segment, attempt.cause);
             return self.start_from_backlog(ctx, writer);
@@ -395,6 +402,8 @@ impl Failover {
         if self.free_slots() > 0 {
             self.retries.remove(&segment);
             self.attempt(ctx, writer, segment, attempt, Slot::Urgent);
+        } else {
+            self.overdue.insert(segment);
         }
     }
 

@@ -19,6 +19,9 @@ const YIELD_DURATION: Duration = Duration::from_millis(500);
 /// Several times the interval at which reports are repeated.
 const REPORT_RETENTION: Duration = Duration::from_secs(5);
 
+/// On a node that is cut off, each failover fails at once and frees its slot. Without a limit, all would run in one step.
+const STARTS_PER_STEP_MAX: usize = 256;
+
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     /// What the nodes have reported, and when.
@@ -34,6 +37,9 @@ pub(super) struct Backlog {
     running: SortedMap<SegmentId, Instant>,
     limit: ConcurrencyLimit,
     yields_until: Instant,
+    /// When the last failover started, and how many did at that instant.
+    last_start: Instant,
+    starts: usize,
 }
 
 impl Backlog {
@@ -99,11 +105,18 @@ impl Backlog {
     /// The failover whose turn it is, if a slot is free.
     pub(super) fn pop(&mut self, now: Instant) -> Option<(SegmentId, SealCause)> {
         let is_yielding = now < self.yields_until && self.running.len() >= YIELDING_SLOTS;
-        if is_yielding || self.limit.free(self.running.len()) == 0 {
+        if is_yielding || self.limit.free(self.running.len()) == 0 || self.has_filled_step(now) {
             return None;
         }
         let segment = *self.read.values().chain(self.idle.values()).next()?;
+        self.starts = if self.last_start == now { self.starts + 1 } else { 1 };
+        self.last_start = now;
         Some((segment, self.remove(segment)?))
+    }
+
+    /// Whether the next failover must wait until some time has passed.
+    pub(super) fn has_filled_step(&self, now: Instant) -> bool {
+        self.last_start == now && self.starts >= STARTS_PER_STEP_MAX
     }
 
     pub(super) fn take_slot(&mut self, now: Instant, segment: SegmentId) {
@@ -123,6 +136,17 @@ mod tests {
     use types::{RangeId, RangeSeq, SegmentSeq, TopicId};
 
     use super::*;
+
+    #[test]
+    fn failovers_that_end_at_once_are_spread_over_steps() {
+        let range = RangeId { topic: TopicId(1), seq: RangeSeq(0) };
+        let mut backlog = Backlog::default();
+        for seq in 0..300 {
+            backlog.push(SegmentId { range, seq: SegmentSeq(seq) }, SealCause::PrimaryLost);
+        }
+        let started = [1, 1, 2].map(|micros| std::iter::from_fn(|| backlog.pop(Instant(micros))).count());
+        assert_eq!(started, [256, 0, 44]);
+    }
 
     #[test]
     fn retry_takes_its_turn_behind_the_failovers_that_were_queued_before_it() {

@@ -238,6 +238,7 @@ impl Repair {
                     self.failover.retry(ctx, writer, segment);
                 }
             }
+            RepairTimer::FailoverBacklog => self.failover.start_from_backlog(ctx, writer),
             RepairTimer::LostPrimaries if !ctx.rt.is_serving() => {}
             RepairTimer::LostPrimaries => {
                 let lost_at = self.disconnected.values().map(|since| since.plus(FAILOVER_DELAY));

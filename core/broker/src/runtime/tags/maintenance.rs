@@ -48,6 +48,8 @@ pub(crate) enum RepairTimer {
     /// A failover stops waiting for the slowest replicas.
     Stragglers(SegmentId),
     RetrySeal(SegmentId),
+    /// Goes on with the failovers that one step had no time for.
+    FailoverBacklog,
     /// Checks for segments whose primary is disconnected.
     LostPrimaries,
     LostPrimariesStep,
