@@ -107,6 +107,12 @@ impl Range {
             && self.producers.as_ref().is_none_or(|snapshot| snapshot.fits(self.sealed_end))
     }
 
+    /// Whether the range has never had a segment.
+    #[must_use]
+    pub fn was_never_written(&self) -> bool {
+        self.next_segment_seq == SegmentSeq(0)
+    }
+
     /// Whether the range has no children.
     #[must_use]
     pub fn is_leaf(&self) -> bool {

@@ -219,14 +219,13 @@ impl Tables {
     /// A range that has had a segment already passed this check, and ancestors never get new segments. The
     /// search therefore stops at such ranges, which are usually the direct parents.
     pub(super) fn open_ancestors_of(&self, id: RangeId) -> Vec<RangeId> {
-        let never_written = |range: &Range| range.next_segment_seq == SegmentSeq(0);
-        if !self.ranges.get(id).is_some_and(never_written) {
+        if !self.ranges.get(id).is_some_and(Range::was_never_written) {
             return Vec::new();
         }
         // Parents have lower numbers than their children, so nothing is to be found below this range.
         let Some(oldest) = self.segments.oldest_open_range(id.topic) else { return Vec::new() };
         let may_lead_there = |range: &Range| range.parents.iter().any(|parent| *parent >= oldest.seq);
-        let ancestors = self.ranges.ancestors(id, |range| never_written(range) && may_lead_there(range));
+        let ancestors = self.ranges.ancestors(id, |range| range.was_never_written() && may_lead_there(range));
         ancestors.map(|(id, _)| id).filter(|id| self.segments.active(*id).is_some()).collect()
     }
 

@@ -175,7 +175,12 @@ impl Ranges {
         let mut budget = ctx.rt.config.scan_batch_max;
         let meta = &ctx.meta;
         let ranges = |after| meta.rows_after(after, |vnode| meta.is_loaded(vnode), Vnode::ranges_after);
+        let mut visited = 0;
         let is_finished = limit.pass.step(&mut budget, ranges, |(vnode, id), row| {
+            visited += 1;
+            if row.was_never_written() && row.producer_rows().count() == 0 {
+                return Visit::Cost(1);
+            }
             // A migrating topic appears in two vnodes.
             if meta.owner_of(id.topic) == Some(vnode) {
                 ids.push(id);
@@ -183,10 +188,10 @@ impl Ranges {
             let in_table = self.writers.get(&id).map_or(0, |range| range.producers.kafka.table.len().0);
             Visit::Cost(1 + (in_table + row.producer_rows().count()) / PRODUCERS_PER_VISIT)
         });
-        limit.pace.count(ids.len());
+        limit.pace.count(visited);
         #[cfg(test)]
         {
-            limit.visits += ids.len();
+            limit.visits += visited;
         }
         for id in ids {
             let idle_end = limit.observe(ctx, id, self.writers.get(&id));
