@@ -254,6 +254,20 @@ impl Link {
         }
     }
 
+    /// While this is true, call [`note_retransmissions`](Self::note_retransmissions) before each input.
+    #[must_use]
+    pub fn is_testing_path(&self) -> bool {
+        self.path.as_ref().is_some_and(Path::is_testing)
+    }
+
+    /// Gives the path test a running total of TCP's retransmissions, which may include those of other connections.
+    /// Without it, every late echo counts as a loss.
+    pub fn note_retransmissions(&mut self, total: u64) {
+        if let Some(path) = &mut self.path {
+            path.note_retransmissions(total);
+        }
+    }
+
     /// Makes both ends notice silence quickly for the next 5 s. Raft traffic and appends do so by themselves.
     pub fn watch(&mut self, now: Instant) {
         if matches!(self.state, State::Up) {
@@ -609,7 +623,7 @@ impl Link {
                 return Err(self.fail(Error::IdleTimeout));
             }
         }
-        if self.path.as_ref().is_some_and(Path::is_testing) {
+        if self.is_testing_path() {
             self.keepalive.watch_soon();
         }
         if self.keepalive.send_due(now, self.out.fields()) && !self.is_path_unconfirmed() {

@@ -4,7 +4,11 @@
 //! then blocks the connection until it times out, and the next connection looks healthy again. Both ends
 //! therefore echo padded probes before they use a connection. A bad path stays disconnected, which relays,
 //! elections and failover already handle.
+//!
+//! A busy process answers as late as a lossy path does, and cutting it off would give it even more work. So a late
+//! echo counts only if TCP has retransmitted something, where the driver can tell.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use types::Instant;
@@ -66,6 +70,8 @@ struct Run {
     test: PathTest,
     sent_at: Instant,
     round_trips: Vec<Duration>,
+    /// The first and the latest total of retransmissions that the driver has given.
+    retransmissions: Option<Range<u64>>,
 }
 
 impl Path {
@@ -76,9 +82,15 @@ impl Path {
     /// Returns the first probe, or `None` if a test is running already.
     pub(super) fn start(&mut self, test: PathTest, now: Instant) -> Option<ConnectionFrame> {
         self.run.is_none().then(|| {
-            self.run = Some(Run { test, sent_at: now, round_trips: Vec::new() });
+            self.run = Some(Run { test, sent_at: now, round_trips: Vec::new(), retransmissions: None });
             probe(test.rounds)
         })
+    }
+
+    pub(super) fn note_retransmissions(&mut self, total: u64) {
+        if let Some(run) = &mut self.run {
+            run.retransmissions.get_or_insert(total..total).end = total;
+        }
     }
 
     /// Ends a round, and returns the frame to send.
@@ -88,7 +100,10 @@ impl Path {
         let fastest = run.round_trips.iter().copied().min().unwrap_or_default();
         let late_by = |delay| run.round_trips.iter().filter(|time| **time >= fastest + delay).count();
         // A second retransmission counts again, so that the worst paths do not take the longest to fail.
-        if late_by(STALL) + late_by(3 * STALL) >= run.test.stalls as usize {
+        let stalls = (late_by(STALL) + late_by(3 * STALL)) as u64;
+        let explained =
+            run.retransmissions.as_ref().map_or(u64::MAX, |totals| totals.end.saturating_sub(totals.start));
+        if stalls.min(explained) >= u64::from(run.test.stalls) {
             return Err(Error::BadPath);
         }
         let done = u32::try_from(run.round_trips.len()).unwrap_or(u32::MAX);
@@ -150,6 +165,23 @@ mod tests {
         assert_eq!(verdicts(|round, _| if round < 2 { 1400 } else { round % 2 * 150 }), [true; 3]);
         assert_eq!(verdicts(|round, _| if round % 6 == 1 { 200 } else { 1 }), [true, true, false]);
         assert_eq!(verdicts(|_, bytes| if bytes > 0 { 200 } else { 1 }), [true, false, false]);
+    }
+
+    #[test]
+    fn late_echoes_fail_a_path_only_if_tcp_has_retransmitted() {
+        for (per_round, passes) in [(0, true), (1, false)] {
+            let mut path = Path::new(Instant(0));
+            let mut now = Instant(0);
+            let mut next = Ok(path.start(PathTest::LOSS, now));
+            let mut round = 0;
+            while matches!(next, Ok(Some(ConnectionFrame::Probe(_)))) {
+                now = now.plus(Duration::from_millis(round % 2 * 300));
+                round += 1;
+                path.note_retransmissions(1000 + round * per_round);
+                next = path.on_echo(now);
+            }
+            assert_eq!(next.is_ok(), passes);
+        }
     }
 
     #[test]

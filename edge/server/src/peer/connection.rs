@@ -235,6 +235,11 @@ impl Connection {
         let mut stopped = pin!(stopped(stop));
         let mut timer = pin!(sleep_until(self.shared.clock.to_tokio(self.link.next_wake())));
         loop {
+            if self.link.is_testing_path()
+                && let Some(total) = self.shared.paths.retransmissions(self.shared.clock.now())
+            {
+                self.link.note_retransmissions(total);
+            }
             if let Err(cause) = self.process_input() {
                 return cause;
             }

@@ -5,13 +5,17 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use peer::{Error, PathTest, PeerIdentity};
 use tokio::sync::watch;
 use types::collections::SortedMap;
-use types::{Incarnation, NodeId};
+use types::{Incarnation, Instant, NodeId};
 
 use super::{CloseCause, Shared};
+
+/// How long a count of retransmissions is reused. Much less than the time that TCP waits before one.
+const COUNT_AGE_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(super) struct Paths {
@@ -19,6 +23,8 @@ pub(super) struct Paths {
     broken: Mutex<SortedMap<NodeId, Incarnation>>,
     /// A connection has broken since a path was last refused.
     has_new_break: AtomicBool,
+    /// The last result of [`retransmissions`](Self::retransmissions), and its time.
+    last_count: Mutex<Option<(Instant, Option<u64>)>>,
     /// Each value asks all connections for a test.
     pub(super) retests: watch::Sender<PathTest>,
 }
@@ -28,8 +34,20 @@ impl Paths {
         Self {
             broken: Mutex::default(),
             has_new_break: AtomicBool::new(false),
+            last_count: Mutex::default(),
             retests: watch::Sender::new(PathTest::SIZE),
         }
+    }
+
+    /// The TCP segments that this network namespace has retransmitted so far. `None` except on Linux.
+    pub(super) fn retransmissions(&self, now: Instant) -> Option<u64> {
+        let mut last = self.last_count.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, count)) = last.filter(|(at, _)| now.since(*at) < COUNT_AGE_MAX) {
+            return count;
+        }
+        let count = parse_retransmissions(&std::fs::read_to_string("/proc/net/snmp").unwrap_or_default());
+        *last = Some((now, count));
+        count
     }
 
     /// Handles a new connection that failed its test. A saturated link can look lossy, so the attempts over
@@ -66,5 +84,23 @@ impl Shared {
 
     fn members(&self) -> Vec<NodeId> {
         self.targets.borrow().iter().filter_map(|target| target.node).collect()
+    }
+}
+
+/// Each protocol has a line of names, and then one of values.
+fn parse_retransmissions(snmp: &str) -> Option<u64> {
+    let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp:"));
+    let column = lines.next()?.split(' ').position(|name| name == "RetransSegs")?;
+    lines.next()?.split(' ').nth(column)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retransmissions_are_found_by_their_name() {
+        let snmp = "Ip: Forwarding\nIp: 1\nTcp: MaxConn RetransSegs InErrs\nTcp: -1 42 0\n";
+        assert_eq!([snmp, ""].map(parse_retransmissions), [Some(42), None]);
     }
 }
