@@ -51,6 +51,8 @@ pub(super) struct Failover {
     queued: SortedMap<SegmentId, SealCause>,
     /// Has its own slots and queue. A retry that waits there stays in `retries`.
     backlog: Backlog,
+    /// The seals in `backlog` that have not begun, and that only the absence of their primary calls for.
+    revocable: SortedSet<SegmentId>,
     /// Failed seals, and when to retry them.
     retries: SortedMap<SegmentId, (Instant, Attempt)>,
     /// Those of `retries` that are due, and have found no free slot.
@@ -141,6 +143,7 @@ impl Failover {
     /// Starts sealing a segment without its primary's cooperation. No-op if that is in progress or the
     /// segment is already sealed. The result appears in the metadata.
     pub(super) fn start(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId, cause: SealCause) {
+        self.revocable.remove(&segment);
         if self.jobs.contains_key(&segment) || self.retries.contains_key(&segment) {
             return;
         }
@@ -153,6 +156,21 @@ impl Failover {
             self.attempt(ctx, writer, segment, Attempt::first(cause), Slot::Urgent);
         } else {
             self.queued.insert(segment, cause);
+        }
+    }
+
+    /// Like [`start`](Self::start), but the seal is dropped if the primary is back before its turn comes. Otherwise a
+    /// pause of a second would seal all of a node's idle segments, and that work could cause the next pause.
+    pub(super) fn start_unless_primary_returns(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        segment: SegmentId,
+    ) {
+        let is_revocable = self.progress(segment).is_none() || self.revocable.contains(&segment);
+        self.start(ctx, writer, segment, SealCause::PrimaryLost);
+        if is_revocable && self.backlog.contains(segment) && !self.retries.contains_key(&segment) {
+            self.revocable.insert(segment);
         }
     }
 
@@ -193,6 +211,9 @@ impl Failover {
 
     pub(super) fn start_from_backlog(&mut self, ctx: &mut Context, writer: &Writer) {
         while let Some((segment, cause)) = self.backlog.pop(ctx.rt.now) {
+            if self.revocable.remove(&segment) && !is_still_needed(ctx, segment) {
+                continue;
+            }
             ctx.rt.timers.cancel(RepairTimer::RetrySeal(segment));
             let attempt = match self.retries.remove(&segment) {
                 Some((_, attempt)) => attempt,
@@ -354,6 +375,7 @@ impl Failover {
         self.queued.remove(&segment);
         self.retries.remove(&segment);
         self.overdue.remove(&segment);
+        self.revocable.remove(&segment);
         self.backlog.forget(segment);
         ctx.rt.timers.cancel(RepairTimer::RetrySeal(segment));
         self.release_slot(ctx, writer, segment);
@@ -414,6 +436,13 @@ impl Failover {
             ctx.rt.timers.set(RepairTimer::RetrySeal(*segment), *at);
         }
     }
+}
+
+/// Whether the segment's primary is still absent, and this node still leads its vnode. A new leader looks for itself.
+fn is_still_needed(ctx: &Context, segment: SegmentId) -> bool {
+    let primary = ctx.meta.segment(segment).and_then(|row| row.replicas.first());
+    primary.is_some_and(|node| !ctx.rt.liveness.is_up(*node))
+        && ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.raft.is_ready_leader(vnode))
 }
 
 impl SealJob {

@@ -507,7 +507,11 @@ impl Repair {
             ctx.rt.after(STEP_PAUSE, RepairTimer::LostPrimariesStep);
         }
         for (segment, cause) in lost {
-            self.failover.start(ctx, writer, segment, cause);
+            if cause == SealCause::PrimaryLost {
+                self.failover.start_unless_primary_returns(ctx, writer, segment);
+            } else {
+                self.failover.start(ctx, writer, segment, cause);
+            }
             self.upkeep.on_failover(ctx, segment.range);
         }
     }

@@ -135,6 +135,21 @@ fn write_overtakes_the_failovers_that_are_queued_already() {
 }
 
 #[test]
+fn idle_segments_stay_open_if_their_primary_is_back_before_their_turn() {
+    let mut it = Fixture::new(MANY, false);
+    it.cluster.hold(|_, _, message| matches!(message, Message::ReplicaReply(_)));
+    it.kill(it.primary);
+    it.cluster.wait_until("failovers have started", |cluster| !cluster.held.is_empty());
+    it.cluster.reconnect(it.primary);
+    it.cluster.release();
+    it.cluster.advance(SETTLE);
+    let sealed = MANY as usize - it.first_segments_open();
+    assert!((1..=FENCES_MAX).contains(&sealed), "{sealed} segments were sealed");
+    let write = it.send_busy(it.other);
+    assert_eq!(offset(it.cluster.await_reply(it.other, write)), Ok(1));
+}
+
+#[test]
 fn write_overtakes_the_seals_of_idle_segments_that_lost_their_only_follower() {
     let mut it = Fixture::unwritten(MANY, false);
     let follower = it.other;
