@@ -30,6 +30,8 @@ use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Timer;
 use crate::runtime::tags::metadata::MetadataRpc;
 
+/// A complete state becomes partial in one step, which copies the topics in use. With more ranges, it stays complete.
+const COPIED_RANGES_MAX: u64 = 20_000;
 const NAME_TIMEOUT: Duration = Duration::from_secs(1);
 /// With this many wanted keys, a name is no longer added if a complete state shows that it has no topic.
 pub(crate) const UNKNOWN_NAMES_MAX: usize = 16 * Follow::KEYS_MAX;
@@ -344,13 +346,16 @@ impl Follower {
         let keys = self.wanted.keys().filter(|key| view.may_hold(key));
         let loaded = keys.take(Follow::KEYS_MAX).cloned().collect();
         let selection = Selection { through: raft.applied_index(meta, vnode), loaded };
+        let selected = selection.loaded.iter().flat_map(|key| selected_by(state, key));
+        let topics = with_namesakes(state, selected.collect());
+        let ranges: u64 =
+            topics.iter().filter_map(|id| state.stored(*id)).map(|row| row.next_range_seq.0).sum();
         // The margin keeps a vnode near the limit from switching back and forth.
-        if selection.loaded.len() > Follow::KEYS_MAX / 4 * 3 {
+        if selection.loaded.len() > Follow::KEYS_MAX / 4 * 3 || ranges > COPIED_RANGES_MAX {
             self.over_limit.insert(vnode);
             return;
         }
-        let selected = selection.loaded.iter().flat_map(|key| selected_by(state, key));
-        let partial = state.restricted_to(with_namesakes(state, selected.collect()));
+        let partial = state.restricted_to(topics);
         let complete = std::mem::replace(meta.machine_mut(vnode).state_mut(), partial);
         view.until = self.awaited.remove(&vnode).unwrap_or_default();
         self.views.insert(vnode, view);
