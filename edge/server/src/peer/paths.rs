@@ -39,13 +39,13 @@ impl Paths {
         }
     }
 
-    /// The TCP segments that this network namespace has retransmitted so far. `None` except on Linux.
+    /// How often TCP has waited for a lost packet in this network namespace. `None` except on Linux.
     pub(super) fn retransmissions(&self, now: Instant) -> Option<u64> {
         let mut last = self.last_count.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, count)) = last.filter(|(at, _)| now.since(*at) < COUNT_AGE_MAX) {
             return count;
         }
-        let count = parse_retransmissions(&std::fs::read_to_string("/proc/net/snmp").unwrap_or_default());
+        let count = parse_retransmissions(&std::fs::read_to_string("/proc/net/netstat").unwrap_or_default());
         *last = Some((now, count));
         count
     }
@@ -87,11 +87,15 @@ impl Shared {
     }
 }
 
-/// Each protocol has a line of names, and then one of values.
-fn parse_retransmissions(snmp: &str) -> Option<u64> {
-    let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp:"));
-    let column = lines.next()?.split(' ').position(|name| name == "RetransSegs")?;
-    lines.next()?.split(' ').nth(column)?.parse().ok()
+/// The retransmissions after a timeout, and the loss probes that have repaired a loss. Other loss probes do not count:
+/// a busy receiver delays its acknowledgements, which causes thousands.
+fn parse_retransmissions(netstat: &str) -> Option<u64> {
+    let mut lines = netstat.lines().filter(|line| line.starts_with("TcpExt:"));
+    let names = lines.next()?.split(' ');
+    let values = lines.next()?.split(' ');
+    let counters =
+        names.zip(values).filter(|(name, _)| ["TCPTimeouts", "TCPLossProbeRecovery"].contains(name));
+    counters.filter_map(|(_, value)| value.parse().ok()).reduce(u64::saturating_add)
 }
 
 #[cfg(test)]
@@ -99,8 +103,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retransmissions_are_found_by_their_name() {
-        let snmp = "Ip: Forwarding\nIp: 1\nTcp: MaxConn RetransSegs InErrs\nTcp: -1 42 0\n";
-        assert_eq!([snmp, ""].map(parse_retransmissions), [Some(42), None]);
+    fn only_retransmissions_of_lost_packets_count() {
+        let netstat =
+            "TcpExt: TCPTimeouts TCPLossProbes TCPLossProbeRecovery\nTcpExt: 40 3764 2\nIpExt: A\nIpExt: 1\n";
+        assert_eq!([netstat, ""].map(parse_retransmissions), [Some(42), None]);
     }
 }
