@@ -416,6 +416,10 @@ impl Failover {
     pub(super) fn retry(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
         let (_, attempt) = *self.retries.get(&segment).expect("the timer is removed with the retry");
         self.overdue.remove(&segment);
+        if !is_primary(ctx, segment) && !leads_vnode_of(ctx, segment) {
+            // It could fence the replicas again and again, but commit nothing.
+            return self.remove(ctx, writer, segment);
+        }
         if self.can_wait(&ctx.meta, writer, segment, attempt.cause) {
             self.backlog.push(segment, attempt.cause);
             return self.start_from_backlog(ctx, writer);
@@ -441,8 +445,15 @@ impl Failover {
 /// Whether the segment's primary is still absent, and this node still leads its vnode. A new leader looks for itself.
 fn is_still_needed(ctx: &Context, segment: SegmentId) -> bool {
     let primary = ctx.meta.segment(segment).and_then(|row| row.replicas.first());
-    primary.is_some_and(|node| !ctx.rt.liveness.is_up(*node))
-        && ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.raft.is_ready_leader(vnode))
+    primary.is_some_and(|node| !ctx.rt.liveness.is_up(*node)) && leads_vnode_of(ctx, segment)
+}
+
+fn leads_vnode_of(ctx: &Context, segment: SegmentId) -> bool {
+    ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.raft.is_ready_leader(vnode))
+}
+
+fn is_primary(ctx: &Context, segment: SegmentId) -> bool {
+    ctx.meta.segment(segment).and_then(|row| row.replicas.first()) == Some(&ctx.rt.config.node)
 }
 
 impl SealJob {
@@ -504,7 +515,6 @@ impl SealJob {
             let nodes = self.sealing.passed_over().to_vec();
             ctx.rt.log(LogEvent::Repair(RepairLogEvent::UnconfirmedEnd { segment, end, nodes }));
         }
-        let is_primary = entry.replicas.first() == Some(&ctx.rt.config.node);
         let missing = self.sealing.missing_evidence(decision.end);
         if decision.is_lossy && !missing.silent.is_empty() {
             let doubt = Doubt {
@@ -518,7 +528,7 @@ impl SealJob {
         }
         self.committing = Some(decision);
         // A primary may always seal its own segment. Any other node must be the vnode leader.
-        if is_primary {
+        if is_primary(ctx, segment) {
             ctx.propose(&command, MaintenanceProposal::FailoverSeal(segment));
         } else {
             ctx.propose_as_leader(&command, MaintenanceProposal::FailoverSeal(segment));

@@ -150,6 +150,24 @@ fn idle_segments_stay_open_if_their_primary_is_back_before_their_turn() {
 }
 
 #[test]
+fn leader_that_was_cut_off_gives_up_its_failovers() {
+    let mut it = Fixture::new(MANY, false);
+    let leader = it.cluster.leader(FIRST_VNODE).unwrap();
+    it.kill(leader);
+    it.cluster.advance(SETTLE);
+    it.cluster.reconnect(leader);
+    it.cluster.advance(SETTLE);
+    it.cluster.rpc_log.clear();
+    it.cluster.advance(SETTLE);
+    let is_fence = |message: &Message| {
+        matches!(message, Message::Replica(ReplicaRequest { request: ToReplica::Fence { .. }, .. }))
+    };
+    assert!(!it.cluster.rpc_log.iter().any(is_fence));
+    let write = it.send_busy(it.other);
+    assert_eq!(offset(it.cluster.await_reply(it.other, write)), Ok(1));
+}
+
+#[test]
 fn write_overtakes_the_seals_of_idle_segments_that_lost_their_only_follower() {
     let mut it = Fixture::unwritten(MANY, false);
     let follower = it.other;
