@@ -271,8 +271,10 @@ impl ClusterClock {
 
     /// The time that a majority once confirmed, if the remaining clocks all agree with it. They cannot move it.
     fn undisputed_offset(&self) -> Option<i64> {
-        let is_undisputed = || self.sorted_clocks().into_iter().all(|clock| agree(clock, self.offset));
-        (self.ever_confirmed && !self.samples.is_empty() && is_undisputed()).then_some(self.offset)
+        // A peer may have heard of a correction by the majority that this node has missed.
+        let adopted = self.samples.values().filter_map(|peer| peer.cluster_time);
+        let is_undisputed = self.sorted_clocks().into_iter().chain(adopted).all(|it| agree(it, self.offset));
+        (self.ever_confirmed && !self.samples.is_empty() && is_undisputed).then_some(self.offset)
     }
 
     /// A single node can check its wall clock only against its monotonic clock. The offset stays fixed while

@@ -270,6 +270,17 @@ fn survivors_of_a_large_zone_keep_the_confirmed_time_but_cannot_move_it() {
 }
 
 #[test]
+fn survivor_holds_if_a_peer_has_followed_a_correction_that_it_has_missed() {
+    let mut rig = Rig::new(5);
+    let mut peer = Rig::new(5);
+    assert_eq!(rig.after(1, &[MONTH; 5]), (MONTH, true));
+    assert_eq!(peer.after(60, &[MONTH, 0, 0, 0]), (0, true));
+    rig.now = peer.now;
+    rig.clock.on_sample(rig.now, NodeId(1), peer.clock.sample(peer.now, rig.now));
+    assert_eq!(rig.after(0, &[MONTH]), (MONTH, false));
+}
+
+#[test]
 fn correction_of_a_majority_is_followed_and_keeps_ages() {
     let mut rig = Rig::new(3);
     assert_eq!(rig.after(1, &[-MONTH; 3]), (-MONTH, true));
