@@ -86,16 +86,18 @@ pub(crate) fn is_settled(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
 /// Whether `node` has been healthy for some seconds, and so may get replicas for the sake of its zone. This node's own
 /// age counts too: just after a restart, it does not even know that its disk is nearly full.
 pub(crate) fn is_steady(rt: &Runtime, node: NodeId) -> bool {
-    let has_just_started = rt.serving_since.is_none_or(|since| rt.now.since(since) < STEADY_AFTER);
-    rt.liveness.is_steady(node, rt.now) && !(node == rt.config.node && has_just_started)
+    rt.liveness.is_steady(node, rt.now) && !(node == rt.config.node && has_just_started(rt))
+}
+
+fn has_just_started(rt: &Runtime) -> bool {
+    rt.serving_since.is_none_or(|since| rt.now.since(since) < STEADY_AFTER)
 }
 
 /// Whether this node may only have missed the registration of `node`, and must not take that for a removal. A forced
 /// recovery can lose a registration for good, so an absent node gets the benefit of the doubt only for seconds.
 pub(crate) fn is_yet_unknown(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
     let cluster = meta.cluster();
-    let may_be_behind =
-        || !is_steady(rt, rt.config.node) || rt.liveness.has_rejoined_within(rt.now, STEADY_AFTER);
+    let may_be_behind = || has_just_started(rt) || rt.liveness.has_rejoined_within(rt.now, STEADY_AFTER);
     cluster.node(node).is_none()
         && (rt.liveness.is_up(node) || may_be_behind())
         && !cluster.removed_nodes().any(|removed| removed == node)
