@@ -348,8 +348,7 @@ impl Follower {
         let selection = Selection { through: raft.applied_index(meta, vnode), loaded };
         let selected = selection.loaded.iter().flat_map(|key| selected_by(state, key));
         let topics = with_namesakes(state, selected.collect());
-        let ranges: u64 =
-            topics.iter().filter_map(|id| state.stored(*id)).map(|row| row.next_range_seq.0).sum();
+        let ranges: u64 = topics.iter().filter_map(|id| state.stored(*id)).map(|row| row.range_count()).sum();
         // The margin keeps a vnode near the limit from switching back and forth.
         if selection.loaded.len() > Follow::KEYS_MAX / 4 * 3 || ranges > COPIED_RANGES_MAX {
             self.over_limit.insert(vnode);

@@ -80,7 +80,6 @@ async fn admit(cx: &Call, topics: &[(CreatableTopic, bool)]) -> Result<(Cluster,
         });
     }
     // Kafka's tests compare the whole message, so it cannot state the limit.
-    // Kafka's own words, although they do not name the limit.
     let message = "Excessively large number of partitions per request.";
     ensure(partitions <= NEW_PARTITIONS_MAX, ErrorCode::PolicyViolation, message)?;
     let message = format!("One request can create at most {CREATIONS_MAX} topics.");
