@@ -42,6 +42,7 @@ class Fleet(rig.Nodes):
         super().__init__(stack, logs, SETTINGS | settings)
         self.zones = zones
         self.paused: set[int] = set()
+        self.resumed_at: dict[int, float] = {}
         self.data = Path(tempfile.mkdtemp(prefix="large-data-", dir=WORK))
         stack.callback(self.remove_data)
 
@@ -94,6 +95,7 @@ class Fleet(rig.Nodes):
         os.kill(self.pid(node), signal.SIGSTOP)
 
     def resume(self, node: int) -> None:
+        self.resumed_at[node] = time.time()
         os.kill(self.pid(node), signal.SIGCONT)
         self.paused.discard(node)
 

@@ -14,7 +14,7 @@ from fleet import Fleet
 from java import Bystanders
 from steps import Steps, wait_until
 
-PARTS = ["list", "replace", "add", "restart"]
+PARTS = ["list", "replace", "add", "pause", "restart"]
 NODES = 5
 MEMORY_MIB = 4096
 REPLACE_AFTER_SECONDS = 10
@@ -27,6 +27,10 @@ BUSY_PARTITIONS = 20
 BUSY_RECORDS_PER_SECOND = 200
 # A transfer ends within an election timeout, and a node logs its losses once a second.
 TRANSFER_SECONDS_MAX = 5
+# Long enough for the node's peers to start its failovers.
+PAUSE_SECONDS = 2
+# The work that follows a pause must not cause further ones within this time.
+AFTERMATH_SECONDS = 45
 
 
 def run(steps: Steps, parts: list[str]) -> None:
@@ -61,6 +65,9 @@ def run(steps: Steps, parts: list[str]) -> None:
         if "add" in parts:
             with step("add a node"):
                 add(nodes)
+        if "pause" in parts:
+            with step(f"stop a node for {PAUSE_SECONDS} s"):
+                pause(nodes)
         if "restart" in parts:
             with step("kill all nodes, and start them again"):
                 restart(nodes)
@@ -94,6 +101,8 @@ def judge_leaders(steps: Steps, nodes: Fleet, since: float) -> None:
 def unplanned_losses(nodes: Fleet, node: int, since: float) -> Iterator[str]:
     transfers = nodes.logged(node, 'transferring raft leadership group="(.*?)"', since - TRANSFER_SECONDS_MAX)
     for lost_at, groups in nodes.logged(node, 'lost raft leadership groups="(.*?)"', since):
+        if 0 <= lost_at - nodes.resumed_at.get(node, 0) < TRANSFER_SECONDS_MAX:
+            continue
         planned = {group for at, group in transfers if 0 <= lost_at - at < TRANSFER_SECONDS_MAX}
         for group in groups.split(", "):
             if group not in planned:
@@ -134,6 +143,15 @@ def add(nodes: Fleet) -> None:
     finally:
         print(f"partitions that each node leads: {list(leaders(nodes).values())}")
         nodes.set_balance_delay(fleet.DEFAULT_DELAY_MS)
+
+
+def pause(nodes: Fleet) -> None:
+    victim = nodes.running()[1]
+    nodes.pause(victim)
+    time.sleep(PAUSE_SECONDS)
+    nodes.resume(victim)
+    time.sleep(AFTERMATH_SECONDS)
+    nodes.wait_until_raft_is_healthy()
 
 
 def leaders(nodes: Fleet) -> dict[int, int | None]:
