@@ -40,6 +40,8 @@ use crate::vnode::{Command, Export, Migration, MigrationId, Ownership, PartId, S
 const COMMANDS_MAX: usize = 1024;
 /// A step stops adding topic exports once they total this many bytes.
 const COPIED_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Likewise for the ranges of the topics that it has visited. Copying and comparing them holds up the leader's node.
+const VISITED_RANGES_MAX: u64 = 8192;
 /// A larger export travels in parts of this size.
 const PART_BYTES: usize = 1024 * 1024;
 
@@ -300,8 +302,10 @@ fn fence_topics(transfer: &Transfer, lease: FenceToken, donor: &Vnode) -> Option
 fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipient: &Vnode) -> NextStep {
     let mut inserts = Vec::new();
     let mut bytes = 0;
+    let mut ranges = 0;
     let mut removals = Vec::new();
     for (topic, row) in transfer.topics(donor) {
+        ranges += row.range_count();
         let Some(export) = donor.export(topic) else { return NextStep::Conflict(topic) };
         match recipient.export(topic) {
             None if !row.is_trashed() && recipient.topic_by_name(&row.name).is_some() => {
@@ -325,7 +329,8 @@ fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipi
                 removals.push(Command::ExtractTopic(Migration { topic, id: transfer.id, lease }));
             }
         }
-        if bytes >= COPIED_BYTES_MAX || inserts.len().max(removals.len()) >= COMMANDS_MAX {
+        let commands = inserts.len().max(removals.len());
+        if bytes >= COPIED_BYTES_MAX || ranges >= VISITED_RANGES_MAX || commands >= COMMANDS_MAX {
             break;
         }
     }
