@@ -1,6 +1,6 @@
 //! What `write` waits for.
 
-use types::{Offset, ProducerId, RangeId, SegmentId, TopicId};
+use types::{NodeId, Offset, ProducerId, RangeId, SegmentId, TopicId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WriteTimer {
@@ -10,6 +10,8 @@ pub(crate) enum WriteTimer {
     ImprovePlacement,
     /// A follower that has disconnected counts as lagging from now on, also in the idle ranges.
     FollowerLags,
+    /// Tells the next few idle ranges that this peer has connected or disconnected.
+    InformIdleRanges(NodeId),
     /// Seals the next few segments that must follow their automatic assignments.
     Move,
     /// Rolls old segments and expires idle producers.

@@ -168,6 +168,25 @@ fn leader_that_was_cut_off_gives_up_its_failovers() {
 }
 
 #[test]
+fn idle_ranges_ask_a_follower_that_returns_in_batches() {
+    let mut it = Fixture::new(MANY, true);
+    let inspections = |cluster: &Cluster| {
+        let is_inspection = |message: &&Message| {
+            matches!(message, Message::Replica(ReplicaRequest { request: ToReplica::Inspect { .. }, .. }))
+        };
+        cluster.rpc_log.iter().filter(is_inspection).count()
+    };
+    it.cluster.disconnect(it.primary, it.other);
+    it.cluster.rpc_log.clear();
+    it.cluster.connect(it.primary, it.other);
+    it.cluster.deliver_all();
+    assert!((1..MANY as usize).contains(&inspections(&it.cluster)), "{}", inspections(&it.cluster));
+    it.cluster.advance(SETTLE);
+    assert!(inspections(&it.cluster) >= MANY as usize);
+    assert_eq!(it.first_segments_open(), MANY as usize);
+}
+
+#[test]
 fn write_overtakes_the_seals_of_idle_segments_that_lost_their_only_follower() {
     let mut it = Fixture::unwritten(MANY, false);
     let follower = it.other;

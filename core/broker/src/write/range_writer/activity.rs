@@ -7,13 +7,13 @@
 //! |---|---|
 //! | A roll by age | A timer for the range |
 //! | A change of settings, nodes or assignments | Its event makes the next pass a round |
-//! | A follower connects or disconnects | The event visits every range, and a round follows once the follower lags |
+//! | A follower connects or disconnects | The idle ranges learn of it in batches, and a round follows once it lags |
 //! | Anything else | The next round, which [`Pace`] allows within a minute |
 
 use std::time::Duration;
 
-use types::RangeId;
 use types::collections::{SortedMap, SortedSet};
+use types::{NodeId, RangeId};
 
 use super::{Env, RangeWriter, Ranges, WriterState};
 use crate::context::Context;
@@ -26,6 +26,10 @@ use crate::runtime::tags::write::WriteTimer;
 const ACTIVE_FOR: Duration = Duration::from_secs(10);
 /// Far enough ahead that some round sees each deadline within it.
 const DEADLINE_HORIZON: Duration = Duration::from_secs(300);
+
+/// Each of these idle ranges asks a follower that has returned for its state. All at once would overflow the RPC table.
+const INFORMED_AT_ONCE: usize = 256;
+const INFORM_INTERVAL: Duration = Duration::from_millis(40);
 
 /// A periodic pass over the active ranges, and at times over all.
 #[derive(Debug, Default)]
@@ -140,6 +144,41 @@ impl Ranges {
                 ctx.rt.after(ctx.rt.config.follower_lag_max, WriteTimer::FollowerLags)
             }
             _ => {}
+        }
+    }
+
+    /// An idle range that is written before its turn learns of the change from its RPCs and their retries.
+    pub(super) fn on_peer_connection(&mut self, ctx: &mut Context, node: NodeId, is_up: bool) {
+        let mut idle_count = 0;
+        let mut later = Vec::new();
+        for id in Vec::from_iter(self.shared.replicated.iter().copied()) {
+            let is_idle = !self.shared.active.contains(&id);
+            idle_count += usize::from(is_idle);
+            if is_idle && idle_count > INFORMED_AT_ONCE {
+                later.push(id);
+            } else {
+                self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
+            }
+        }
+        self.inform_later(ctx, node, later);
+    }
+
+    pub(super) fn inform_idle_ranges(&mut self, ctx: &mut Context, node: NodeId) {
+        let Some(mut later) = self.uninformed.remove(&node) else { return };
+        let is_up = ctx.rt.liveness.is_up(node);
+        for id in later.split_off(later.len().saturating_sub(INFORMED_AT_ONCE)) {
+            self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
+        }
+        self.inform_later(ctx, node, later);
+    }
+
+    fn inform_later(&mut self, ctx: &mut Context, node: NodeId, ranges: Vec<RangeId>) {
+        self.uninformed.remove(&node);
+        if !ranges.is_empty() {
+            self.uninformed.insert(node, ranges);
+            ctx.rt.after(INFORM_INTERVAL, WriteTimer::InformIdleRanges(node));
+            // A follower's lag counts from when its range learns of the loss.
+            ctx.rt.after(ctx.rt.config.follower_lag_max + INFORM_INTERVAL, WriteTimer::FollowerLags);
         }
     }
 

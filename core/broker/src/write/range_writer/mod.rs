@@ -85,6 +85,8 @@ pub(super) struct Ranges {
     writers: SortedMap<RangeId, RangeWriter>,
     shared: Shared,
     follower_scan: Scan<RangeId>,
+    /// The idle ranges that have yet to learn of the last change of each peer's connection.
+    uninformed: SortedMap<NodeId, Vec<RangeId>>,
     #[cfg(test)]
     follower_checks: usize,
     placement_pass: activity::Pass,
@@ -205,9 +207,7 @@ impl Ranges {
             }
             E::Suspended => self.update_all(ctx, |range, env| range.fail_waiting(env, Error::Unavailable)),
             E::ClockChecked => self.update_all(ctx, RangeWriter::rewind_if_ahead),
-            E::PeerConnection { node, is_up } => {
-                self.update_all(ctx, |range, env| range.on_follower_connection(env, node, is_up));
-            }
+            E::PeerConnection { node, is_up } => self.on_peer_connection(ctx, node, is_up),
             E::ReadFailed(segment) => {
                 ctx.rt.timers.set(WriteTimer::SealIfQuarantined(segment.range), ctx.rt.now)
             }
@@ -270,6 +270,7 @@ impl Ranges {
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
             WriteTimer::FollowerLags => self.placement_pass.pace.wake(),
+            WriteTimer::InformIdleRanges(node) => self.inform_idle_ranges(ctx, node),
             WriteTimer::Move => self.step_moves(ctx),
             WriteTimer::RollByAge(id) => self.update(ctx, id, RangeWriter::roll_if_aged),
             WriteTimer::AwaitLedger(id) => self.update(ctx, id, RangeWriter::on_ledger_timeout),

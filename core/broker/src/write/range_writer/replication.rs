@@ -42,6 +42,9 @@ use crate::write::stuck;
 
 /// Interval between follower health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// With more active ranges, as after a follower's return, the checks are several intervals apart.
+const CHECKS_PER_INTERVAL: usize = 1000;
+const CHECK_INTERVALS_MAX: usize = 10;
 /// Interval between searches for better replica sets.
 const PLACEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// What such a search adds to the cost of visiting a range.
@@ -445,7 +448,9 @@ impl Ranges {
         }
         let active = |rest| self.shared.active.range(rest).copied();
         let (ids, is_last) = self.follower_scan.next_keys(ctx.rt.config.scan_batch_max, active);
-        ctx.rt.after(if is_last { CHECK_INTERVAL } else { STEP_PAUSE }, WriteTimer::CheckFollowers);
+        let intervals = self.shared.active.len().div_ceil(CHECKS_PER_INTERVAL).clamp(1, CHECK_INTERVALS_MAX);
+        let delay = if is_last { CHECK_INTERVAL * intervals as u32 } else { STEP_PAUSE };
+        ctx.rt.after(delay, WriteTimer::CheckFollowers);
         #[cfg(test)]
         {
             self.follower_checks += ids.len();
