@@ -63,8 +63,8 @@ impl MaintenanceSeries {
             ),
             retention_held: registrar.gauge(
                 "malachi_retention_held",
-                "1 while this node expires nothing by age, because no majority of clocks agrees or a single \
-                 node's clock has jumped",
+                "1 while this node expires nothing by age, because no majority has confirmed its clock or a \
+                 single node's clock has jumped",
             ),
             expiries_with_lag: registrar.counter(
                 "malachi_group_expired_with_lag_total",
