@@ -2,7 +2,7 @@
 
 use peer::Message;
 use peer::message::replica::{ReplicaRequest, Request as ToReplica};
-use types::settings::{REPLICAS, SEGMENT_MS};
+use types::settings::{MIN_INSYNC_REPLICAS, REPLICAS, SEGMENT_MS};
 use types::{RangeId, RangeSeq, SegmentSeq, limits};
 
 use super::kafka_produce::{batch_of, offset, to};
@@ -181,8 +181,21 @@ fn idle_ranges_ask_a_follower_that_returns_in_batches() {
     it.cluster.connect(it.primary, it.other);
     it.cluster.deliver_all();
     assert!((1..MANY as usize).contains(&inspections(&it.cluster)), "{}", inspections(&it.cluster));
-    it.cluster.advance(SETTLE);
+    it.cluster.advance(Duration::from_millis(100));
     assert!(inspections(&it.cluster) >= MANY as usize);
+    it.cluster.advance(SETTLE);
+    assert_eq!(it.first_segments_open(), MANY as usize);
+}
+
+#[test]
+fn write_before_its_turn_knows_that_a_follower_has_returned() {
+    let mut it = Fixture::new(MANY, true);
+    assert_eq!(it.cluster.call(it.primary, alter("t", MIN_INSYNC_REPLICAS, "3")), Reply::DONE);
+    it.cluster.disconnect(it.primary, it.other);
+    it.cluster.advance(Duration::from_millis(100));
+    it.cluster.connect(it.primary, it.other);
+    let write = it.send_busy(it.primary);
+    assert_eq!(offset(it.cluster.await_reply(it.primary, write)), Ok(1));
     assert_eq!(it.first_segments_open(), MANY as usize);
 }
 

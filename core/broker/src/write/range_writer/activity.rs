@@ -88,6 +88,10 @@ impl RangeWriter {
         is_settled && self.waiting.is_empty()
     }
 
+    fn awaits_replicas(&self) -> bool {
+        !self.waiting.is_empty() || self.open().is_none_or(|open| !open.is_acknowledged())
+    }
+
     /// Call after each change.
     pub(super) fn note_activity(&mut self, env: &mut Env<'_>) {
         if !self.is_quiet(env.ctx) && self.active_at.replace(env.ctx.rt.now).is_none() {
@@ -127,7 +131,7 @@ impl RangeWriter {
 
 impl Ranges {
     /// Asks for the rounds that may find work after the event.
-    pub(super) fn wake_passes(&mut self, ctx: &mut Context, event: &InternalEvent) {
+    pub(super) fn wake_passes(&mut self, event: &InternalEvent) {
         use InternalEvent as E;
         for pace in
             [&mut self.placement_pass.pace, &mut self.age_pass.pace, &mut self.shared.kafka_limit.pace]
@@ -140,45 +144,51 @@ impl Ranges {
         match event {
             E::NodeBecameSlow | E::NodeBecameNearlyFull | E::LogVolumeFull => self.placement_pass.pace.wake(),
             E::TopicDeleted { .. } | E::ClockChecked => self.shared.kafka_limit.pace.wake(),
-            E::PeerConnection { .. } => {
-                ctx.rt.after(ctx.rt.config.follower_lag_max, WriteTimer::FollowerLags)
-            }
             _ => {}
         }
     }
 
-    /// An idle range that is written before its turn learns of the change from its RPCs and their retries.
+    /// Tells the ranges that wait for their replicas at once, and the others in batches.
     pub(super) fn on_peer_connection(&mut self, ctx: &mut Context, node: NodeId, is_up: bool) {
-        let mut idle_count = 0;
-        let mut later = Vec::new();
-        for id in Vec::from_iter(self.shared.replicated.iter().copied()) {
-            let is_idle = !self.shared.active.contains(&id);
-            idle_count += usize::from(is_idle);
-            if is_idle && idle_count > INFORMED_AT_ONCE {
-                later.push(id);
-            } else {
-                self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
-            }
+        let (now, later): (SortedSet<RangeId>, _) =
+            self.shared.replicated.iter().partition(|id| self.writers[id].awaits_replicas());
+        for id in now {
+            self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
         }
-        self.inform_later(ctx, node, later);
+        self.uninformed.insert(node, later);
+        self.inform_idle_ranges(ctx, node);
     }
 
     pub(super) fn inform_idle_ranges(&mut self, ctx: &mut Context, node: NodeId) {
         let Some(mut later) = self.uninformed.remove(&node) else { return };
         let is_up = ctx.rt.liveness.is_up(node);
-        for id in later.split_off(later.len().saturating_sub(INFORMED_AT_ONCE)) {
+        for id in std::iter::from_fn(|| later.pop_first()).take(INFORMED_AT_ONCE) {
             self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
         }
-        self.inform_later(ctx, node, later);
+        // A follower's lag counts from when its range learns of the loss.
+        ctx.rt.after(ctx.rt.config.follower_lag_max, WriteTimer::FollowerLags);
+        if !later.is_empty() {
+            self.uninformed.insert(node, later);
+            ctx.rt.after(INFORM_INTERVAL, WriteTimer::InformIdleRanges(node));
+        }
     }
 
-    fn inform_later(&mut self, ctx: &mut Context, node: NodeId, ranges: Vec<RangeId>) {
-        self.uninformed.remove(&node);
-        if !ranges.is_empty() {
-            self.uninformed.insert(node, ranges);
-            ctx.rt.after(INFORM_INTERVAL, WriteTimer::InformIdleRanges(node));
-            // A follower's lag counts from when its range learns of the loss.
-            ctx.rt.after(ctx.rt.config.follower_lag_max + INFORM_INTERVAL, WriteTimer::FollowerLags);
+    /// Tells a range out of turn, so that a write does not judge its followers by connections that have changed.
+    pub(super) fn inform_now(&mut self, ctx: &mut Context, id: RangeId) {
+        let changed =
+            self.uninformed.iter_mut().filter_map(|(node, later)| later.remove(&id).then_some(*node));
+        for node in Vec::from_iter(changed) {
+            let is_up = ctx.rt.liveness.is_up(node);
+            self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
+        }
+    }
+
+    /// Leaves the ranges whose followers' state is out of date to the next round of the placement pass.
+    pub(super) fn skip_uninformed(&mut self, ids: &mut Vec<RangeId>) {
+        let count = ids.len();
+        ids.retain(|id| self.uninformed.values().all(|later| !later.contains(id)));
+        if ids.len() < count {
+            self.placement_pass.pace.wake();
         }
     }
 

@@ -86,7 +86,7 @@ pub(super) struct Ranges {
     shared: Shared,
     follower_scan: Scan<RangeId>,
     /// The idle ranges that have yet to learn of the last change of each peer's connection.
-    uninformed: SortedMap<NodeId, Vec<RangeId>>,
+    uninformed: SortedMap<NodeId, SortedSet<RangeId>>,
     #[cfg(test)]
     follower_checks: usize,
     placement_pass: activity::Pass,
@@ -185,6 +185,7 @@ impl Env<'_> {
 impl Ranges {
     /// Appends an admitted sub-batch to a range, or queues it until a segment is open.
     pub(super) fn append(&mut self, ctx: &mut Context, id: RangeId, request: PendingAppend) {
+        self.inform_now(ctx, id);
         let env = &mut Env { ctx, shared: &mut self.shared };
         let range = self.writers.entry(id).or_insert_with(|| RangeWriter::new(env.ctx, id));
         range.append(env, request);
@@ -196,7 +197,7 @@ impl Ranges {
 
     pub(super) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
         use InternalEvent as E;
-        self.wake_passes(ctx, event);
+        self.wake_passes(event);
         match *event {
             E::Started => ctx.rt.after(AGE_CHECK_INTERVAL, WriteTimer::CheckAges),
             E::Serving | E::VnodeLoaded => {

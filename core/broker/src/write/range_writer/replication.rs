@@ -469,7 +469,7 @@ impl Ranges {
     pub(super) fn improve_placement(&mut self, ctx: &mut Context) {
         let eligible = placement::eligible_nodes(ctx);
         let timer = WriteTimer::ImprovePlacement;
-        let (ids, is_last) = self.placement_pass.step(
+        let (mut ids, is_last) = self.placement_pass.step(
             ctx,
             &self.writers,
             &self.shared.active,
@@ -479,6 +479,7 @@ impl Ranges {
         if self.placement_pass.is_round {
             self.placement_pass.pace.count(ids.len() * PLACEMENT_EXTRA_COST);
         }
+        self.skip_uninformed(&mut ids);
         // `check_followers` leaves out the idle ranges, even if they have lost a follower.
         for id in &ids {
             let range = &self.writers[id];
