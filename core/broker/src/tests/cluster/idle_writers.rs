@@ -177,6 +177,7 @@ fn idle_ranges_ask_a_follower_that_returns_in_batches() {
         cluster.rpc_log.iter().filter(is_inspection).count()
     };
     it.cluster.disconnect(it.primary, it.other);
+    it.cluster.advance(Duration::from_millis(100));
     it.cluster.rpc_log.clear();
     it.cluster.connect(it.primary, it.other);
     it.cluster.deliver_all();
@@ -194,6 +195,7 @@ fn write_before_its_turn_knows_that_a_follower_has_returned() {
     it.cluster.disconnect(it.primary, it.other);
     it.cluster.advance(Duration::from_millis(100));
     it.cluster.connect(it.primary, it.other);
+    it.cluster.deliver_all();
     let write = it.send_busy(it.primary);
     assert_eq!(offset(it.cluster.await_reply(it.primary, write)), Ok(1));
     assert_eq!(it.first_segments_open(), MANY as usize);

@@ -73,6 +73,14 @@ impl Pass {
     }
 }
 
+/// The ranges that have yet to learn of the last change of a peer's connection.
+#[derive(Debug, Default)]
+pub(super) struct Uninformed {
+    ranges: SortedSet<RangeId>,
+    /// Continues after the next change, or a flapping peer would starve the last ranges.
+    scan: Scan<RangeId>,
+}
+
 impl RangeWriter {
     /// Whether nothing happens in the range until a request, an event or a deadline comes. A follower that is
     /// disconnected needs no retries, because its return is an event.
@@ -89,7 +97,11 @@ impl RangeWriter {
     }
 
     fn awaits_replicas(&self) -> bool {
-        !self.waiting.is_empty() || self.open().is_none_or(|open| !open.is_acknowledged())
+        self.has_requests() || self.open().map_or(!self.is_failing_over(), |open| !open.is_acknowledged())
+    }
+
+    fn has_replica_on(&self, node: NodeId) -> bool {
+        self.replica_set.as_ref().is_some_and(|set| set.replicas.contains(&node))
     }
 
     /// Call after each change.
@@ -150,24 +162,27 @@ impl Ranges {
 
     /// Tells the ranges that wait for their replicas at once, and the others in batches.
     pub(super) fn on_peer_connection(&mut self, ctx: &mut Context, node: NodeId, is_up: bool) {
+        let affected = self.shared.replicated.iter().filter(|id| self.writers[id].has_replica_on(node));
         let (now, later): (SortedSet<RangeId>, _) =
-            self.shared.replicated.iter().partition(|id| self.writers[id].awaits_replicas());
+            affected.partition(|id| self.writers[id].awaits_replicas());
         for id in now {
             self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
         }
-        self.uninformed.insert(node, later);
+        self.uninformed.entry(node).or_default().ranges = later;
         self.inform_idle_ranges(ctx, node);
     }
 
     pub(super) fn inform_idle_ranges(&mut self, ctx: &mut Context, node: NodeId) {
         let Some(mut later) = self.uninformed.remove(&node) else { return };
         let is_up = ctx.rt.liveness.is_up(node);
-        for id in std::iter::from_fn(|| later.pop_first()).take(INFORMED_AT_ONCE) {
+        let (ids, _) = later.scan.next_keys(INFORMED_AT_ONCE, |rest| later.ranges.range(rest).copied());
+        for id in ids {
+            later.ranges.remove(&id);
             self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
         }
         // A follower's lag counts from when its range learns of the loss.
         ctx.rt.after(ctx.rt.config.follower_lag_max, WriteTimer::FollowerLags);
-        if !later.is_empty() {
+        if !later.ranges.is_empty() {
             self.uninformed.insert(node, later);
             ctx.rt.after(INFORM_INTERVAL, WriteTimer::InformIdleRanges(node));
         }
@@ -176,7 +191,7 @@ impl Ranges {
     /// Tells a range out of turn, so that a write does not judge its followers by connections that have changed.
     pub(super) fn inform_now(&mut self, ctx: &mut Context, id: RangeId) {
         let changed =
-            self.uninformed.iter_mut().filter_map(|(node, later)| later.remove(&id).then_some(*node));
+            self.uninformed.iter_mut().filter_map(|(node, later)| later.ranges.remove(&id).then_some(*node));
         for node in Vec::from_iter(changed) {
             let is_up = ctx.rt.liveness.is_up(node);
             self.update(ctx, id, |range, env| range.on_follower_connection(env, node, is_up));
@@ -186,7 +201,7 @@ impl Ranges {
     /// Leaves the ranges whose followers' state is out of date to the next round of the placement pass.
     pub(super) fn skip_uninformed(&mut self, ids: &mut Vec<RangeId>) {
         let count = ids.len();
-        ids.retain(|id| self.uninformed.values().all(|later| !later.contains(id)));
+        ids.retain(|id| self.uninformed.values().all(|later| !later.ranges.contains(id)));
         if ids.len() < count {
             self.placement_pass.pace.wake();
         }

@@ -85,8 +85,7 @@ pub(super) struct Ranges {
     writers: SortedMap<RangeId, RangeWriter>,
     shared: Shared,
     follower_scan: Scan<RangeId>,
-    /// The idle ranges that have yet to learn of the last change of each peer's connection.
-    uninformed: SortedMap<NodeId, SortedSet<RangeId>>,
+    uninformed: SortedMap<NodeId, activity::Uninformed>,
     #[cfg(test)]
     follower_checks: usize,
     placement_pass: activity::Pass,
