@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::time::Duration;
 
+use bytes::Buf;
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka::messages::fetch_response::PartitionData;
 use kafka::messages::{FetchRequest, FetchResponse};
@@ -30,6 +31,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) has_advanced: bool,
     offset: u64,
     empty_responses: u32,
+    /// Whether a response had no batch for it at this offset, perhaps because the batch exceeds the estimate.
+    was_passed_over: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -41,7 +44,19 @@ impl<'a> Reader<'a> {
             has_advanced: false,
             offset,
             empty_responses: 0,
+            was_passed_over: false,
         })
+    }
+
+    /// How many bytes to ask for. A fetch cannot name an end offset, and what it returns beyond the round's end is
+    /// dropped and fetched again. With short rounds, that could double the traffic.
+    fn bytes_wanted(&self, bytes_max: i32) -> i32 {
+        let known = self.partition.bytes_per_offset.get().filter(|_| !self.was_passed_over);
+        let Some(bytes_per_offset) = known else { return bytes_max };
+        let estimate = (self.partition.log.last_stable - self.offset).saturating_mul(bytes_per_offset);
+        // Too few bytes cost another round trip.
+        let with_margin = estimate.saturating_add(estimate / 8);
+        i32::try_from(with_margin).unwrap_or(i32::MAX).max(FETCH_BYTES_MIN).min(bytes_max)
     }
 
     /// Kafka ignores the size limits for the first partition of a request, so only that one `is_owed` a batch.
@@ -57,6 +72,9 @@ impl<'a> Reader<'a> {
         let end = stable.min(log.last_stable);
         let mut read = committed(&batches, from..end, aborted.collect())
             .map_err(|error| invalid_batch(log, from, &batches, &error))?;
+        if let Some(bytes) = bytes_per_offset(&batches, read.offsets.end) {
+            self.partition.bytes_per_offset.set(Some(bytes));
+        }
         if base_offset(&batches).is_some_and(|base| (end..stable).contains(&base)) {
             read.offsets.end = end;
         }
@@ -75,6 +93,24 @@ impl<'a> Reader<'a> {
 /// The base offset of the first batch.
 pub(crate) fn base_offset(batches: &[u8]) -> Option<u64> {
     batches.first_chunk::<8>().copied().map(u64::from_be_bytes)
+}
+
+/// The average of the whole batches that start before `end`. The aborted ones count, because they are fetched too.
+fn bytes_per_offset(batches: &[u8], end: u64) -> Option<u64> {
+    let offsets = end.checked_sub(base_offset(batches)?).filter(|count| *count > 0)?;
+    let mut rest = batches;
+    while let Some(next) = skip_batch_before(rest, end) {
+        rest = next;
+    }
+    let bytes = (batches.len() - rest.len()) as u64;
+    (bytes > 0).then(|| bytes.div_ceil(offsets))
+}
+
+/// What follows the first batch, if that is whole and starts before `end`.
+fn skip_batch_before(mut batches: &[u8], end: u64) -> Option<&[u8]> {
+    let base = batches.try_get_u64().ok()?;
+    let len = batches.try_get_u32().ok()?;
+    batches.get(len as usize..).filter(|_| base < end)
 }
 
 /// Stops a topic at the first of `batches` that cannot be stored, or else at `from`.
@@ -147,9 +183,12 @@ async fn deliver<'a>(response: &FetchResponse, queue: &mut VecDeque<Reader<'a>>)
     }
     for (position, mut reader) in std::mem::take(queue).into_iter().enumerate() {
         let log = &reader.partition.log;
-        let data = found.get(&(&*log.topic, log.index)).copied().unwrap_or(&absent);
-        match reader.accept(data, position == 0 && throttle_ms == 0) {
-            Ok(read) if read.offsets.is_empty() => queue.push_back(reader),
+        let data = found.get(&(&*log.topic, log.index)).copied();
+        match reader.accept(data.unwrap_or(&absent), position == 0 && throttle_ms == 0) {
+            Ok(read) if read.offsets.is_empty() => {
+                reader.was_passed_over |= data.is_some();
+                queue.push_back(reader);
+            }
             read => all.push((reader, read)),
         }
     }
@@ -164,11 +203,12 @@ async fn deliver<'a>(response: &FetchResponse, queue: &mut VecDeque<Reader<'a>>)
 }
 
 fn request(readers: &[Reader<'_>], bytes: i32) -> FetchRequest {
+    let partition_bytes_max = PARTITION_BYTES_MIN.max(bytes / readers.len() as i32);
     let partition = |it: &Reader<'_>| {
         FetchPartition::default()
             .with_partition(it.partition.log.index)
             .with_fetch_offset(it.offset.cast_signed())
-            .with_partition_max_bytes(PARTITION_BYTES_MIN.max(bytes / readers.len() as i32))
+            .with_partition_max_bytes(it.bytes_wanted(partition_bytes_max))
     };
     let topics = readers.chunk_by(|a, b| a.topic.name == b.topic.name).map(|readers| {
         FetchTopic::default()
@@ -187,9 +227,13 @@ fn request(readers: &[Reader<'_>], bytes: i32) -> FetchRequest {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use futures_util::FutureExt;
     use kafka::batch::{self, Codec, Producer, Record};
+    use kafka::messages::fetch_response::FetchableTopicResponse;
 
     use super::*;
+    use crate::settings::SourceSettings;
+    use crate::source::Original;
 
     /// One record of a transaction, or its marker.
     fn batch(offset: i64, id: i64, is_commit: Option<bool>) -> Vec<u8> {
@@ -205,6 +249,66 @@ mod tests {
         let crc = crc32c::crc32c(&wire[21..]);
         wire[17..21].copy_from_slice(&crc.to_be_bytes());
         wire
+    }
+
+    /// Has one partition.
+    fn topic_ending_at(last_stable: u64) -> Topic {
+        let logs = vec![Log { last_stable, ..Log::default() }];
+        Topic::new(&Original { logs, ..Original::default() }, &SourceSettings::default())
+    }
+
+    fn queue_of(topic: &Topic) -> VecDeque<Reader<'_>> {
+        Reader::new(topic, &topic.partitions[0], 0).into_iter().collect()
+    }
+
+    fn answer(queue: &mut VecDeque<Reader<'_>>, batches: Vec<u8>) {
+        let data =
+            PartitionData::default().with_last_stable_offset(i64::MAX).with_records(Some(batches.into()));
+        let topic = FetchableTopicResponse::default().with_partitions(vec![data]);
+        let response = FetchResponse::default().with_responses(vec![topic]);
+        let fetched = deliver(&response, queue).now_or_never().unwrap();
+        assert!(fetched.iter().all(|(_, read)| read.is_ok()));
+    }
+
+    fn bytes_asked(queue: &VecDeque<Reader<'_>>) -> i32 {
+        request(&[queue[0]], FETCH_BYTES_MAX).topics[0].partitions[0].partition_max_bytes
+    }
+
+    #[test]
+    fn fetch_asks_for_little_more_than_the_round_lacks() {
+        let first = batch(0, 1, None);
+        let size = i32::try_from(first.len()).unwrap();
+        for (lacking, expected) in [(1, FETCH_BYTES_MIN), (8000, 9000 * size), (1 << 62, FETCH_BYTES_MAX)] {
+            let topic = topic_ending_at(1 + lacking);
+            let mut queue = queue_of(&topic);
+            assert_eq!(bytes_asked(&queue), FETCH_BYTES_MAX);
+            answer(&mut queue, first.clone());
+            assert_eq!(bytes_asked(&queue), expected, "for {lacking} offsets");
+        }
+    }
+
+    #[test]
+    fn batch_that_exceeds_the_estimate_gets_the_full_size() {
+        let topic = topic_ending_at(3);
+        let mut queue = queue_of(&topic);
+        answer(&mut queue, batch(0, 1, None));
+        // This response is about other partitions.
+        deliver(&FetchResponse::default(), &mut queue).now_or_never().unwrap();
+        assert_eq!(bytes_asked(&queue), FETCH_BYTES_MIN);
+        answer(&mut queue, Vec::new());
+        assert_eq!(bytes_asked(&queue), FETCH_BYTES_MAX);
+        answer(&mut queue, batch(1, 1, None));
+        assert_eq!(bytes_asked(&queue), FETCH_BYTES_MIN);
+    }
+
+    #[test]
+    fn estimate_leaves_out_the_batches_that_are_cut_or_beyond_the_end() {
+        let batches = [4, 5, 6].map(|offset| batch(offset, 1, None)).concat();
+        let size = batches.len() as u64 / 3;
+        assert_eq!(bytes_per_offset(&batches, 6), Some(size));
+        assert_eq!(bytes_per_offset(&batches[..batches.len() - 1], 6), Some(size));
+        assert_eq!(bytes_per_offset(&batches[..20], 5), None);
+        assert_eq!(bytes_per_offset(&batches, 4), None);
     }
 
     #[test]

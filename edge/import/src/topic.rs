@@ -54,6 +54,8 @@ pub(crate) struct Partition {
     pub(crate) goal: u64,
     /// The target's end.
     pub(crate) copied: Cell<u64>,
+    /// In the last fetch that returned a batch. It sizes the next one.
+    pub(crate) bytes_per_offset: Cell<Option<u64>>,
     /// Whether the last copied record was compared since the last error or change of leader.
     pub(crate) is_verified: Cell<bool>,
     /// The number of equal records, once the comparison has passed.
@@ -73,6 +75,7 @@ impl Topic {
             log: log.clone(),
             goal: log.last_stable,
             copied: Cell::new(log.start),
+            bytes_per_offset: Cell::new(None),
             is_verified: Cell::new(false),
             compared: Cell::new(None),
         };
