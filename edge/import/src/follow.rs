@@ -16,6 +16,10 @@ use crate::{Importer, Progress, Result, cannot};
 
 /// How often one loop looks at what another has done.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
+/// The least time from the start of one round to that of the next.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Each round lists all partitions, and may append to each. This limits that work to 4,000 partitions a second.
+const ROUND_INTERVAL_PER_PARTITION: Duration = Duration::from_micros(250);
 
 /// Returns once the target accepts the login, or refuses it for good.
 pub async fn wait_for_target(target: &client::Options, on_warning: fn(&str)) {
@@ -48,8 +52,10 @@ impl Importer<'_> {
     }
 
     async fn keep_copying(&self) -> Result<()> {
+        let mut interval = POLL_INTERVAL;
         loop {
-            let next_poll = Instant::now() + POLL_INTERVAL;
+            let began = Instant::now();
+            let bytes_before = self.progress.get().bytes;
             match self.list().await {
                 Ok(listed_at) => {
                     let was_following = self.progress.get().phase == "following";
@@ -66,7 +72,9 @@ impl Importer<'_> {
                 }
                 Err(error) => return Err(error),
             }
-            sleep_until(next_poll).await;
+            let has_copied = self.progress.get().bytes > bytes_before;
+            interval = round_interval(interval, has_copied, self.source.partition_count.get());
+            sleep_until(began + interval).await;
         }
     }
 
@@ -136,5 +144,38 @@ impl Importer<'_> {
         while self.listed_at.get().is_none() {
             sleep(TICK).await;
         }
+    }
+}
+
+/// A record waits for the next round, and then for all that has piled up before it. So rounds are frequent while
+/// records arrive. They slow down gradually, because one empty round may only be a pause of the producers.
+fn round_interval(previous: Duration, has_copied: bool, partition_count: usize) -> Duration {
+    let wanted = if has_copied {
+        ROUND_INTERVAL_PER_PARTITION.saturating_mul(partition_count.try_into().unwrap_or(u32::MAX))
+    } else {
+        previous * 2
+    };
+    wanted.clamp(ROUND_INTERVAL_MIN, POLL_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_are_frequent_only_while_records_arrive() {
+        let mut interval = POLL_INTERVAL;
+        let millis = [false, true, true, false, false, false, false, false, true].map(|has_copied| {
+            interval = round_interval(interval, has_copied, 16);
+            interval.as_millis()
+        });
+        assert_eq!(millis, [1000, 100, 100, 200, 400, 800, 1000, 1000, 100]);
+    }
+
+    #[test]
+    fn large_source_is_listed_less_often() {
+        let millis =
+            [400, 2000, 4000, usize::MAX].map(|count| round_interval(POLL_INTERVAL, true, count).as_millis());
+        assert_eq!(millis, [100, 500, 1000, 1000]);
     }
 }

@@ -19,7 +19,7 @@ use crate::quarantine::TRIALS_MAX;
 use crate::topic::{Partition, partitions, sum};
 use crate::{AclReport, Error, Mode, Options, Progress, Report, Result, Source};
 
-/// The least time between two looks at a source that had nothing more.
+/// The time between two looks at an idle source.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);

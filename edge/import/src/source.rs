@@ -55,6 +55,8 @@ pub struct Source {
     cluster_id: RefCell<String>,
     /// While a partition of the offsets topic has no leader, no broker lists its groups.
     pub(crate) lacks_coordinator: Cell<bool>,
+    /// How many partitions the latest metadata had, including those that are not selected.
+    pub(crate) partition_count: Cell<usize>,
     /// Whether [`Self::reconnect`] runs in the background, so that no listing has to wait for a broker that is down.
     pub(crate) is_followed: bool,
     /// The addresses whose last call failed.
@@ -122,6 +124,7 @@ impl Source {
             brokers: RefCell::default(),
             cluster_id: RefCell::default(),
             lacks_coordinator: Cell::new(false),
+            partition_count: Cell::new(0),
             is_followed: false,
             down: RefCell::default(),
             interruptions: RefCell::default(),
@@ -301,6 +304,7 @@ impl Source {
         *self.brokers.borrow_mut() = brokers.values().cloned().collect();
         *self.cluster_id.borrow_mut() = cluster_id.unwrap_or_default().to_string();
         self.lacks_coordinator.set(false);
+        self.partition_count.set(topics.iter().map(|topic| topic.partitions.len()).sum());
         let mut all = Vec::new();
         for mut topic in topics {
             let name: Rc<str> = topic.name.take().unwrap_or_default().as_str().into();
