@@ -17,10 +17,11 @@ RECORD_BYTES, PARTITIONS = 1000, 16
 RATIO_MIN, MEMORY_MB_MAX = 0.5, 256
 
 
-def tool(name: str, source: str, records: int, *options: str) -> str:
+def tool(name: str, source: str, records: int, *options: str, topic: str = "t") -> str:
     # Not `brokers.java`: without its optimizing compiler, the JVM would be too easy to beat.
     java = ["java", "-Xmx1g", "-cp", f"{brokers.kafka_jars()}/*", f"org.apache.kafka.tools.{name}"]
-    return call([*java, "--bootstrap-server", source, "--topic=t", f"--num-records={records}", *options])
+    load = [f"--topic={topic}", f"--num-records={records}"]
+    return call([*java, "--bootstrap-server", source, *load, *options])
 
 
 def read_seconds(source: str, records: int) -> float:

@@ -4,6 +4,10 @@ BINARY=optimized/malachi BASELINE=earlier/malachi python3 -B compat/mirror_bench
 
 The measures are rate, delay, cost, finish and partitions. MEGABYTES (2000), FINISH_MEGABYTES (10000),
 PARTITIONS (10000) and DELAY_SECONDS (60) size them. `finish` needs twice its size on disk.
+
+`delay` gives BASELINE, if it is set, and BINARY the same load in turn, DELAY_ROUNDS (1) times. With
+MEGABYTES=1000 and DELAY_SECONDS=8 it takes about two minutes. So short a load may end before the kernel
+writes Kafka's pages to the shared disk, and then understates the delay.
 """
 
 import contextlib
@@ -30,12 +34,25 @@ from protocol import Connection
 LOGS = WORK / "logs/mirror-benchmark"
 RECORDS_PER_MB = 1_000_000 // RECORD_BYTES
 RECORDS = int(os.environ.get("MEGABYTES", "2000")) * RECORDS_PER_MB
+# The time that a record waits in its producer is not the standby's.
+APPEND_TIME = {"message.timestamp.type": "LogAppendTime"}
 
 
 class Usage(NamedTuple):
     seconds: float
     cpu_seconds: float
     memory_mb: float
+
+
+class Load(NamedTuple):
+    source: str
+    topic: str
+    per_second: int
+
+
+class Delay(NamedTuple):
+    p99_seconds: float
+    share_of_load: float
 
 
 def judge(name: str, value: float, low: float = 0, high: float = float("inf")) -> bool:
@@ -45,12 +62,13 @@ def judge(name: str, value: float, low: float = 0, high: float = float("inf")) -
     return is_met
 
 
-def produce(source: str, records: int, per_second: int = -1) -> str:
+def produce(source: str, records: int, per_second: int = -1, topic: str = "t") -> str:
     # Making up each value would take the processor that the clusters need. Nothing is compressed.
     payload = LOGS / "payload"
     payload.write_text("v" * RECORD_BYTES)
     options = [f"--payload-file={payload}", f"--throughput={per_second}"]
-    return tool("ProducerPerformance", source, records, *options, "--command-property", "batch.size=131072")
+    options += ["--command-property", "batch.size=131072"]
+    return tool("ProducerPerformance", source, records, *options, topic=topic)
 
 
 @contextlib.contextmanager
@@ -66,8 +84,9 @@ def standby():
     return brokers.malachi(LOGS / "standby.log", auto_create=False)
 
 
-def follower(source: str, env: dict) -> Service:
-    return Service([env["BINARY"], "import", "kafka", source, "--follow"], LOGS / "importer.log", env=env)
+def follower(source: str, env: dict, *options: str) -> Service:
+    command = [env["BINARY"], "import", "kafka", source, "--follow", *options]
+    return Service(command, LOGS / "importer.log", env=env)
 
 
 def mirror_maker(source: str, env: dict) -> Service:
@@ -94,13 +113,18 @@ def mirror_maker(source: str, env: dict) -> Service:
     return Service([word for word in command if "TieredStopAtLevel" not in str(word)], log)
 
 
-def copied(env: dict) -> int:
+def ends(env: dict, name: str) -> list[int]:
     """Asks without kcat, whose start would blur a time of a few seconds."""
     wanted = [{"PartitionIndex": number, "Timestamp": -1} for number in range(PARTITIONS)]
-    request = {"ReplicaId": -1, "Topics": [{"Name": "t", "Partitions": wanted}]}
+    request = {"ReplicaId": -1, "Topics": [{"Name": name, "Partitions": wanted}]}
     with contextlib.closing(Connection(env["BOOTSTRAP"])) as connection:
         [topic] = connection.call("ListOffsets", 1, request)["Topics"]
-    return sum(max(partition["Offset"], 0) for partition in topic["Partitions"])
+    partitions = sorted(topic["Partitions"], key=lambda partition: partition["PartitionIndex"])
+    return [max(partition["Offset"], 0) for partition in partitions]
+
+
+def copied(env: dict, topic: str = "t") -> int:
+    return sum(ends(env, topic))
 
 
 def usage(service: Service) -> Usage:
@@ -156,37 +180,69 @@ def mirror_of(env: dict, topic: str) -> dict:
     return {}
 
 
-def judge_delay(name: str, source: str, env: dict, per_second: int) -> bool:
+def measure_delay(name: str, load: Load, env: dict) -> Delay:
     """From a record's append in the source to a consumer of the standby, in one of the partitions."""
-    records = per_second * int(os.environ.get("DELAY_SECONDS", "60"))
-    goal = copied(env) + records
-    command = ["kcat", "-b", env["BOOTSTRAP"], "-C", "-q", "-u", "-tt", "-p0", "-oend", "-f", r"%T\n"]
+    records = load.per_second * int(os.environ.get("DELAY_SECONDS", "60"))
+    before = ends(env, load.topic)
+    command = ["kcat", "-b", env["BOOTSTRAP"], "-C", "-q", "-u", "-t", load.topic, "-p0", f"-o{before[0]}"]
+    command += ["-f", r"%T\n"]
+    delays = []
+
+    def read(lines) -> None:
+        for line in lines:
+            delays.append(time.time() - int(line) / 1000)
+
     with subprocess.Popen(command, stdout=subprocess.PIPE) as consumer, ThreadPoolExecutor(1) as pool:
-        delays = pool.submit(lambda: [time.time() - int(line) / 1000 for line in consumer.stdout])
+        reader = pool.submit(read, consumer.stdout)
         try:
-            summary = produce(source, records, per_second).splitlines()[-1]
-            wait_for("the rest", lambda: copied(env) >= goal)
+            summary = produce(load.source, records, load.per_second, load.topic).splitlines()[-1]
+            wait_for("the rest", lambda: copied(env, load.topic) >= sum(before) + records)
+            # The last records may be the latest ones.
+            expected = ends(env, load.topic)[0] - before[0]
+            wait_for("the consumer", lambda: len(delays) >= expected or reader.done())
         finally:
             consumer.terminate()
-    reached = float(re.search(r"([\d.]+) records/sec", summary)[1])
-    p99 = statistics.quantiles(delays.result(), n=100)[-1]
-    print(f"delay: median {statistics.median(delays.result()):.2f} s, p99 {p99:.2f} s; {summary}", flush=True)
-    is_loaded = judge(f"the producer's rate, over {per_second} a second", reached / per_second, low=0.9)
-    return judge(name, p99, high=2) and is_loaded
+    reader.result()
+    require(len(delays) == expected, f"the consumer read {len(delays)} of {expected} records")
+    p99 = statistics.quantiles(delays, n=100)[-1]
+    figures = f"median {statistics.median(delays):.2f} s, p99 {p99:.2f} s, max {max(delays):.2f} s"
+    print(f"{env['BINARY']}, {name}: {figures}; {summary}", flush=True)
+    return Delay(p99, float(re.search(r"([\d.]+) records/sec", summary)[1]) / load.per_second)
+
+
+def measure_delays(load: Load) -> dict[str, Delay]:
+    """Creates the load's topic, and follows it with a new standby."""
+    other = f"{load.topic}-other"
+    cluster.create_topic(load.source, load.topic, PARTITIONS, APPEND_TIME)
+    cluster.create_topic(load.source, other, 1)
+    # One binary must not pay for the pages that Kafka left unwritten in the other's turn.
+    os.sync()
+    with standby() as env, follower(load.source, env, f"--topics={load.topic}|{other}"):
+        wait_for("the mirrors", lambda: mirror_of(env, load.topic) and mirror_of(env, other))
+        alone = measure_delay("alone", load, env)
+        with contextlib.closing(Connection(load.source)) as connection:
+            connection.call("DeleteTopics", 1, {"TopicNames": [other], "TimeoutMs": 60_000})
+        wait_for("the other topic to stop", lambda: mirror_of(env, other).get("stopped"))
+        return {"alone": alone, "beside a stopped topic": measure_delay("beside a stopped topic", load, env)}
 
 
 def delay() -> bool:
-    # The time that a record waits in its producer is not the standby's.
-    configs = {"message.timestamp.type": "LogAppendTime"}
-    with loaded_kafka(RECORDS, configs) as source, standby() as env, follower(source, env) as importer:
-        per_second = int(1e9 / RECORD_BYTES / catch_up(importer, env).seconds / 2)
-        cluster.create_topic(source, "other", 1)
-        wait_for("the other topic's mirror", lambda: mirror_of(env, "other"))
-        is_met = judge_delay("p99 delay in seconds", source, env, per_second)
-        with contextlib.closing(Connection(source)) as connection:
-            connection.call("DeleteTopics", 1, {"TopicNames": ["other"], "TimeoutMs": 60_000})
-        wait_for("the other topic to stop", lambda: mirror_of(env, "other").get("stopped"))
-        return judge_delay("the same beside a stopped topic", source, env, per_second) and is_met
+    """Judges only BINARY, by its worst round."""
+    binaries = [os.environ[name] for name in ("BASELINE", "BINARY") if os.environ.get(name)]
+    turns = []
+    with loaded_kafka(RECORDS, APPEND_TIME) as source:
+        per_second = int(1e9 / RECORD_BYTES / copy_once(source, follower).seconds / 2)
+        for binary in binaries * int(os.environ.get("DELAY_ROUNDS", "1")):
+            os.environ["BINARY"] = binary
+            turns.append(measure_delays(Load(source, f"turn{len(turns)}", per_second)))
+    ours = turns[len(binaries) - 1 :: len(binaries)]
+    results = []
+    for row in ours[0]:
+        share = min(turn[row].share_of_load for turn in ours)
+        results.append(judge(f"the producer's rate, over {per_second} a second", share, low=0.9))
+        p99 = max(turn[row].p99_seconds for turn in ours)
+        results.append(judge(f"p99 delay in seconds, {row}", p99, high=2))
+    return all(results)
 
 
 def finish_seconds(megabytes: int) -> float:
