@@ -107,6 +107,8 @@ impl World {
             journal_growth_max: 1 + seed / 7 % 2,
             journal_replicas_min: rng.random_range(1..4),
             journal_write_bytes_max: rng.random_range(200..6000),
+            // In such short windows, the simulated disk's usual latency counts as a stall.
+            volume_window: Duration::from_millis([1000, 1000, 2, 20][(seed / 5 % 4) as usize]),
             flush_bytes: if seed % 4 == 3 { seed % 700 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
             removal_chunk_bytes: crate::disk::removal_chunk_bytes(seed),
@@ -257,6 +259,10 @@ impl World {
             self.now = self.now.plus(elapsed);
         }
         let mut progressed = elapsed.is_some();
+        if !progressed && let Some(due) = self.store.next_flush() {
+            self.now = self.now.max(due);
+            progressed = true;
+        }
         for line in self.disk.take_trace() {
             self.clock.log(|| format!("      {line}"));
         }

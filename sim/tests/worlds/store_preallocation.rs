@@ -51,6 +51,13 @@ fn log_len(store: &StoreHarness, seq: u64) -> usize {
     store.disk.bytes(&path, Layer::Cached).map_or(0, <[u8]>::len)
 }
 
+/// Frames of 472 bytes, each with its own flush.
+fn append_small(store: &mut StoreHarness, count: usize) {
+    for _ in 0..count {
+        store.append(segment(0), &[1; 400]).expect("a healthy disk");
+    }
+}
+
 fn recycle_dir_files(store: &StoreHarness) -> usize {
     store.disk.list(Layer::Cached).into_keys().filter(|name| name.starts_with("recycle/")).count()
 }
@@ -131,17 +138,29 @@ fn failed_preallocation_is_retried_after_a_backoff() {
 fn growing_log_is_extended_in_advance() {
     let mut store = fresh(4);
     create(&mut store, 0, false);
-    store.append(segment(0), &[1; 700]).expect("a healthy disk");
-    assert_eq!(log_len(&store, 0), 772, "a large flush is not followed by zeros");
+    append_small(&mut store, 3);
     store.tick(TICK);
-    assert_eq!(log_len(&store, 0), 2772);
-    store.append(segment(0), &[2; 700]).expect("a healthy disk");
+    assert_eq!(log_len(&store, 0), 2472, "there is enough for now");
+    append_small(&mut store, 1);
+    assert_eq!(log_len(&store, 0), 2472);
     store.tick(TICK);
-    assert_eq!(log_len(&store, 0), 2772, "there is enough for now");
-    store.append(segment(0), &[3; 700]).expect("a healthy disk");
-    assert_eq!(log_len(&store, 0), 2772);
+    assert_eq!(log_len(&store, 0), 4472);
     let mut store = store.after_power_loss();
-    assert_eq!(store.read_all(segment(0)).0.len(), 3);
+    assert_eq!(store.read_all(segment(0)).0.len(), 4);
+}
+
+#[test]
+fn large_flushes_get_no_zeros_until_small_ones_prevail() {
+    let mut store = fresh(8);
+    create(&mut store, 0, false);
+    for count in 1..=6 {
+        store.append(segment(0), &[1; 700]).expect("a healthy disk");
+        store.tick(TICK);
+        assert_eq!((log_len(&store, 0), recycle_dir_files(&store)), (count * 772, 0));
+    }
+    append_small(&mut store, 3);
+    store.tick(TICK);
+    assert_eq!(store.gauges().preallocated_files, 2);
 }
 
 /// Aligned writes can go to the device with direct I/O.
@@ -163,13 +182,13 @@ fn failed_preallocation_does_not_fail_the_log() {
     for class in [StepClass::Write, StepClass::Sync] {
         let mut store = fresh(5);
         create(&mut store, 0, false);
-        store.append(segment(0), &[1; 700]).expect("a healthy disk");
+        append_small(&mut store, 4);
         let path = Some(layout::log(segment(0), Offset::ZERO));
         store.disk.inject(Injection { class, path, skip: 0, times: 1, kind: ErrorKind::Io });
         store.tick(TICK);
         store.append(segment(0), &[2; 700]).expect("the replica is still writable");
         let mut store = store.after_power_loss();
-        assert_eq!(store.read_all(segment(0)).0.len(), 2, "{class:?}");
+        assert_eq!(store.read_all(segment(0)).0.len(), 5, "{class:?}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! What small appends to many replicas cost in bytes and fsyncs, and their moves between journal and log.
 
+use std::time::Duration;
+
 use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
 use malachi_sim::store::harness::{StoreHarness, batch};
 use storage::disk::ErrorKind;
@@ -65,6 +67,82 @@ fn full_volume_stops_neither_the_journal_nor_its_write_backs() {
     store.idle();
     store.idle();
     assert_eq!(store.gauges().buffered_bytes, 0);
+}
+
+#[test]
+fn journaled_logs_get_no_zeros_even_if_most_flushes_have_one_replica() {
+    let config = Config {
+        journal_bytes: JOURNAL_BYTES,
+        prealloc_file_bytes: 1 << 20,
+        block_bytes: 64,
+        ..Config::default()
+    };
+    let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
+    for range in 0..8 {
+        store.create(segment(range));
+    }
+    for round in 0..50 {
+        store.call_batch((0..8).map(|range| append(range, 4 * round, 4000)));
+        for offset in 1..4 {
+            for range in 0..8 {
+                store.call(append(range, 4 * round + offset, 4000));
+            }
+        }
+        store.tick(Duration::from_millis(250));
+    }
+    let written = store.disk.counts().write_bytes - 2 * JOURNAL_BYTES;
+    let appended = 200 * 8 * (72 + 4000);
+    assert!(written < appended * 21 / 10, "{written} bytes for {appended}");
+}
+
+#[test]
+fn write_backs_are_spread_over_the_generation() {
+    let config = Config { journal_bytes: 8 << 20, block_bytes: 64, ..Config::default() };
+    let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
+    for range in 0..16 {
+        store.create(segment(range));
+    }
+    let mut largest = 0;
+    for offset in 0..300 {
+        let before = store.disk.counts().write_bytes;
+        store.call_batch((0..16).map(|range| append(range, offset, 4000)));
+        // The first flushes create the journal.
+        if offset >= 10 {
+            largest = largest.max(store.disk.counts().write_bytes - before);
+        }
+    }
+    assert!((400_000..2_000_000).contains(&largest), "{largest}");
+}
+
+#[test]
+fn volume_that_is_short_of_requests_gets_larger_appends_through_the_journal() {
+    let config = Config { block_bytes: 64, ..Config::default() };
+    let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
+    for range in 0..=8 {
+        store.create(segment(range));
+    }
+    let syncs_of_round = |store: &mut StoreHarness, offset| {
+        store.send_tick(Duration::from_millis(20));
+        let before = store.disk.counts().syncs;
+        store.call_batch((0..8).map(|range| append(range, offset, 40_000)));
+        store.disk.counts().syncs - before
+    };
+    store.call_batch((0..8).map(|range| append(range, 0, 100)));
+    store.call_batch((0..8).map(|range| append(range, 1, 100)));
+    assert!(syncs_of_round(&mut store, 2) >= 8);
+
+    // One flush of a megabyte a second.
+    for offset in 0..2 {
+        store.send(append(8, offset, 1 << 20));
+        store.send_tick(Duration::from_secs(1));
+        store.call_batch([]);
+    }
+    assert!(store.gauges().volume_limit.is_some());
+    // The first of these allocates the space that journaled frames need.
+    let syncs = [3, 4, 5].map(|offset| syncs_of_round(&mut store, offset));
+    assert!(syncs[2] < 4, "{syncs:?}");
+    let mut store = store.after_power_loss();
+    assert!((0..8).all(|range| store.read_all(segment(range)).0.len() == 6));
 }
 
 /// One replica with two records, whose next appends are journaled if they are below 3,000 bytes.

@@ -55,8 +55,11 @@ pub struct Config {
     pub journal_growth_max: u64,
     /// The journal is used only when at least this many replicas are waiting for a flush.
     pub journal_replicas_min: usize,
-    /// A replica with more than this to write bypasses the journal and gets its own write and fsync.
+    /// A replica with more than this to write bypasses the journal and gets its own write and fsync, unless the
+    /// volume limits the appends.
     pub journal_write_bytes_max: u64,
+    /// The period over which the store judges whether the volume limits the appends.
+    pub volume_window: Duration,
     /// Minimum size of each of the two state log files.
     pub state_log_bytes_min: u64,
 }
@@ -86,6 +89,7 @@ impl Default for Config {
             journal_growth_max: 1,
             journal_replicas_min: limits::JOURNAL_REPLICAS_MIN,
             journal_write_bytes_max: limits::JOURNAL_WRITE_BYTES_MAX,
+            volume_window: Duration::from_secs(1),
             state_log_bytes_min: limits::STATE_LOG_BYTES_MIN,
         }
     }

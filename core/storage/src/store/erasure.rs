@@ -10,6 +10,7 @@ use std::time::Duration;
 use types::{Instant, SegmentId};
 
 use super::shared_state::{JobOwner, SharedState};
+use super::volume_limits::Cost;
 use super::{LogEvent, Store};
 use crate::disk::{self, Output};
 
@@ -60,8 +61,8 @@ impl SharedState {
         if self.journal.can_leave_condemned_generation() {
             let salt = self.new_salt();
             let (steps, journal_end) = self.journal.start_empty_generation(salt);
-            let flush_group = self.inflight.begin();
-            self.inflight.add_job(flush_group);
+            let flush_group = self.inflight.begin(self.now);
+            self.inflight.add_job(flush_group, Cost::of_journal(0));
             self.submit(JobOwner::Journal { flush_group, journal_end, covered: Vec::new() }, steps);
         } else if let Some(steps) = self.journal.next_erasure(self.config.prealloc_chunk_bytes) {
             self.submit(JobOwner::EraseJournal, steps);

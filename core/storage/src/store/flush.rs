@@ -8,24 +8,27 @@
 //! their file.
 //!
 //! A replica with a lot to write gets its own write and fsync. Many replicas with small writes share the
-//! journal.
+//! journal. Fixed sizes draw that line, unless the volume limits the appends. Then
+//! [`volume_limits`](super::volume_limits) draws it, and no group is queued, so that each is as large as it can be.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use types::SegmentId;
 use types::collections::SortedSet;
 
 use super::Store;
-use super::journal::{Journal, JournalRecord, State};
+use super::journal::{Journal, JournalRecord, State, WRITE_BACK_BYTES, WRITE_BACKS_PER_FLUSH};
 use super::replica::Replica;
 use super::shared_state::{JobOwner, SharedState};
+use super::volume_limits::Cost;
 use crate::disk::{self, Output, Step};
 use crate::format::journal::HEADER_BYTES;
 
 /// One flush group may use at most `open_replicas_max / OPEN_FILES_DIVISOR` files.
 const OPEN_FILES_DIVISOR: usize = 4;
-/// Overdue replicas are written back at least this many at a time, because their fsyncs overlap.
-const WRITE_BACKS_PER_FLUSH: usize = 8;
+/// How long one flush group with enough replicas keeps the journal in demand.
+const DEMAND_PERIOD: Duration = Duration::from_secs(1);
 /// Replicas written back per tick when no flush is in flight.
 const WRITE_BACKS_WHEN_IDLE: usize = 64;
 /// With this many journal writes since the last tick, the store is between two flushes. Write-backs would
@@ -35,12 +38,17 @@ const BUSY_JOURNAL_WRITES: usize = 16;
 impl Store {
     /// Submits buffered appends, up to the limit on in-flight flushes.
     pub(super) fn flush_dirty(&mut self) {
-        while self.shared.inflight.has_capacity() && !self.shared.dirty.is_empty() {
+        while self.shared.may_begin_flush() && !self.shared.dirty.is_empty() {
             let waiting = self.shared.take_dirty();
-            let flush_group = self.shared.inflight.begin();
-            self.shared.journal.is_in_demand =
-                self.shared.journal.is_usable() && waiting.len() >= self.shared.config.journal_replicas_min;
-            let (small, mut large) = self.partition_by_size(waiting);
+            let flush_group = self.shared.inflight.begin(self.shared.now);
+            if waiting.len() >= self.shared.config.journal_replicas_min {
+                self.shared.journal.in_demand_until = self.shared.now.plus(DEMAND_PERIOD);
+            }
+            let (small, mut large) = if self.shared.volume.is_limiting() {
+                self.partition_by_cost(waiting)
+            } else {
+                self.partition_by_size(waiting)
+            };
             let mut journaled = self.select_for_journal(small, &mut large);
             if large.is_empty() && journaled.is_empty() {
                 break;
@@ -68,10 +76,12 @@ impl Store {
         mut small: Vec<SegmentId>,
         large: &mut Vec<SegmentId>,
     ) -> Vec<SegmentId> {
-        let replicas_min = self.shared.config.journal_replicas_min;
-        if small.len() >= replicas_min && self.shared.journal.state == State::Absent {
+        if small.len() >= self.shared.config.journal_replicas_min
+            && self.shared.journal.state == State::Absent
+        {
             self.create_journal();
         }
+        let replicas_min = self.journal_replicas_min(&small);
         rotate(&mut small, self.shared.journaled_last);
         let mut capacity = self.shared.journal.capacity();
         let fits = small.iter().take_while(|segment| {
@@ -94,16 +104,52 @@ impl Store {
         small
     }
 
-    /// Selects the overdue replicas to write back with this journal write. It prefers those with the most new
-    /// bytes, and takes them out of `journaled`: the write-back makes these bytes durable too.
+    /// While the journal is in demand, logs get no zeros. A flush to such a log also changes its metadata, and costs
+    /// more than a journal write even if it is alone.
+    fn journal_replicas_min(&self, small: &[SegmentId]) -> usize {
+        let lacks_zeros = |segment| self.replicas.get(segment).is_some_and(|replica| !replica.is_filled());
+        let pays_alone = self.shared.volume.is_limiting()
+            || (self.shared.is_journal_in_demand() && small.iter().any(lacks_zeros));
+        if pays_alone { 1 } else { self.shared.config.journal_replicas_min }
+    }
+
+    /// Selects the replicas to write back with this journal write, and takes them out of `journaled`: the write-back
+    /// makes their new bytes durable too.
     fn select_write_backs(&self, journaled: &mut Vec<SegmentId>) -> SortedSet<SegmentId> {
+        let mut selected = self.select_overdue(journaled);
+        if selected.is_empty() {
+            selected.extend(self.select_oversized(journaled));
+        }
+        journaled.retain(|segment| !selected.contains(segment));
+        selected
+    }
+
+    /// With few replicas, a generation leaves megabytes to each. A limiting volume gets those in smaller parts.
+    fn select_oversized(&self, journaled: &[SegmentId]) -> Option<SegmentId> {
+        if !self.shared.volume.is_limiting() || self.shared.journal.bytes_since_write_back < WRITE_BACK_BYTES
+        {
+            return None;
+        }
+        let unwritten = |segment: &SegmentId| self.replicas.get(segment).map_or(0, Replica::unwritten_bytes);
+        journaled
+            .iter()
+            .copied()
+            .max_by_key(unwritten)
+            .filter(|segment| unwritten(segment) >= WRITE_BACK_BYTES)
+    }
+
+    /// Prefers the replicas with the most new bytes.
+    fn select_overdue(&self, journaled: &[SegmentId]) -> SortedSet<SegmentId> {
         let journal = &self.shared.journal;
         if journal.overdue().is_empty() {
             return SortedSet::new();
         }
         let bytes =
             journaled.iter().map(|segment| self.unjournaled_bytes(*segment) + HEADER_BYTES as u64).sum();
-        let limit = journal.write_backs_due(bytes).min(self.files_per_group()).max(WRITE_BACKS_PER_FLUSH);
+        let limit = journal.write_backs_due(bytes).min(self.files_per_group().max(WRITE_BACKS_PER_FLUSH));
+        if limit == 0 {
+            return SortedSet::new();
+        }
         let due = |segment: &SegmentId| {
             let replica = self.replicas.get(segment)?;
             replica
@@ -115,7 +161,6 @@ impl Store {
         largest.sort_unstable();
         let mut selected: SortedSet<_> =
             largest.into_iter().take(limit).map(|(_, segment)| segment).collect();
-        journaled.retain(|segment| !selected.contains(segment));
         let mut others = journal.overdue().iter().filter_map(due);
         while selected.len() < limit
             && let Some((_, segment)) = others.next()
@@ -133,40 +178,63 @@ impl Store {
         (self.shared.config.open_replicas_max / OPEN_FILES_DIVISOR).max(1)
     }
 
-    /// Flushes as many replicas to their log files as one flush group allows. The rest go first in the next
-    /// group, so thousands of busy replicas neither exhaust file descriptors nor starve.
-    fn flush_to_files(&mut self, flush_group: u64, mut segments: Vec<SegmentId>) {
-        let limit = self.files_per_group();
-        let unsent =
-            |segment: &SegmentId| self.replicas.get(segment).map_or(0, |replica| replica.unsent_bytes());
-        let mut budget = self.shared.config.flush_bytes.max(1);
-        if segments.len() > limit || segments.iter().map(unsent).sum::<u64>() > budget {
-            rotate(&mut segments, self.shared.flushed_last);
-            let has_budget = |segment: &&SegmentId| {
-                let has_budget = budget > 0;
-                budget = budget.saturating_sub(unsent(segment));
-                has_budget
-            };
-            let limit = segments.iter().take(limit).take_while(has_budget).count();
-            self.shared.dirty.extend(segments.split_off(limit));
-            self.shared.flushed_last = segments.last().copied();
-        }
-        for segment in segments {
+    /// Flushes as many replicas to their log files as one flush group allows.
+    fn flush_to_files(&mut self, flush_group: u64, segments: Vec<SegmentId>) {
+        for segment in self.take_turn(segments, self.files_per_group()) {
             self.flush_to_file(flush_group, segment);
         }
     }
 
+    /// Keeps up to `count_max` replicas, whose bytes fit in one flush group. The rest go first in the next group, so
+    /// thousands of busy replicas neither exhaust file descriptors nor starve.
+    fn take_turn(&mut self, mut segments: Vec<SegmentId>, count_max: usize) -> Vec<SegmentId> {
+        let unsent = |segment: &SegmentId| self.replicas.get(segment).map_or(0, Replica::unsent_bytes);
+        let mut budget = self.shared.config.flush_bytes.max(1);
+        if segments.len() <= count_max && segments.iter().map(unsent).sum::<u64>() <= budget {
+            return segments;
+        }
+        rotate(&mut segments, self.shared.flushed_last);
+        let has_budget = |segment: &&SegmentId| {
+            let has_budget = budget > 0;
+            budget = budget.saturating_sub(unsent(segment));
+            has_budget
+        };
+        let count = segments.iter().take(count_max).take_while(has_budget).count();
+        if count < segments.len() {
+            self.shared.dirty.extend(segments.split_off(count));
+            self.shared.flushed_last = segments.last().copied();
+        }
+        segments
+    }
+
+    /// Splits the replicas into those for the journal and the others.
     fn partition_by_size(&self, waiting: Vec<SegmentId>) -> (Vec<SegmentId>, Vec<SegmentId>) {
         let limit = self.shared.config.journal_write_bytes_max;
-        let journal_sequence = self.shared.journal.current_sequence();
-        let is_small = |segment: &SegmentId| {
-            self.replicas.get(segment).is_some_and(|replica| {
-                replica.unsent_bytes() > 0
-                    && replica.unjournaled_bytes() <= limit
-                    && replica.may_journal(&self.shared, journal_sequence)
-            })
-        };
-        waiting.into_iter().partition(is_small)
+        waiting
+            .into_iter()
+            .partition(|segment| self.may_journal(*segment) && self.unjournaled_bytes(*segment) <= limit)
+    }
+
+    /// Like [`partition_by_size`](Self::partition_by_size), so that the group takes a limiting volume the least time.
+    fn partition_by_cost(&mut self, waiting: Vec<SegmentId>) -> (Vec<SegmentId>, Vec<SegmentId>) {
+        let turn = self.take_turn(waiting, usize::MAX);
+        let (mut small, mut large): (Vec<_>, Vec<_>) =
+            turn.into_iter().partition(|segment| self.may_journal(*segment));
+        small.sort_by_cached_key(|segment| self.unjournaled_bytes(*segment));
+        let sizes = Vec::from_iter(small.iter().map(|segment| self.unjournaled_bytes(*segment)));
+        let mut others = Cost::default();
+        for segment in &large {
+            others += Cost::of_file(self.unjournaled_bytes(*segment));
+        }
+        large.extend(small.split_off(self.shared.volume.journal_count(&sizes, others)));
+        (small, large)
+    }
+
+    fn may_journal(&self, segment: SegmentId) -> bool {
+        let sequence = self.shared.journal.current_sequence();
+        let replica = self.replicas.get(&segment);
+        replica
+            .is_some_and(|replica| replica.unsent_bytes() > 0 && replica.may_journal(&self.shared, sequence))
     }
 
     fn create_journal(&mut self) {
@@ -199,9 +267,10 @@ impl Store {
     /// they should use the journal again.
     fn write_back_replica(&mut self, flush_group: u64, segment: SegmentId) {
         if let Some(replica) = self.replicas.get_mut(&segment)
-            && replica.flush(&mut self.shared, flush_group).is_some()
+            && let Some(bytes) = replica.flush(&mut self.shared, flush_group)
         {
-            self.shared.inflight.add_job(flush_group);
+            self.shared.inflight.add_job(flush_group, Cost::of_file(bytes));
+            self.shared.journal.on_write_back_started(segment);
         }
     }
 
@@ -225,7 +294,8 @@ impl Store {
             }
         }
         let covered = records.iter().map(|record| (record.segment, record.boundary)).collect();
-        self.shared.inflight.add_job(flush_group);
+        let bytes = records.iter().map(|record| record.payload_len() + HEADER_BYTES as u64).sum();
+        self.shared.inflight.add_job(flush_group, Cost::of_journal(bytes));
         self.shared.submit(JobOwner::Journal { flush_group, journal_end, covered }, steps);
         if let Some((len, steps)) = self.shared.journal.growth(&self.shared.config) {
             self.shared.submit(JobOwner::GrowJournal(len), steps);
@@ -257,11 +327,13 @@ impl Store {
 
     /// Writes journaled frames back to their log files when the store is idle. Called on every tick.
     pub(super) fn write_back(&mut self) {
-        let is_busy = std::mem::take(&mut self.shared.journal.recent_writes) >= BUSY_JOURNAL_WRITES;
+        // A limiting volume makes few journal writes, however busy the store is.
+        let busy_writes = if self.shared.volume.is_limiting() { 1 } else { BUSY_JOURNAL_WRITES };
+        let is_busy = std::mem::take(&mut self.shared.journal.recent_writes) >= busy_writes;
         if is_busy || !self.shared.inflight.is_empty() {
             return;
         }
-        let flush_group = self.shared.inflight.begin();
+        let flush_group = self.shared.inflight.begin(self.shared.now);
         for segment in self.shared.journal.dependents(WRITE_BACKS_WHEN_IDLE) {
             self.write_back_replica(flush_group, segment);
         }
@@ -286,6 +358,21 @@ impl SharedState {
     pub(super) fn request_flush(&mut self, segment: SegmentId) {
         self.dirty.insert(segment);
         self.pacer.expedite();
+    }
+
+    pub(super) fn on_flush_job_completed(&mut self, flush_group: u64) {
+        if let Some(group) = self.inflight.on_job_completed(flush_group) {
+            self.volume.on_group_completed(self.now, group.submitted_at, group.cost);
+        }
+    }
+
+    /// Whether the next appends will probably use the journal.
+    pub(super) fn is_journal_in_demand(&self) -> bool {
+        self.journal.is_usable() && self.now < self.journal.in_demand_until
+    }
+
+    fn may_begin_flush(&self) -> bool {
+        if self.volume.is_limiting() { self.inflight.is_empty() } else { self.inflight.has_capacity() }
     }
 
     fn take_dirty(&mut self) -> Vec<SegmentId> {

@@ -1,4 +1,5 @@
-//! An optional minimum interval between flushes, for devices whose fsyncs are rate-limited or billed.
+//! An optional minimum interval between flushes, for devices whose fsyncs are rate-limited or billed. The operator
+//! configures it, or [`volume_limits`](super::volume_limits) asks for it.
 //!
 //! This module decides only when a flush is due; `flush` decides what it contains. Without an interval, a
 //! flush is always due.
@@ -61,8 +62,7 @@ impl FlushPacer {
     }
 
     /// Starts a new interval after all buffered appends have been submitted.
-    pub(super) fn on_flushed(&mut self, config: &Config, now: Instant) {
-        *self =
-            Self { deadline: config.interval.map(|interval| now.plus(interval.period)), ..Self::default() };
+    pub(super) fn on_flushed(&mut self, now: Instant, period: Option<Duration>) {
+        *self = Self { deadline: period.map(|period| now.plus(period)), ..Self::default() };
     }
 }

@@ -1,6 +1,6 @@
 //! Store metrics for operators. No store logic depends on them.
 
-use super::{DamageClass, State, Status, Store};
+use super::{DamageClass, State, Status, Store, VolumeLoad};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
@@ -40,6 +40,8 @@ pub struct Gauges {
     pub recycled_files: usize,
     /// Zero-filled log files available for use.
     pub preallocated_files: usize,
+    /// `Some` while appends stall because of the volume, and for a minute afterwards.
+    pub volume_limit: Option<VolumeLoad>,
 }
 
 /// Counters since startup.
@@ -90,6 +92,7 @@ impl Store {
             state_log_failing: shared.state_log.is_failing(),
             recycled_files: shared.recycled.len(),
             preallocated_files: shared.prealloc.ready.len(),
+            volume_limit: shared.volume.load(),
             ..Gauges::default()
         };
         self.replicas.values().for_each(|replica| {

@@ -7,13 +7,17 @@
 //! A disk that finds both groups queued runs them as one. Appends that join later then get the next fsync, as
 //! they would have anyway.
 
-use types::SegmentId;
 use types::collections::{SortedMap, SortedSet};
+use types::{Instant, SegmentId};
+
+use super::volume_limits::Cost;
 
 const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
 #[derive(Debug, Default)]
-struct FlushGroup {
+pub(super) struct FlushGroup {
+    pub(super) submitted_at: Instant,
+    pub(super) cost: Cost,
     /// Jobs not yet completed.
     jobs: usize,
     /// Replicas whose log files this group appends to.
@@ -27,6 +31,8 @@ struct FlushGroup {
 pub(super) struct InflightFlushes {
     groups: SortedMap<u64, FlushGroup>,
     last_id: u64,
+    /// When the group with `last_id` began.
+    last_begun_at: Instant,
 }
 
 impl InflightFlushes {
@@ -44,20 +50,25 @@ impl InflightFlushes {
     }
 
     /// Allocates an id for a new group, which counts as in flight once it has a job.
-    pub(super) fn begin(&mut self) -> u64 {
+    pub(super) fn begin(&mut self, now: Instant) -> u64 {
+        self.last_begun_at = now;
         self.last_id += 1;
         self.last_id
     }
 
     /// Adds a job that later appends cannot join.
-    pub(super) fn add_job(&mut self, id: u64) {
-        self.groups.entry(id).or_default().jobs += 1;
+    pub(super) fn add_job(&mut self, id: u64, cost: Cost) -> &mut FlushGroup {
+        let submitted_at = self.last_begun_at;
+        let group =
+            self.groups.entry(id).or_insert_with(|| FlushGroup { submitted_at, ..FlushGroup::default() });
+        group.jobs += 1;
+        group.cost += cost;
+        group
     }
 
     /// Adds a job that writes `bytes` to a replica's log file.
     pub(super) fn add_file_job(&mut self, id: u64, segment: SegmentId, bytes: u64) {
-        let group = self.groups.entry(id).or_default();
-        group.jobs += 1;
+        let group = self.add_job(id, Cost::of_file(bytes));
         group.bytes += bytes;
         group.files.insert(segment);
     }
@@ -70,11 +81,10 @@ impl InflightFlushes {
         Some((*id, *group.files.intersection(dirty).next()?))
     }
 
-    pub(super) fn on_job_completed(&mut self, id: u64) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
+    /// Returns the group if this was its last job.
+    pub(super) fn on_job_completed(&mut self, id: u64) -> Option<FlushGroup> {
+        let group = self.groups.get_mut(&id)?;
         group.jobs -= 1;
-        if group.jobs == 0 {
-            self.groups.remove(&id);
-        }
+        if group.jobs == 0 { self.groups.remove(&id) } else { None }
     }
 }

@@ -14,8 +14,8 @@
 //! everything else once it is written back. Appends continue meanwhile.
 
 use bytes::Bytes;
-use types::SegmentId;
 use types::collections::SortedSet;
+use types::{Instant, SegmentId};
 
 use super::Config;
 use super::replica::FrameBoundary;
@@ -27,6 +27,10 @@ use crate::format::journal::{
 
 /// The journal grows until a generation has this much room for each of its replicas.
 const BYTES_PER_REPLICA: u64 = 256 * 1024;
+/// What the write-backs of one flush should amount to. The appends of that flush wait for them.
+pub(super) const WRITE_BACK_BYTES: u64 = 512 * 1024;
+/// Small write-backs start up to this many at a time, because their fsyncs overlap.
+pub(super) const WRITE_BACKS_PER_FLUSH: usize = 8;
 
 /// One replica's frames to be journaled.
 #[derive(Debug)]
@@ -39,7 +43,7 @@ pub(super) struct JournalRecord {
 }
 
 impl JournalRecord {
-    fn payload_len(&self) -> u64 {
+    pub(super) fn payload_len(&self) -> u64 {
         self.boundary.position - self.position
     }
 }
@@ -89,8 +93,13 @@ pub(crate) struct Journal {
     durable: JournalPosition,
     /// Journal writes since the store's last tick.
     pub(super) recent_writes: usize,
-    /// The last flush group had enough replicas for the journal, so their next appends will probably use it.
-    pub(super) is_in_demand: bool,
+    /// A recent flush group had enough replicas for the journal, so the next appends will probably use it too.
+    pub(super) in_demand_until: Instant,
+    /// The replicas that were overdue when this generation began, and the write-backs that have started since.
+    overdue_at_first: usize,
+    write_backs_started: usize,
+    /// Bytes journaled since the last write-back.
+    pub(super) bytes_since_write_back: u64,
     /// A job of [`next_erasure`](Self::next_erasure) is in flight.
     is_erasing: bool,
 }
@@ -109,7 +118,10 @@ impl Journal {
             next_sequence: 1,
             durable: JournalPosition::default(),
             recent_writes: 0,
-            is_in_demand: false,
+            in_demand_until: Instant::default(),
+            overdue_at_first: 0,
+            write_backs_started: 0,
+            bytes_since_write_back: 0,
             is_erasing: false,
         }
     }
@@ -240,6 +252,7 @@ impl Journal {
         slot.used_end = slot.used_end.max(at);
         self.at = at;
         self.recent_writes += 1;
+        self.bytes_since_write_back += bytes;
         (steps, JournalPosition { sequence: file_header.sequence, at }, self.current)
     }
 
@@ -247,7 +260,9 @@ impl Journal {
     /// intact.
     fn rotate(&mut self, steps: &mut Vec<Step>, salt: u64) {
         self.current = 1 - self.current;
-        self.bytes_wanted = self.overdue().len() as u64 * BYTES_PER_REPLICA;
+        self.overdue_at_first = self.overdue().len();
+        self.write_backs_started = 0;
+        self.bytes_wanted = self.overdue_at_first as u64 * BYTES_PER_REPLICA;
         let previous_end = if self.at == u64::MAX { 0 } else { self.at };
         let file_header = FileHeader { sequence: self.next_sequence, salt, previous_end };
         self.next_sequence += 1;
@@ -309,11 +324,23 @@ impl Journal {
         &self.slots[self.inactive_file()].dependents
     }
 
-    /// The write-backs that a journal write of `bytes` must start, so that the inactive file is free well
-    /// before the active one is full.
+    /// The write-backs that a journal write of `bytes` must start. They are spread evenly over the first three
+    /// quarters of the active file, because a burst would exceed a capped volume's quota and stall the appends.
     pub(super) fn write_backs_due(&self, bytes: u64) -> usize {
-        let room = self.bytes_max.saturating_sub(self.at).max(1);
-        usize::try_from(self.overdue().len() as u64 * 2 * bytes / room).unwrap_or(usize::MAX)
+        let deadline = self.bytes_max / 4 * 3;
+        let position = self.at.saturating_add(bytes);
+        if position >= deadline {
+            return self.overdue().len();
+        }
+        let count = self.overdue_at_first as u64;
+        let due = ((count * position).div_ceil(deadline) as usize).saturating_sub(self.write_backs_started);
+        let together = ((count * WRITE_BACK_BYTES / self.bytes_max) as usize).min(WRITE_BACKS_PER_FLUSH);
+        if due >= together.min(self.overdue_at_first) { due } else { 0 }
+    }
+
+    pub(super) fn on_write_back_started(&mut self, segment: SegmentId) {
+        self.write_backs_started += usize::from(self.overdue().contains(&segment));
+        self.bytes_since_write_back = 0;
     }
 
     /// Up to `limit` replicas that still depend on either file.

@@ -27,6 +27,7 @@ mod request;
 mod shared_state;
 mod startup;
 mod state_log;
+mod volume_limits;
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -43,6 +44,7 @@ pub use request::{
     Action, Damage, DamageClass, Error, Extent, FailReason, LogEvent, Reply, Report, Request, RequestId,
     State, Status,
 };
+pub use volume_limits::VolumeLoad;
 
 use self::replica::{META_DAMAGED, Replica};
 use self::shared_state::{JobOwner, SharedState};
@@ -71,11 +73,13 @@ impl SegmentStore for Store {
     }
 
     fn flush(&mut self, now: Instant, out: &mut Vec<Action>) {
+        self.shared.now = now;
         let submitted = self.shared.actions.len();
         if !self.shared.dirty.is_empty() && self.shared.pacer.is_due(now) {
             self.flush_dirty();
             if self.shared.dirty.is_empty() {
-                self.shared.pacer.on_flushed(&self.shared.config, now);
+                let configured = self.shared.config.interval.map(|interval| interval.period);
+                self.shared.pacer.on_flushed(now, configured.max(self.shared.volume.flush_spacing()));
             }
         }
         self.shared.write_state_if_due(self.shared.actions.len() > submitted);
@@ -98,13 +102,13 @@ impl SegmentStore for Store {
         match self.shared.take_owner(completion.job) {
             Some(JobOwner::Startup(job)) => self.on_startup_job(job, result),
             Some(JobOwner::Flush { flush_group, segment, boundary }) => {
-                self.shared.inflight.on_job_completed(flush_group);
+                self.shared.on_flush_job_completed(flush_group);
                 self.with_replica(segment, |replica, shared| {
                     replica.on_flush_completed(shared, boundary, result)
                 });
             }
             Some(JobOwner::Journal { flush_group, journal_end, covered }) => {
-                self.shared.inflight.on_job_completed(flush_group);
+                self.shared.on_flush_job_completed(flush_group);
                 self.on_journal_write_completed(journal_end, covered, result);
             }
             Some(JobOwner::CreateJournal(files)) => self.on_journal_created(files, result),
@@ -143,6 +147,7 @@ impl SegmentStore for Store {
     fn tick(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.shared.now = now;
         self.shared.write_state_if_due(self.shared.inflight.is_empty());
+        self.shared.volume.expire(now);
         self.checkpoint_idle();
         self.write_back();
         self.retry_meta_reads();

@@ -8,8 +8,8 @@
 //!   replicas has no preallocated files.
 //! - One chunk is in flight at a time, with its own fsync, which bounds the delay for a flush. While flushes
 //!   are running, only one chunk is written per tick.
-//! - Preallocation pauses during large flushes. They gain little from it, and the device would write
-//!   everything twice.
+//! - Only small flushes to a log gain from zeros. The pool does not fill while most bytes come in large flushes or
+//!   from the journal, because the device would write them once more for nothing.
 //! - A failure is harmless and is retried after a backoff.
 //! - Like recycled files, preallocated files are removed at the next startup.
 
@@ -38,6 +38,8 @@ pub(super) struct PreallocPool {
     pub(super) ready: Vec<Name>,
     /// Some replica is expected to fill up, or is filling up.
     in_demand: bool,
+    /// By how many bytes the recent flushes that gain nothing from zeros outweigh the others.
+    unfilled_lead: u64,
     partial: Option<PartialFile>,
     /// A chunk is in flight.
     pub(super) busy: bool,
@@ -118,6 +120,13 @@ impl SharedState {
         }
     }
 
+    /// The lead is bounded, so that the pool follows a change of the load within a part of a segment.
+    pub(super) fn count_flush_for_pool(&mut self, bytes: u64, wants_zeros: bool) {
+        let lead = &mut self.prealloc.unfilled_lead;
+        let lead_max = self.config.prealloc_file_bytes / DEMAND_DIVISOR;
+        *lead = if wants_zeros { lead.saturating_sub(bytes) } else { (*lead + bytes).min(lead_max) };
+    }
+
     /// Enables the pool once a log of `bytes` suggests that segments will fill up.
     pub(super) fn on_log_grown(&mut self, bytes: u64) {
         let threshold = self.config.prealloc_file_bytes / DEMAND_DIVISOR;
@@ -164,6 +173,7 @@ impl Store {
         let shared = &mut self.shared;
         let kept = shared.recycled.len() + shared.prealloc.ready.len();
         if !shared.prealloc.in_demand
+            || shared.prealloc.unfilled_lead > shared.config.prealloc_file_bytes / DEMAND_DIVISOR / 2
             || shared.is_low_on_space()
             || kept >= shared.config.prealloc_files_max
             || shared.config.prealloc_file_bytes == 0

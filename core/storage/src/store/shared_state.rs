@@ -16,6 +16,7 @@ use super::removals::{ReclaimChunk, Removals};
 use super::replica::{FrameBoundary, ReadOp, Recheck};
 use super::startup::StartupJob;
 use super::state_log::{StateLog, StateWrite};
+use super::volume_limits::VolumeLimits;
 use super::{Action, Config, LogEvent, Reply, RequestId};
 use crate::disk::{DiskJob, FileId, JobId, Name, Path, Step};
 use crate::format::batch::Nonce;
@@ -117,12 +118,14 @@ pub(super) struct SharedState {
     pub(super) meta_retries: VecDeque<SegmentId>,
     pub(super) inflight: InflightFlushes,
     pub(super) pacer: FlushPacer,
+    pub(super) volume: VolumeLimits,
 }
 
 impl SharedState {
     pub(super) fn new(config: Config) -> Self {
         let rng = Rng::new(config.seed);
         let journal = Journal::new(&config);
+        let volume = VolumeLimits::new(config.volume_window);
         Self {
             config,
             now: Instant::default(),
@@ -158,6 +161,7 @@ impl SharedState {
             meta_retries: VecDeque::new(),
             inflight: InflightFlushes::default(),
             pacer: FlushPacer::default(),
+            volume,
         }
     }
 

@@ -86,6 +86,16 @@ impl Replica {
         self.log.as_ref().map_or(0, |log| log.appended.position - log.journal_from())
     }
 
+    /// Bytes that have not been sent to the log file, whether or not they are journaled.
+    pub(in crate::store) fn unwritten_bytes(&self) -> u64 {
+        self.log.as_ref().map_or(0, |log| log.appended.position - log.file_submitted.position)
+    }
+
+    /// Whether a flush to the log file would change no file-system metadata.
+    pub(in crate::store) fn is_filled(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.appended.position <= log.filled)
+    }
+
     /// Whether a journal file has frames whose write-back has not started.
     pub(in crate::store) fn needs_write_back(&self, file_index: usize) -> bool {
         self.log.as_ref().is_some_and(|log| log.file_submitted.position < log.journaled[file_index])
@@ -130,6 +140,7 @@ impl Replica {
         let mut steps = Vec::with_capacity(4);
         let file = log.file_or_open(shared, segment, &mut steps);
         let (allocate, zeros) = log.plan_space(shared, boundary.position);
+        shared.count_flush_for_pool(boundary.position - from, log.wants_zeros);
         steps.extend(allocate.map(|len| Step::Allocate { file, len }));
         steps.push(Step::Write { file, at: from, data });
         if zeros > 0 {

@@ -73,6 +73,8 @@ pub(in crate::store) struct Log {
     pub(super) allocated: u64,
     /// Blocks below this have been written. The first write to any other also changes file-system metadata.
     pub(super) filled: u64,
+    /// The last flush was of the kind that zeros ahead of it make cheaper.
+    pub(super) wants_zeros: bool,
     pub(in crate::store) appended: FrameBoundary,
     /// Submitted to the log file or the journal.
     pub(in crate::store) submitted: FrameBoundary,
@@ -113,6 +115,7 @@ impl Log {
             opening: false,
             allocated,
             filled: allocated,
+            wants_zeros: false,
             appended: boundary,
             submitted: boundary,
             file_submitted: boundary,
@@ -343,13 +346,17 @@ impl Log {
     }
 
     /// Bytes to preallocate while the log is idle: the same amount as after a flush, once half of it has been
-    /// used. `None` if enough remains, or the log is busy, has failed or has space for the journal.
+    /// used. `None` if enough remains, or the log needs no zeros, is busy, has failed or has space for the journal.
     pub(super) fn idle_prealloc_len(&self, shared: &SharedState) -> Option<u64> {
         let (min, max) = shared.config.preallocate_bytes;
         let end = self.appended.position;
         let len = bytes_ahead(end, min..=max);
         let eligible = self.has_file() && self.is_flushed() && self.stopped.is_none() && !self.tail_unsynced;
-        (eligible && len > 0 && self.filled >= self.allocated && self.allocated.saturating_sub(end) < len / 2)
+        (eligible
+            && self.wants_zeros
+            && len > 0
+            && self.filled >= self.allocated
+            && self.allocated.saturating_sub(end) < len / 2)
             .then(|| len.next_multiple_of(shared.config.block_bytes))
     }
 
@@ -363,13 +370,16 @@ impl Log {
         let padded = |position: u64| position.next_multiple_of(shared.config.block_bytes);
         let is_small = end - self.written.position < shared.config.preallocate_below_bytes;
         let is_write_back = self.file_submitted.position < self.submitted.position;
+        // On a limiting volume, a flush of any size may go to the journal.
+        let expects_journal = shared.is_journal_in_demand() && (is_small || shared.volume.is_limiting());
+        self.wants_zeros = is_small && !is_write_back && !expects_journal;
         let mut allocate = None;
         let mut zeros_end = padded(end);
-        if is_write_back || (is_small && shared.journal.is_in_demand) {
+        if is_write_back || expects_journal {
             let ahead = bytes_ahead(end, min..=max.saturating_mul(ALLOCATE_FACTOR));
             // Journaled frames always fit, so writing only them back needs no free space.
             allocate = (end > self.allocated && ahead > 0).then(|| padded(end + ahead));
-        } else if is_small && end > self.filled {
+        } else if self.wants_zeros && end > self.filled {
             // A flush that fits in the file must succeed on a full volume.
             let limit = if end <= self.allocated { self.allocated } else { u64::MAX };
             zeros_end = padded(limit.min(end + bytes_ahead(end, min..=max)));

@@ -1,0 +1,351 @@
+//! Notices when the volume limits the appends, and learns what it is short of.
+//!
+//! A cloud volume caps both its requests and its bytes per second, and tells neither. The journal saves requests,
+//! but writes its bytes twice. So the store gets the most from such a volume if it journals just enough to reach both
+//! caps together.
+//!
+//! - The volume is *limiting* once flushes have stalled in two windows in a row, and until none has for a minute.
+//! - The highest recent rates stand for the caps. Their ratio is the price of a request in bytes.
+//! - That price is raised and lowered a little in turns. A window that reveals more room raises that cap's estimate,
+//!   so the ratio moves towards the true one.
+//! - A volume that has run out of requests stalls until its next quota. Spacing the flushes by a few milliseconds
+//!   avoids that. The spacing shrinks while nothing stalls.
+
+use std::ops::AddAssign;
+use std::time::Duration;
+
+use types::Instant;
+
+/// A flush group has stalled if it takes this part of a window, which is 20 ms by default.
+const STALL_DIVISOR: u32 = 50;
+/// A window has stalled if such groups fill this part of it.
+const STALLED_WINDOW_DIVISOR: u32 = 4;
+/// One stalled window may be an accident.
+const STALLED_WINDOWS_MIN: u32 = 2;
+const LIMITING_WINDOWS: u32 = 60;
+/// The longest spacing, as a part of a window: 10 ms by default. It bounds the harm if the stalls have another cause.
+const SPACING_DIVISOR: u32 = 100;
+/// What each window leaves of the estimated caps if it stalls, or of the spacing if it does not.
+const DECAY_PERCENT: u32 = 97;
+/// The price of a request is this much higher in one window, and lower by the same factor in the next.
+const PRICE_STEP_PERCENT: u64 = 120;
+/// A group that is all journaled has so few requests that no small change of their price buys another file. So in one
+/// of this many windows, one file is free.
+const FREE_FILE_WINDOWS: u64 = 6;
+
+/// Cloud volumes count a larger write as several requests.
+const REQUEST_BYTES_MAX: u64 = 256 * 1024;
+/// The data, the file's metadata and the device's cache flush.
+const FILE_REQUESTS: u64 = 3;
+/// The journal is zero-filled, so its metadata does not change.
+const JOURNAL_REQUESTS: u64 = 2;
+/// On average, a flush rewrites half a block before its data and pads half a block after it.
+const PADDING_BYTES: u64 = types::limits::BLOCK_BYTES;
+
+/// What the store's flushes asked of a limiting volume in the last window.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VolumeLoad {
+    /// An estimate from the number of writes and fsyncs. The file system decides the true number.
+    pub requests_per_second: u64,
+    pub bytes_per_second: u64,
+    /// The least time between the starts of two flushes.
+    pub flush_spacing: Duration,
+}
+
+/// The estimated work of the device.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cost {
+    requests: u64,
+    bytes: u64,
+}
+
+impl Cost {
+    /// Writing `bytes` to a replica's log, with an fsync.
+    pub(super) fn of_file(bytes: u64) -> Self {
+        Self { requests: FILE_REQUESTS + bytes / REQUEST_BYTES_MAX, bytes: bytes + PADDING_BYTES }
+    }
+
+    /// Writing `bytes` to the journal, with an fsync.
+    pub(super) fn of_journal(bytes: u64) -> Self {
+        Self { requests: JOURNAL_REQUESTS + bytes / REQUEST_BYTES_MAX, bytes: bytes + PADDING_BYTES }
+    }
+}
+
+impl AddAssign for Cost {
+    fn add_assign(&mut self, other: Self) {
+        self.requests += other.requests;
+        self.bytes += other.bytes;
+    }
+}
+
+/// The flush groups that have completed since `since`.
+#[derive(Debug, Default)]
+struct Window {
+    since: Instant,
+    cost: Cost,
+    groups: u32,
+    stalled: Duration,
+}
+
+/// What is known of a limiting volume.
+#[derive(Debug)]
+struct Limit {
+    stalled_at: Instant,
+    /// Per second.
+    caps: Cost,
+    /// Windows since the volume began to limit.
+    windows: u64,
+    load: VolumeLoad,
+}
+
+#[derive(Debug)]
+pub(super) struct VolumeLimits {
+    window_length: Duration,
+    window: Window,
+    /// When the last group completed. A group that was queued behind it has waited for that group, not for the volume.
+    completed_at: Instant,
+    stalled_windows: u32,
+    limit: Option<Limit>,
+}
+
+impl VolumeLimits {
+    pub(super) fn new(window_length: Duration) -> Self {
+        Self {
+            window_length,
+            window: Window::default(),
+            completed_at: Instant::default(),
+            stalled_windows: 0,
+            limit: None,
+        }
+    }
+
+    pub(super) fn is_limiting(&self) -> bool {
+        self.limit.is_some()
+    }
+
+    /// `None` unless the volume is limiting.
+    pub(super) fn load(&self) -> Option<VolumeLoad> {
+        self.limit.as_ref().map(|limit| limit.load)
+    }
+
+    /// The least time between the starts of two flushes, if the volume needs one.
+    pub(super) fn flush_spacing(&self) -> Option<Duration> {
+        self.load().map(|load| load.flush_spacing)
+    }
+
+    /// How many replicas of a flush group should use the journal. `candidates` has the bytes of those that may, in
+    /// ascending order, and the first ones are meant. `others` is the cost of the rest of the group.
+    pub(super) fn journal_count(&self, candidates: &[u64], others: Cost) -> usize {
+        let Some(limit) = &self.limit else { return 0 };
+        let is_large = others.bytes + candidates.iter().sum::<u64>() >= REQUEST_BYTES_MAX;
+        let weight = |cost: Cost| limit.weight(cost, is_large);
+        let mut direct = others;
+        for bytes in candidates {
+            direct += Cost::of_file(*bytes);
+        }
+        let mut best_count = 0;
+        let mut best_weight = weight(direct);
+        let mut journaled_bytes = 0;
+        for (index, bytes) in candidates.iter().enumerate() {
+            // The bytes still reach the log later, but with many others.
+            direct.requests -= FILE_REQUESTS;
+            direct.bytes -= PADDING_BYTES;
+            journaled_bytes += bytes;
+            let mut cost = direct;
+            cost += Cost::of_journal(journaled_bytes);
+            if weight(cost) < best_weight {
+                best_count = index + 1;
+                best_weight = weight(cost);
+            }
+        }
+        best_count
+    }
+
+    pub(super) fn on_group_completed(&mut self, now: Instant, submitted_at: Instant, cost: Cost) {
+        let took = now.since(submitted_at.max(self.completed_at));
+        self.completed_at = now;
+        self.window.cost += cost;
+        self.window.groups += 1;
+        if took >= self.window_length / STALL_DIVISOR {
+            self.window.stalled += took;
+        }
+        if now.since(self.window.since) >= self.window_length {
+            self.end_window(now);
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        let period = self.window_length * LIMITING_WINDOWS;
+        if self.limit.as_ref().is_some_and(|limit| now.since(limit.stalled_at) >= period) {
+            self.limit = None;
+        }
+    }
+
+    fn end_window(&mut self, now: Instant) {
+        let window = std::mem::replace(&mut self.window, Window { since: now, ..Window::default() });
+        let elapsed = now.since(window.since);
+        let per_second = |count: u64| (u128::from(count) * 1_000_000 / elapsed.as_micros().max(1)) as u64;
+        let rates = Cost { requests: per_second(window.cost.requests), bytes: per_second(window.cost.bytes) };
+        let has_stalled = window.stalled >= elapsed / STALLED_WINDOW_DIVISOR;
+        self.stalled_windows = if has_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
+        if self.stalled_windows >= STALLED_WINDOWS_MIN && self.limit.is_none() {
+            let load = VolumeLoad::default();
+            self.limit = Some(Limit { stalled_at: now, caps: rates, windows: 0, load });
+        }
+        let Some(limit) = &mut self.limit else { return };
+        let flush_spacing = if has_stalled {
+            limit.on_stalled(now);
+            // A fifth fewer flushes than the volume has just allowed.
+            (elapsed / window.groups * 5 / 4).min(self.window_length / SPACING_DIVISOR)
+        } else {
+            limit.load.flush_spacing * DECAY_PERCENT / 100
+        };
+        limit.caps.requests = limit.caps.requests.max(rates.requests);
+        limit.caps.bytes = limit.caps.bytes.max(rates.bytes);
+        limit.windows += 1;
+        limit.load =
+            VolumeLoad { requests_per_second: rates.requests, bytes_per_second: rates.bytes, flush_spacing };
+    }
+}
+
+impl Limit {
+    /// Only a stall shows that a cap may be lower than it was.
+    fn on_stalled(&mut self, now: Instant) {
+        self.stalled_at = now;
+        self.caps.requests = self.caps.requests * u64::from(DECAY_PERCENT) / 100;
+        self.caps.bytes = self.caps.bytes * u64::from(DECAY_PERCENT) / 100;
+    }
+
+    /// What a group's cost is worth in bytes. For a large group, only the scarcer resource counts. A small one shows
+    /// that the volume keeps up, so neither is spent for a small gain in the other.
+    fn weight(&self, cost: Cost, is_large: bool) -> u64 {
+        let price = self.caps.bytes / self.caps.requests.max(1);
+        if !is_large {
+            cost.requests * price + cost.bytes
+        } else if self.windows % 2 == 1 {
+            cost.bytes.max(cost.requests * price * PRICE_STEP_PERCENT / 100)
+        } else {
+            let free = if self.windows.is_multiple_of(FREE_FILE_WINDOWS) { FILE_REQUESTS } else { 0 };
+            let requests = cost.requests.saturating_sub(free);
+            cost.bytes.max(requests * price * 100 / PRICE_STEP_PERCENT)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const MS: Duration = Duration::from_millis(1);
+    const KB: u64 = 1000;
+
+    /// A store that always has a flush group ready.
+    struct Flusher {
+        limits: VolumeLimits,
+        now: Instant,
+    }
+
+    impl Flusher {
+        fn new() -> Self {
+            Self { limits: VolumeLimits::new(SECOND), now: Instant::default() }
+        }
+
+        fn flush(&mut self, cost: Cost, took: Duration) {
+            let submitted_at = self.now;
+            self.now = self.now.plus(took);
+            self.limits.on_group_completed(self.now, submitted_at, cost);
+            self.limits.expire(self.now);
+        }
+
+        fn repeat(&mut self, took: Duration, period: Duration) {
+            let end = self.now.plus(period);
+            while self.now < end {
+                self.flush(Cost::of_journal(KB), took);
+            }
+        }
+
+        /// The bytes per second that 20 replicas append in the next 20 s, with `bytes` each in every group.
+        fn rate(&mut self, caps: Cost, bytes: u64) -> u64 {
+            let start = self.now;
+            let mut appended = 0;
+            while self.now.since(start) < 20 * SECOND {
+                let cost = cost_of(self.limits.journal_count(&[bytes; 20], Cost::default()) as u64, bytes);
+                self.flush(cost, time_of(cost, caps));
+                appended += 20 * bytes;
+            }
+            appended * 1000 / self.now.since(start).as_millis() as u64
+        }
+    }
+
+    fn cost_of(journaled: u64, bytes: u64) -> Cost {
+        let mut cost = Cost { requests: 0, bytes: journaled * bytes };
+        if journaled > 0 {
+            cost += Cost::of_journal(journaled * bytes);
+        }
+        for _ in journaled..20 {
+            cost += Cost::of_file(bytes);
+        }
+        cost
+    }
+
+    fn time_of(cost: Cost, caps: Cost) -> Duration {
+        let micros = (cost.requests * 1_000_000 / caps.requests).max(cost.bytes * 1_000_000 / caps.bytes);
+        Duration::from_micros(micros)
+    }
+
+    fn best_rate(caps: Cost, bytes: u64) -> u64 {
+        let times = (0..=20).map(|journaled| time_of(cost_of(journaled, bytes), caps));
+        20 * bytes * 1_000_000 / times.min().unwrap().as_micros() as u64
+    }
+
+    #[test]
+    fn journal_use_comes_close_to_the_best_for_any_caps_and_follows_their_change() {
+        let volumes = [(750, 31_000), (100, 31_000), (3000, 10_000), (300, 20_000)];
+        for bytes in [30 * KB, 80 * KB, 150 * KB] {
+            let mut flusher = Flusher::new();
+            for (requests, kilobytes) in volumes {
+                let caps = Cost { requests, bytes: kilobytes * KB };
+                for _ in 0..4 {
+                    flusher.rate(caps, bytes);
+                }
+                let percent = 100 * flusher.rate(caps, bytes) / best_rate(caps, bytes);
+                assert!(percent >= 85, "{percent}% with {bytes} bytes on {caps:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn busy_volume_or_a_single_stall_is_no_limit() {
+        let mut flusher = Flusher::new();
+        for stall in [19 * MS, 900 * MS, 30 * SECOND] {
+            flusher.repeat(2 * MS, 5 * SECOND - 500 * MS);
+            flusher.flush(Cost::of_journal(KB), stall);
+            flusher.repeat(2 * MS, 5 * SECOND);
+            assert_eq!(flusher.limits.load(), None, "{stall:?}");
+        }
+    }
+
+    #[test]
+    fn flushes_are_spaced_while_the_requests_run_out_and_not_for_long_after() {
+        let mut flusher = Flusher::new();
+        // A quota of 40 flushes in each 100 ms.
+        for _ in 0..20 {
+            flusher.repeat(MS, 39 * MS);
+            flusher.flush(Cost::of_journal(KB), 61 * MS);
+        }
+        let load = flusher.limits.load().unwrap();
+        assert_eq!((load.requests_per_second, load.flush_spacing.as_micros()), (800, 3125));
+        flusher.repeat(MS, 30 * SECOND);
+        assert!(flusher.limits.flush_spacing().unwrap() < load.flush_spacing / 2);
+        flusher.repeat(MS, 31 * SECOND);
+        assert_eq!(flusher.limits.load(), None);
+    }
+
+    #[test]
+    fn spacing_is_bounded_on_a_volume_that_is_slow_anyway() {
+        let mut flusher = Flusher::new();
+        flusher.repeat(500 * MS, 10 * SECOND);
+        assert_eq!(flusher.limits.flush_spacing(), Some(10 * MS));
+    }
+}
