@@ -332,6 +332,7 @@ impl Node {
             }
             Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
             Event::FsyncsTimed(times) => self.health.on_fsyncs_timed(times),
+            Event::TailCacheResized(bytes) => ctx.replicas.set_tail_cache_bytes(bytes),
             Event::BadPath(address) => observations.on_bad_path(ctx, &address),
             Event::ForeignCluster(address) => observations.on_foreign_cluster(&ctx.rt, address),
             Event::PeerRelayed(node, is_relayed) => observations.on_peer_relayed(&ctx.rt, node, is_relayed),

@@ -353,7 +353,8 @@ pub const READS_AHEAD_MAX: usize = 128;
 pub const INDEX_INTERVAL_BYTES: u64 = 4096;
 /// Entries per sparse index. When the index is full, every second entry is dropped and the interval doubles.
 pub const INDEX_ENTRIES_MAX: usize = 1024;
-/// Bytes of recently written batches kept in memory, over all segments of a node.
+/// Bytes of recently written batches kept in memory, over all segments of a node. A server derives its own
+/// size from its memory limit.
 pub const TAIL_CACHE_BYTES_DEFAULT: usize = 32 * 1024 * 1024;
 /// Segment files open at one time.
 pub const OPEN_REPLICAS_DEFAULT: usize = 512;

@@ -531,6 +531,7 @@ fn start_core(
         readiness: ready.clone(),
         generated_password,
     };
+    tokio::spawn(crate::budget::tail_cache::follow_memory_pressure(config.memory, queues.weak()));
     driver::start(node, data_dirs.disks, queues, clock_steps, deps)
         .map_err(|error| FatalError::General(format!("cannot start the core: {error}")))
 }

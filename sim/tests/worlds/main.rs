@@ -9,6 +9,7 @@ mod disk_power_loss;
 mod disk_scheduler;
 mod scenarios;
 mod seeds;
+mod store_cache;
 mod store_conformance;
 mod store_erasure;
 mod store_journal;

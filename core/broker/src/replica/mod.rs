@@ -145,6 +145,10 @@ impl Replicas {
         self.drain(rt);
     }
 
+    pub(crate) fn set_tail_cache_bytes(&mut self, bytes: usize) {
+        self.store.set_tail_cache_bytes(bytes);
+    }
+
     pub(crate) fn on_disk_completion(&mut self, rt: &mut Runtime, completion: disk::Completion) {
         self.store.complete(rt.now, completion, &mut self.store_actions);
         self.drain(rt);

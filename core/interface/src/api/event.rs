@@ -76,6 +76,8 @@ pub enum Event {
     FsyncsTimed([std::time::Duration; 2]),
     /// The size or the free space of a volume changed.
     VolumeMeasured(Volume, VolumeSpace),
+    /// The bytes that the tail cache may hold from now on. Memory pressure lowers them.
+    TailCacheResized(usize),
     /// A node of another cluster answered at this listed peer address. Repeats with every attempt to connect.
     ForeignCluster(String),
     /// The network path to this peer address failed its test. Repeats with every attempt to connect.

@@ -20,6 +20,8 @@ pub struct Gauges {
     pub dirty: usize,
     /// Bytes of recently appended batches cached in memory.
     pub tail_cache_bytes: usize,
+    /// What the tail cache may hold at present.
+    pub tail_cache_limit_bytes: usize,
     /// Bytes of batches buffered because they are not in their log file yet.
     pub buffered_bytes: u64,
     /// Appends not yet acknowledged.
@@ -86,6 +88,7 @@ impl Store {
             open_files: shared.open_files(),
             dirty: shared.dirty.len(),
             tail_cache_bytes: shared.cached_bytes(),
+            tail_cache_limit_bytes: shared.config.tail_cache_bytes,
             journal_bytes: shared.journal.bytes(),
             journal_replicas: shared.journal.dependent_count(),
             journal_usable: shared.journal.is_usable(),

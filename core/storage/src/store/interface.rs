@@ -63,6 +63,9 @@ pub trait SegmentStore: Any + Debug + Send {
     /// Runs background work, such as checkpoints and preallocation. Call it a few times per second.
     fn tick(&mut self, _now: Instant, _out: &mut Vec<Action>) {}
 
+    /// Changes [`Config::tail_cache_bytes`](super::Config::tail_cache_bytes). The next steps evict any excess.
+    fn set_tail_cache_bytes(&mut self, _bytes: usize) {}
+
     /// Changes [`Config::erasure_period`](super::Config::erasure_period), also for the deletions so far.
     fn set_erasure_period(&mut self, _period: Duration) {}
 

@@ -157,6 +157,10 @@ impl SegmentStore for Store {
         self.finish_step(out);
     }
 
+    fn set_tail_cache_bytes(&mut self, bytes: usize) {
+        self.shared.config.tail_cache_bytes = bytes;
+    }
+
     fn set_erasure_period(&mut self, period: Duration) {
         self.shared.config.erasure_period = period;
     }

@@ -26,6 +26,9 @@ use crate::format::meta::Meta;
 /// Maximum files closed at once for replicas that are waiting to open theirs.
 const EVICTIONS_FOR_WAITERS_MAX: usize = 64;
 
+/// How much the tail cache may shrink in one step, so that a smaller budget does not stall the node.
+const CACHE_SHRINK_BYTES_MAX: usize = 8 * 1024 * 1024;
+
 /// Identifies the handler for a job's completion.
 #[derive(Debug)]
 pub(super) enum JobOwner {
@@ -89,6 +92,8 @@ pub(super) struct SharedState {
     /// replicas.
     cached: VecDeque<(SegmentId, Offset, usize)>,
     cached_bytes: usize,
+    /// This step stops evicting here, even if the budget is lower.
+    cached_bytes_min: usize,
     /// Replicas whose durable end has advanced since it was written to `copy.meta`, with the time of the
     /// last write.
     pub(super) needs_checkpoint: SortedMap<SegmentId, Instant>,
@@ -142,6 +147,7 @@ impl SharedState {
             next_use: 0,
             cached: VecDeque::new(),
             cached_bytes: 0,
+            cached_bytes_min: 0,
             needs_checkpoint: SortedMap::new(),
             checkpoints: IdleCheckpoints::default(),
             recycled: VecDeque::new(),
@@ -268,13 +274,22 @@ impl SharedState {
     }
 
     /// If the tail cache is over budget, pops its oldest entry and returns the segment and end offset to
-    /// evict.
+    /// evict. `None` ends the step's evictions.
     pub(super) fn next_cache_eviction(&mut self) -> Option<(SegmentId, Offset)> {
-        if self.cached_bytes <= self.config.tail_cache_bytes {
+        if self.cached_bytes <= self.config.tail_cache_bytes.max(self.cached_bytes_min) {
+            self.cached_bytes_min = self.cached_bytes.saturating_sub(CACHE_SHRINK_BYTES_MAX);
             return None;
         }
         let (segment, end, bytes) = self.cached.pop_front()?;
         self.cached_bytes -= bytes;
+        release_spare_slots(&mut self.cached);
         Some((segment, end))
+    }
+}
+
+/// Shrinks a queue of the tail cache that is mostly empty, because the budget does not count empty slots.
+pub(super) fn release_spare_slots<T>(queue: &mut VecDeque<T>) {
+    if queue.len() <= queue.capacity() / 4 {
+        queue.shrink_to(queue.len() * 2);
     }
 }

@@ -1,7 +1,8 @@
 //! Divides `MALACHI_MEMORY_LIMIT` among the pools, caches and tables.
 //!
 //! The shares leave a reserve for the broker's own work: Raft, repair, disk buffers and the allocator. Most
-//! stop growing at a size beyond which more memory brings no more speed.
+//! stop growing at a size beyond which more memory brings no more speed. The tail cache borrows what the
+//! others rarely use, and returns it under memory pressure (see [`super::tail_cache`]).
 
 use types::limits;
 
@@ -58,6 +59,19 @@ impl MemoryLimit {
         self.0 / 4
     }
 
+    /// The tail cache's own share, which it keeps under any memory pressure.
+    pub(super) fn tail_cache_bytes_min(self) -> usize {
+        limits::TAIL_CACHE_BYTES_DEFAULT.min(self.0 / 32)
+    }
+
+    /// The tail cache while memory is plentiful. A small limit has nothing to lend: a burst of requests could use
+    /// up its reserve before the cache has shrunk.
+    pub(super) fn tail_cache_bytes_max(self) -> usize {
+        let wanted = (self.0 / 4).min(1024 * MIB).max(self.0 / 16);
+        let lendable = self.0.saturating_sub(512 * MIB) / 2;
+        wanted.min(lendable).max(self.tail_cache_bytes_min())
+    }
+
     /// An eighth of the limit, at about 32 KiB each.
     pub fn connections(self) -> usize {
         self.0 / (256 * KIB)
@@ -71,7 +85,7 @@ impl MemoryLimit {
         let compaction = &mut node.compaction;
         compaction.map_bytes_max = compaction.map_bytes_max.min(key_map_bytes);
         compaction.passes_max = compaction.passes_max.min(key_map_bytes / compaction.map_bytes_max);
-        node.store.tail_cache_bytes = limits::TAIL_CACHE_BYTES_DEFAULT.min(self.0 / 32);
+        node.store.tail_cache_bytes = self.tail_cache_bytes_max();
         // Journaled frames stay in memory until they are written back.
         node.store.journal_growth_max =
             (self.0 as u64 / 64 / limits::JOURNAL_BYTES).clamp(1, limits::JOURNAL_GROWTH_MAX);
@@ -94,6 +108,24 @@ impl MemoryLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tail_cache_grows_with_a_limit_above_512_mib() {
+        for (limit_mib, cache_mib) in [
+            (128, 4),
+            (384, 12),
+            (512, 16),
+            (768, 128),
+            (1024, 256),
+            (3072, 768),
+            (8192, 1024),
+            (65_536, 4096),
+        ] {
+            let mut node = broker::Config::new(types::NodeId(1), 0);
+            MemoryLimit(limit_mib * MIB).apply_to(&mut node);
+            assert_eq!(node.store.tail_cache_bytes, cache_mib * MIB, "{limit_mib} MiB");
+        }
+    }
 
     #[test]
     fn key_maps_of_all_passes_fit_their_share() {

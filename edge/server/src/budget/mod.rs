@@ -7,6 +7,7 @@ mod cpus;
 mod memory;
 mod quotas;
 mod share;
+pub(crate) mod tail_cache;
 
 use std::collections::HashMap;
 use std::net::IpAddr;

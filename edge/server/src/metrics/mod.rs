@@ -13,7 +13,7 @@ mod json;
 mod kafka;
 mod lag;
 mod maintenance;
-mod process;
+pub(crate) mod process;
 mod registrar;
 mod restricted;
 mod sampled;

@@ -205,6 +205,7 @@ const STORE: &[Series] = &[
     ("malachi_store_open_files", "Open segment log files", |s| count(s.gauges.store.open_files)),
     ("malachi_store_dirty_replicas", "Segment replicas with appends not yet submitted to the disk", |s| count(s.gauges.store.dirty)),
     ("malachi_store_tail_cache_bytes", "Bytes of recently appended batches in the tail cache", |s| count(s.gauges.store.tail_cache_bytes)),
+    ("malachi_store_tail_cache_limit_bytes", "Bytes that the tail cache may hold, which memory pressure lowers", |s| count(s.gauges.store.tail_cache_limit_bytes)),
     ("malachi_store_buffered_bytes", "Bytes of batches held in memory until they are written to their segment log file", |s| s.gauges.store.buffered_bytes),
     ("malachi_store_appends_in_flight", "Appends that the store has not acknowledged yet", |s| count(s.gauges.store.pending_appends)),
     ("malachi_store_requests_waiting", "Store requests queued for their replica", |s| count(s.gauges.store.queued)),

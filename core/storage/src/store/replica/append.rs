@@ -45,6 +45,8 @@ impl Replica {
             return shared.reply(id, Reply::Failed(Error::OutOfSync { end: log.appended.end }));
         }
         let before = log.appended;
+        // Producers write only in the first epoch. Repair, compaction and restore use a later one.
+        let is_backfill = epoch > Epoch(1) || self.meta.rebuilding;
         for batch in batches {
             let position = log.appended.position;
             let boundary = FrameBoundary {
@@ -61,7 +63,7 @@ impl Replica {
                 log.index.add_frame(Entry { offset, time, position });
                 batch.header.encode(identity, log.written.position)
             };
-            log.buffered.push_back(BufferedFrame { header, batch, boundary });
+            log.buffered.push_back(BufferedFrame { header, batch, boundary, is_backfill });
         }
         log.pending_appends.push_back(PendingAppend { request: id, boundary: log.appended });
         shared.on_appended(

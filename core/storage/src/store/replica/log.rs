@@ -18,12 +18,15 @@ use types::{Offset, SegmentId, WallTime};
 use crate::disk::{FileId, Path, Step};
 use crate::format::batch::{Batch, HEADER_BYTES};
 use crate::segment::index::SparseIndex;
-use crate::store::shared_state::{JobOwner, SharedState};
+use crate::store::shared_state::{JobOwner, SharedState, release_spare_slots};
 use crate::store::{FailReason, RequestId};
 
-/// Memory per cached batch beyond its records: the header, cache bookkeeping, and the rest of its request
-/// buffer. This dominates for small batches.
+/// Memory per cached batch beyond its records: the header and cache bookkeeping. This dominates for small batches.
 const CACHED_OVERHEAD_BYTES: usize = 256;
+
+/// A payload is a slice of a connection's buffer, and keeps all of that alive. The tail cache copies a smaller one,
+/// which may be a tiny part of its buffer. Copying the large ones too would cost throughput.
+const CACHED_SLICE_BYTES_MIN: usize = 4096;
 
 /// Copying and checksumming a smaller payload for the journal is cheaper than sharing it.
 const SHARED_PAYLOAD_BYTES_MIN: usize = 512;
@@ -53,6 +56,8 @@ pub(in crate::store) struct BufferedFrame {
     pub(in crate::store) batch: Batch,
     /// The end of the frame.
     pub(in crate::store) boundary: FrameBoundary,
+    /// It holds old records, which must not evict the newest ones from the tail cache.
+    pub(in crate::store) is_backfill: bool,
 }
 
 /// An append that has not been acknowledged.
@@ -266,8 +271,15 @@ impl Log {
         self.written = boundary;
         let mut bytes = 0;
         for frame in self.buffered.drain(..self.buffered_count_upto(boundary.position)) {
-            bytes += frame.batch.payload.len() + CACHED_OVERHEAD_BYTES;
-            self.cache.push_back(frame.batch);
+            if frame.is_backfill {
+                continue;
+            }
+            let mut batch = frame.batch;
+            if batch.payload.len() < CACHED_SLICE_BYTES_MIN {
+                batch.payload = Bytes::copy_from_slice(&batch.payload);
+            }
+            bytes += batch.payload.len() + CACHED_OVERHEAD_BYTES;
+            self.cache.push_back(batch);
         }
         if bytes > 0 {
             shared.on_cached(segment, boundary.end, bytes);
@@ -308,10 +320,7 @@ impl Log {
         while self.cache.front().is_some_and(|batch| batch.header.base_offset < end) {
             self.cache.pop_front();
         }
-        // The cache's budget does not count empty slots, and a sealed log never fills them again.
-        if self.cache.is_empty() {
-            self.cache.shrink_to_fit();
-        }
+        release_spare_slots(&mut self.cache);
     }
 
     /// Reads durable batches from memory, starting with the one that contains `from`. Returns `None` on a
