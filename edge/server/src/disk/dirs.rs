@@ -14,6 +14,7 @@ use types::collections::{SortedMap, SortedSet};
 
 use super::counters::Counters;
 use super::failure::{self, Failure};
+use super::purpose::Purpose;
 use super::root::Root;
 
 /// Maximum cached directory descriptors. Caching saves a path lookup per fsync.
@@ -82,7 +83,7 @@ impl Dirs {
         let fd = self.open_cached(dir)?;
         let started = Instant::now();
         let result = rustix::fs::fsync(fd);
-        counters.record_sync(started.elapsed());
+        counters.record_sync(Purpose::Directory, started.elapsed());
         if result == Err(rustix::io::Errno::IO) {
             self.lock().poisoned.insert(dir.clone());
         }

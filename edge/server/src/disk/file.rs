@@ -19,6 +19,7 @@ use super::counters::Counters;
 use super::direct;
 use super::failure::{self, Failure};
 use super::links::Link;
+use super::purpose::{Purpose, WrittenBytes};
 use super::read_buffers::ReadBuffers;
 use super::rereads::{ReadHistory, ReadKind};
 
@@ -36,6 +37,7 @@ static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];
 pub(super) struct OpenFile {
     pub(super) fd: OwnedFd,
     pub(super) path: Path,
+    pub(super) purpose: Purpose,
     /// The volume is read-only; the file was opened so that it can still be read.
     pub(super) read_only: bool,
     /// Set if the file holds acknowledged data, and so must stay at its path.
@@ -49,6 +51,7 @@ impl OpenFile {
     pub(super) fn new(fd: OwnedFd, path: Path, read_only: bool) -> Self {
         Self {
             fd,
+            purpose: Purpose::of_file(&path),
             path,
             read_only,
             link: None,
@@ -128,17 +131,22 @@ impl OpenFile {
         }
         let started = Instant::now();
         let result = rustix::fs::fdatasync(&self.fd);
-        counters.record_sync(started.elapsed());
+        counters.record_sync(self.purpose, started.elapsed());
         result.map_err(|errno| failure::from_errno(format_args!("fsync of {}", self.path), errno))
     }
 
     /// Grows the file from its length `at` to `end`. Writes zeros if the file system lacks `fallocate`.
-    pub(super) fn allocate(&self, mut at: u64, end: u64) -> Result<(), Failure> {
+    pub(super) fn allocate(&self, mut at: u64, end: u64, counters: &Counters) -> Result<(), Failure> {
         while at < end {
             let zeros = &ZEROS[..(end - at).min(ZEROS.len() as u64) as usize];
             let added = match rustix::fs::fallocate(&self.fd, FallocateFlags::empty(), at, end - at) {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    rustix::io::pwrite(&self.fd, zeros, at).map(|bytes| bytes as u64)
+                    let written = rustix::io::pwrite(&self.fd, zeros, at).map(|bytes| bytes as u64);
+                    if let Ok(zeros) = written {
+                        counters
+                            .record_write(self.purpose, WrittenBytes { zeros, ..WrittenBytes::default() });
+                    }
+                    written
                 }
                 result => result.map(|()| end - at),
             };

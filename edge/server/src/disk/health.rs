@@ -24,6 +24,7 @@ use super::root::LOCK_NAME;
 use super::volume::Shared;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const TEST_WRITE: &[u8] = b"\n";
 /// Consecutive failed probes after which the volume has failed.
 const FAILED_AFTER: u32 = 2;
 /// Intervals in which neither the probe nor any fsync completes, after which the volume hangs. Counting
@@ -191,9 +192,10 @@ fn probe(shared: &Shared, lock: Inode, headroom_bytes: u64) -> Result<(), Failur
     let started_at = Instant::now();
     let test_write = || shared.health.test_write.write().unwrap_or_else(PoisonError::into_inner);
     test_write().0 = Some(started_at);
-    let written = root.lock.write_all_at(b"\n", 0).and_then(|()| root.lock.sync_data());
+    let written = root.lock.write_all_at(TEST_WRITE, 0).and_then(|()| root.lock.sync_data());
     *test_write() = (None, started_at.elapsed());
     written.map_err(|error| failure::from_io("test write", &error))?;
+    shared.counters.record_probe(TEST_WRITE.len() as u64);
     let mut times = shared.health.fsync_times.write().unwrap_or_else(PoisonError::into_inner);
     times.insert(0, started_at.elapsed());
     times.truncate(FSYNC_TIMES_MAX);

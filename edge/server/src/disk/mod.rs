@@ -22,6 +22,7 @@ mod file;
 mod headroom;
 pub mod health;
 mod links;
+pub(crate) mod purpose;
 mod queue;
 mod read_buffers;
 mod read_pacer;

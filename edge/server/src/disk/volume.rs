@@ -22,6 +22,7 @@ use super::file::OpenFile;
 use super::headroom::Headroom;
 use super::health::VolumeHealth;
 use super::links::{Inode, Links};
+use super::purpose::WrittenBytes;
 use super::read_buffers::ReadBuffers;
 use super::rereads::CacheCredits;
 use super::root::{LOCK_NAME, Root};
@@ -197,8 +198,9 @@ impl FileSystem for Volume {
 
     fn write(&mut self, call: WriteCall<'_>) -> Result<u64, Failure> {
         let direct = if call.is_direct { self.shared.direct_fd(call.file) } else { None };
-        let bytes = self.shared.file(call.file)?.write(call, direct.as_deref())?;
-        self.shared.counters.record_write(bytes);
+        let file = self.shared.file(call.file)?;
+        let bytes = file.write(call, direct.as_deref())?;
+        self.shared.counters.record_write(file.purpose, WrittenBytes::of_call(call, bytes));
         Ok(bytes)
     }
 
@@ -234,7 +236,7 @@ impl Volume {
             return Ok(());
         }
         self.headroom.admit(&file, at, len - at)?;
-        file.allocate(at, len)
+        file.allocate(at, len, &self.shared.counters)
     }
 
     /// Runs a system call on a name in a directory.

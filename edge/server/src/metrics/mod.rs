@@ -5,6 +5,7 @@
 
 mod budget;
 mod clients;
+mod disk_writes;
 #[cfg(test)]
 mod docs;
 mod family;

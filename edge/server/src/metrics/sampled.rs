@@ -10,6 +10,7 @@ use broker::{Gauges, GroupLags, Volume};
 use prometheus::proto::{MetricFamily, MetricType};
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
+use super::disk_writes::DiskWriteSeries;
 use super::family::{family, histogram};
 use super::process::ProcessStats;
 use super::security::AuditSeries;
@@ -50,6 +51,7 @@ pub(crate) struct SampledMetrics {
     last: Mutex<Option<(Instant, CoreStats)>>,
     uptime: Gauge,
     age: Gauge,
+    flush_spacing: Gauge,
     memory: IntGauge,
     descriptors: IntGauge,
     descriptors_max: IntGauge,
@@ -61,6 +63,7 @@ pub(crate) struct SampledMetrics {
     core: Vec<(IntGauge, CoreAccessor)>,
     core_counters: Vec<(IntCounter, CoreAccessor)>,
     disks: Vec<(IntCounterVec, DiskAccessor)>,
+    disk_writes: DiskWriteSeries,
     unusable: IntGaugeVec,
 }
 
@@ -82,6 +85,10 @@ impl SampledMetrics {
                 "Age of the sample behind the core and disk metrics; grows while the core thread is \
                  unresponsive",
             ),
+            flush_spacing: registrar.float_gauge(
+                "malachi_volume_flush_spacing_seconds",
+                "Least time between two flushes that the store has chosen for a limiting log volume; otherwise 0",
+            ),
             memory: memory.with_label_values(&["total"]),
             descriptors: registrar
                 .gauge("malachi_open_descriptors", "Open file descriptors, including sockets"),
@@ -101,6 +108,7 @@ impl SampledMetrics {
             core: core_series(registrar),
             core_counters: core_counters(registrar),
             disks: disk_series(registrar),
+            disk_writes: DiskWriteSeries::new(registrar),
             unusable: registrar.gauges(
                 "malachi_volume_unusable",
                 "1 while a data directory returns I/O errors (`failed`), is removed or replaced (`gone`), or \
@@ -130,6 +138,8 @@ impl SampledMetrics {
         }
         let Some((at, stats)) = &*last else { return Vec::new() };
         self.age.set(now.duration_since(*at).as_secs_f64());
+        let volume_limit = stats.gauges.store.volume_limit.unwrap_or_default();
+        self.flush_spacing.set(volume_limit.flush_spacing.as_secs_f64());
         for (gauge, value) in &self.core {
             set(gauge, value(stats));
         }
@@ -143,6 +153,9 @@ impl SampledMetrics {
                 // Both values are monotonic, and the lock excludes concurrent updates.
                 counter.inc_by(value(snapshot).saturating_sub(counter.get()));
             }
+        }
+        for (disk, snapshot) in &disks {
+            self.disk_writes.update(volume(*disk), snapshot);
         }
         for ((disk, _), current) in disks.iter().zip(stats.unusable) {
             for cause in Cause::ALL {
@@ -167,7 +180,7 @@ pub(super) fn set(gauge: &IntGauge, value: u64) {
 }
 
 fn disk_series(registrar: &Registrar<'_>) -> Vec<(IntCounterVec, DiskAccessor)> {
-    let series: [(&str, &str, DiskAccessor); 7] = [
+    let series: [(&str, &str, DiskAccessor); 5] = [
         (
             "malachi_disk_flushes_total",
             "Group commits: batches of disk jobs written and fsynced together",
@@ -178,10 +191,6 @@ fn disk_series(registrar: &Registrar<'_>) -> Vec<(IntCounterVec, DiskAccessor)> 
             "Disk jobs included in flushes; divide by flushes for the average batch size",
             |s| s.flushed_jobs,
         ),
-        ("malachi_disk_written_bytes_total", "Bytes written to disk, including zero-fill", |s| {
-            s.written_bytes
-        }),
-        ("malachi_disk_write_calls_total", "Write system calls", |s| s.write_calls),
         ("malachi_disk_reads_total", "File read operations", |s| s.reads),
         ("malachi_disk_read_bytes_total", "Bytes read from files", |s| s.read_bytes),
         (
@@ -209,6 +218,7 @@ mod tests {
     use super::super::Metrics;
     use super::*;
     use crate::disk::DURATION_BOUNDS;
+    use crate::disk::purpose::{Purpose, WrittenBytes};
 
     #[test]
     fn last_sample_is_served_when_the_core_does_not_reply() {
@@ -229,8 +239,19 @@ mod tests {
         };
         let sync_durations = durations(0.005);
         let flush_durations = durations(0.008);
-        let log = Snapshot { flushes: 7, sync_durations, flush_durations, ..Snapshot::default() };
-        let store = storage::store::Gauges { buffered_bytes: 12, journal_usable: true, ..Default::default() };
+        let mut log = Snapshot { flushes: 7, sync_durations, flush_durations, ..Snapshot::default() };
+        let journal = &mut log.by_purpose[Purpose::Journal as usize];
+        journal.bytes = WrittenBytes { data: 21, padding: 22, zeros: 23 };
+        journal.calls = 24;
+        journal.syncs = 25;
+        let flush_spacing = std::time::Duration::from_millis(3);
+        let volume_limit = Some(storage::store::VolumeLoad { flush_spacing, ..Default::default() });
+        let store = storage::store::Gauges {
+            buffered_bytes: 12,
+            journal_usable: true,
+            volume_limit,
+            ..Default::default()
+        };
         let raft_log = storage::raft_log::Gauges { entry_bytes: 13, ..Default::default() };
         let gauges = Gauges {
             streams: 4,
@@ -273,6 +294,14 @@ mod tests {
                 r#"malachi_storage_failures_total{reason="eio"} 0"#,
                 "malachi_raft_log_entry_bytes 13",
                 r#"malachi_disk_flushes_total{volume="log"} 7"#,
+                r#"malachi_disk_written_bytes_total{part="data",purpose="journal",volume="log"} 21"#,
+                r#"malachi_disk_written_bytes_total{part="padding",purpose="journal",volume="log"} 22"#,
+                r#"malachi_disk_written_bytes_total{part="zeros",purpose="journal",volume="log"} 23"#,
+                r#"malachi_disk_write_calls_total{purpose="journal",volume="log"} 24"#,
+                r#"malachi_disk_syncs_total{purpose="journal",volume="log"} 25"#,
+                r#"malachi_disk_syncs_total{purpose="segment",volume="log"} 0"#,
+                "malachi_volume_limiting 1",
+                "malachi_volume_flush_spacing_seconds 0.003",
                 r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000008"} 0"#,
                 r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000016"} 2"#,
                 r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="+Inf"} 3"#,

@@ -9,6 +9,8 @@
 //!            at                             data_end    end
 //! ```
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::{Failure, FileSystem};
@@ -37,6 +39,12 @@ impl<'a> WriteCall<'a> {
     /// The non-empty slices to write at `at`.
     pub fn data(self) -> impl Iterator<Item = &'a [u8]> {
         self.write.data_from(self.at)
+    }
+
+    /// Where the slices of the whole write go, without the head. Earlier calls may have written some of them.
+    #[must_use]
+    pub fn new_data(self) -> Range<u64> {
+        self.write.at..self.write.data_end
     }
 
     /// Where the data ends and the zeros start.

@@ -1,6 +1,7 @@
 //! Tests of fsync sharing and I/O failures. `/dev/full` fails writes, `/dev/null` fails fsyncs, and a sealed
 //! memfd fails writes past its end.
 
+mod accounting;
 mod direct;
 mod links;
 mod metadata_io;
