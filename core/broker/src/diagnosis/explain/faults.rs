@@ -76,6 +76,21 @@ pub(super) fn local_disk_cause(view: &View<'_>) -> Option<Cause> {
     Some(cause.since(Some(since)))
 }
 
+/// Explains a node that works, but only as fast as its log volume allows.
+pub(super) fn volume_limit_cause(view: &View<'_>) -> Option<Cause> {
+    let load = view.ctx.replicas.store().gauges().volume_limit?;
+    let text = format!(
+        "the log volume of {} has limited appends in the last minute; it last allowed {:.1} MB and about {} \
+         requests per second (the request rate is an estimate)",
+        view.local_name(),
+        load.bytes_per_second as f64 / 1e6,
+        load.requests_per_second,
+    );
+    let next = "use a volume that allows more requests or bytes per second, let producers send larger batches, \
+                or add nodes";
+    Some(Cause::progressing("volume_limited", text, next))
+}
+
 fn full_log_volume(view: &View<'_>) -> Cause {
     let text = format!(
         "the volume of {} is full: it rejects appends, but reads, commits, deletions and retention continue",

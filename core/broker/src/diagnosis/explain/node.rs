@@ -9,7 +9,7 @@ use wire::response::Explanation;
 
 use super::cause::{Cause, Facts, join_names};
 use super::clock::clock_cause;
-use super::faults::{full_raft_volume, local_disk_cause, sickness};
+use super::faults::{full_raft_volume, local_disk_cause, sickness, volume_limit_cause};
 use super::raft_group_names;
 use super::view::View;
 use crate::admin::census::usage::Tally;
@@ -238,7 +238,7 @@ fn cause_of_node(
     let unreachable = view.unreachable_nodes();
     if unreachable.is_empty() {
         let healthy = || Cause::progressing("alive", "the node is healthy", "no action needed");
-        return super::tier::tier_cause(view).unwrap_or_else(healthy);
+        return super::tier::tier_cause(view).or_else(|| volume_limit_cause(view)).unwrap_or_else(healthy);
     }
     let text = format!("the node works, but does not reach {}", view.node_names(unreachable));
     Cause::progressing("alive", text, "run `malachi explain node` on the nodes that it does not reach")
@@ -351,6 +351,8 @@ fn local_failures(view: &View<'_>, facts: &mut Facts) -> LocalFailures {
         let Some(space) = space else { continue };
         facts.extend([(total, space.total_bytes.to_string()), (free, space.free_bytes.to_string())]);
     }
+    // Also a fact, because a limiting volume often leads to a cause that outranks it, such as `slow_disk`.
+    facts.extend(volume_limit_cause(view).map(|cause| ("volume_limit", cause.text().to_owned())));
     facts.push((super::SETTINGS_FACT, String::new()));
     facts.push(("vnodes_led", view.ctx.raft.led_groups().count().to_string()));
     let vnodes =

@@ -141,6 +141,30 @@ fn follower_with_a_slow_disk_is_reported_as_lagging() {
 }
 
 #[test]
+fn volume_that_keeps_stalling_appends_is_reported_for_a_minute() {
+    let (mut cluster, replica_nodes) = with_record(OnDisk, 3);
+    let limited = replica_nodes[2];
+    // Each stall is too short for `slow_disk`.
+    for _ in 0..80 {
+        cluster.nodes[limited].log.stalled = true;
+        assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), produced(1));
+        cluster.advance(Duration::from_millis(40));
+        cluster.nodes[limited].log.stalled = false;
+        cluster.nodes[limited].run_to_idle();
+        cluster.advance(Duration::from_millis(20));
+    }
+    let explanation = cluster.explain(replica_nodes[0], explain_node(limited));
+    assert_eq!((explanation.verdict, text(&explanation.cause)), (Verdict::Progressing, "volume_limited"));
+    let load = cluster.nodes[limited].node.gauges().store.volume_limit.unwrap();
+    let rate = format!("about {} requests per second", load.requests_per_second);
+    assert!(text(&explanation.text).contains(&rate), "{explanation:?}");
+    assert!(explanation.facts.contains(&("volume_limit".into(), explanation.text.clone())));
+    assert_eq!(text(&cluster.explain(limited, explain_node(replica_nodes[1])).cause), "alive");
+    cluster.advance(Duration::from_secs(62));
+    assert_eq!(text(&cluster.explain(limited, explain_node(limited)).cause), "alive");
+}
+
+#[test]
 fn rebuilding_replica_is_reported() {
     let (mut cluster, replica_nodes) = with_record(InMemory, 3);
     cluster.restart(replica_nodes[0]);
