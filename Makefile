@@ -44,7 +44,7 @@ make fuzz           Run the coverage-guided fuzz targets (needs a C++ compiler):
 make proptest       Run the decoders' property tests with many more cases: CASES=n
 make fuzz-http      Run Schemathesis against a real broker (needs Python 3): CASES=n
 make compare        Install Kafka and compare with it, continuing the saved run (needs Maven and a JDK):
-                    SECONDS_EACH=n ARGS=--help
+                    BINARY=path BASELINE=binary SECONDS_EACH=n ARGS=--help. Throttled volumes need root
                     Only the loads that measure CPU time (needs Python 3 and kcat): ONLY='*' ARGS=--help
 make bench          Run a benchmark, built with the dist profile:
                       NAME=speed     throughput and latency (default): ROUNDS=n SECONDS_EACH=n ONLY=name

@@ -205,6 +205,7 @@ fn bench(name: &str, arguments: &[&str]) -> Result {
         let tools = format!("{target}/compare");
         run(Command::new("bench/compare/install").arg(&tools))?;
         benchmark.args(["--malachi", &malachi, "--dir", &target, "--tools", &tools]);
+        benchmark.args(variable("BASELINE").map(|binary| format!("--baseline={binary}")));
         benchmark.args(variable("SECONDS_EACH").map(|seconds| format!("--seconds={seconds}")));
     } else {
         benchmark.args([&malachi, name]);

@@ -30,6 +30,7 @@ public final class Driver {
         return switch (job.text("do")) {
             case "load" -> new Load(job).steadyState();
             case "backlog" -> new Load(job).backlog();
+            case "backfill" -> Backfill.run(job);
             case "tools" -> KafkaTools.backlog(job);
             default -> {
                 try (var admin = Admin.create(job.settings())) {

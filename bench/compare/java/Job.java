@@ -9,7 +9,7 @@ final class Job {
     private final Map<String, String> fields = new HashMap<>();
     final List<String> topics = new ArrayList<>();
     final List<TopicPartition> partitions = new ArrayList<>();
-    final int lanes, batch, bytes, period;
+    final int lanes, batch, bytes, period, behind;
     final boolean transactional, keyed;
 
     Job(String line) {
@@ -25,6 +25,7 @@ final class Job {
         batch = number("batch");
         bytes = number("bytes");
         period = number("period");
+        behind = number("behind");
         transactional = text("transactional").equals("true");
         keyed = number("partitions") > 1;
     }
@@ -48,15 +49,15 @@ final class Job {
 
     Map<String, Object> producerSettings() {
         var settings = settings();
-        // Without keys, the sender finds whole batches and gains nothing by lingering.
-        settings.putAll(Map.of("acks", "all", "batch.size", number("buffer"), "linger.ms", keyed ? 5 : 0));
+        settings.putAll(Map.of("acks", "all", "batch.size", number("buffer"), "linger.ms", number("linger")));
         return settings;
     }
 
     Map<String, Object> consumerSettings() {
         var settings = settings();
         settings.put("isolation.level", transactional ? "read_committed" : "read_uncommitted");
-        settings.put("max.poll.records", 10_000);
+        // A large poll would take a lagging consumer well ahead of its place.
+        if (behind == 0) settings.put("max.poll.records", 10_000);
         return settings;
     }
 

@@ -8,6 +8,7 @@ import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.atomic.*;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 import java.util.stream.*;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
@@ -16,7 +17,7 @@ import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.serialization.ByteBufferDeserializer;
 
 final class Load {
-    static final int HEADER_BYTES = 16, FILLER_OFFSETS = 1 << 20, KEYS_PER_LANE = 1024, CONSUMERS = 2;
+    static final int HEADER_BYTES = 16, FILLER_OFFSETS = 1 << 20, KEYS_PER_LANE = 1024;
     static final long READ_TIMEOUT_MICROS = 30_000_000;
     static final byte[] POOL = new byte[2 * FILLER_OFFSETS];
     static final ScheduledExecutorService TIMER = Executors.newSingleThreadScheduledExecutor();
@@ -43,7 +44,7 @@ final class Load {
         this.job = job;
         rates = new AtomicLongArray(job.number("micros") / 1_000_000);
         expected = new int[job.lanes * KEYS_PER_LANE];
-        int count = Math.min(CONSUMERS, job.partitions.size());
+        int count = Math.min(job.number("consumers"), job.partitions.size());
         readers = IntStream.range(0, count).mapToObj(id -> new Reader(id, count)).toList();
         Map<String, ?> settings = job.transactional
                 // A commit ends the lingering, so each broker gets one request for each transaction.
@@ -215,6 +216,10 @@ final class Load {
         public void run() {
             try {
                 while (now() < finished || unread.get() > 0) {
+                    if (job.behind > 0 && unread.get() < job.behind && now() < finished) {
+                        LockSupport.parkNanos(5_000_000);
+                        continue;
+                    }
                     var records = consumer.poll(Duration.ofMillis(100));
                     for (var record : records) verify(record.value());
                     unread.addAndGet(-records.count());

@@ -16,6 +16,7 @@ record Topics(Job job, Admin admin) {
     LongStream run() throws Exception {
         switch (job.text("do")) {
             case "create" -> create();
+            case "configure" -> configureKafka(job.text("arm").equals("kafka-fsync"));
             case "delete" -> admin.deleteTopics(job.topics).all().get();
             case "expired" -> {
                 return LongStream.of(expired());
@@ -46,13 +47,13 @@ record Topics(Job job, Admin admin) {
         // Only a leader that has opened its log answers this.
         expired();
         // Malachi counts only sealed segments toward the limit, so it keeps two whole ones.
-        fill(isKafka() ? retention : 2 * segment, segment);
+        if (segment > 0) fill(isKafka() ? retention : 2 * segment, segment);
+        else fill(0, 2L * job.number("fill"));
         for (var topic : admin.describeTopics(job.topics).allTopicNames().get().values()) {
             if (topic.partitions().stream().anyMatch(partition -> partition.isr().size() < replicas)) {
                 throw new IllegalStateException("a partition is under-replicated");
             }
         }
-        if (job.text("arm").equals("kafka-fsync")) configureKafka(true);
     }
 
     /** Switches the cluster between Kafka's two arms. This includes the transaction log. */
@@ -69,13 +70,13 @@ record Topics(Job job, Admin admin) {
     }
 
     /**
-     * Fills each partition to its limit, so that retention deletes from the start. Each also gets a different part
-     * of a segment, or all would roll at the same moment. Without a limit, each gets one record.
+     * Gives each partition `least` bytes, so that retention deletes from the start, and at least one record. Each
+     * also gets a different part of `spread`, or all would roll their segments at the same moment.
      */
-    void fill(long retention, long segment) throws Exception {
+    void fill(long least, long spread) throws Exception {
         int count = job.partitions.size();
         long[] left = LongStream.range(0, count)
-                .map(n -> 1 + (retention + segment * (2 * n + 1) / (2 * count)) / (job.bytes + FRAMING_BYTES))
+                .map(n -> 1 + (least + spread * (2 * n + 1) / (2 * count)) / (job.bytes + FRAMING_BYTES))
                 .toArray();
         byte[] value = Arrays.copyOf(Load.POOL, job.bytes);
         var failure = new AtomicReference<Exception>();

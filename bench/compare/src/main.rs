@@ -15,14 +15,14 @@ use std::io::{self, Write as _};
 use std::path::{PathBuf, absolute};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::{Parser, ValueEnum as _};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::host::Programs;
 use crate::plan::Plan;
-use crate::results::{Effort, Results, WARM_UP_SECONDS};
-use crate::workload::{Arm, Cell};
+use crate::results::{Effort, FORMAT, Results};
+use crate::workload::{Arm, Broker, Cell};
 
 /// Runs the same loads on Malachi and Kafka, and writes the comparison page.
 #[derive(Debug, Parser)]
@@ -31,31 +31,40 @@ struct Cli {
     /// The Malachi binary
     #[arg(long, default_value = "target/dist/malachi")]
     malachi: PathBuf,
+    /// An older Malachi binary, for the arms "baseline" and "native-baseline"
+    #[arg(long)]
+    baseline: Option<PathBuf>,
+    /// An older build of this program, whose Rust client the arm "native-baseline" then uses
+    #[arg(long, requires = "baseline")]
+    baseline_driver: Option<PathBuf>,
     /// The directory that bench/compare/install filled
     #[arg(long, default_value = "target/compare")]
     tools: PathBuf,
-    /// A directory on the disk under test, with 25 GB free
+    /// A directory on the disk under test, with 40 GB free
     #[arg(long, default_value = "target")]
     dir: PathBuf,
     /// Where to write the results, the page and the chart
     #[arg(long, default_value = "docs")]
     docs: PathBuf,
-    /// The length of every measurement [default: 60 for the main loads, less for the others]
+    /// The length of every measurement [default: 3 to 45, depending on the cell]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=200))]
     seconds: Option<u64>,
-    /// Load on a new Kafka cluster before its first measurement
-    #[arg(long, default_value_t = WARM_UP_SECONDS, value_parser = clap::value_parser!(u64).range(..=600))]
-    jvm_warm_up_seconds: u64,
-    /// Start with empty topics and default segment sizes, and delete nothing
-    #[arg(long)]
-    no_retention: bool,
-    /// What to measure, in this order. "-slow" adds 2 ms to each fsync
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Cell::value_variants().to_vec())]
+    /// How often each arm measures a cell. The arms take turns
+    #[arg(long, default_value_t = Effort::FULL.rounds, value_parser = clap::value_parser!(u64).range(1..=20))]
+    rounds: u64,
+    /// The most unmeasured rounds that Kafka gets on each cell, if no two in a row agree
+    #[arg(long, default_value_t = Effort::FULL.warm_up_rounds_max, value_parser = clap::value_parser!(u64).range(..=20))]
+    warm_up_rounds: u64,
+    /// What to measure, in this order
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Cell::defaults())]
     cells: Vec<Cell>,
     /// What to compare
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Arm::value_variants().to_vec())]
     arms: Vec<Arm>,
-    /// Also repeat the selected measurements that are saved already
+    /// Print how the first Malachi node's disk, store and volume metrics change during each measurement
+    #[arg(long)]
+    metrics: bool,
+    /// Also repeat the selected cells that are saved already for the same binaries
     #[arg(long)]
     again: bool,
     /// Only write the page and the chart, from the saved results
@@ -67,18 +76,17 @@ struct Cli {
 }
 
 impl Cli {
-    fn effort(&self, cell: Cell) -> Effort {
-        let seconds = self.seconds.unwrap_or(cell.seconds());
-        Effort { seconds, warm_up_seconds: self.jvm_warm_up_seconds, retention: !self.no_retention }
+    fn effort(&self) -> Effort {
+        Effort { seconds: self.seconds, rounds: self.rounds, warm_up_rounds_max: self.warm_up_rounds }
+    }
+
+    fn arms_of(&self, cell: Cell) -> Vec<Arm> {
+        let has_binary = |arm: &Arm| arm.broker() != Broker::Baseline || self.baseline.is_some();
+        cell.arms().iter().copied().filter(|arm| self.arms.contains(arm)).filter(has_binary).collect()
     }
 
     fn results_file(&self) -> PathBuf {
         self.docs.join("performance/comparison.json")
-    }
-
-    fn saved(&self) -> Result<Results> {
-        let file = self.results_file();
-        Ok(serde_json::from_slice(&std::fs::read(&file).with_context(|| file.display().to_string())?)?)
     }
 }
 
@@ -89,11 +97,11 @@ async fn main() -> Result<()> {
         return driver::malachi::serve().await;
     }
     if cli.render {
-        return report::write(&cli.saved()?, &cli.docs);
+        return report::write(&Results::read(&cli.results_file())?, &cli.docs);
     }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    // Dropping the future kills the servers and removes their data.
+    // Dropping the future kills the servers and removes their data and control groups.
     tokio::select! {
         result = run(&cli) => result,
         _ = interrupt.recv() => bail!("interrupted"),
@@ -108,15 +116,20 @@ async fn run(cli: &Cli) -> Result<()> {
     let file = cli.results_file();
     let machine = load::Machine::detect(dir);
     let results = if file.exists() {
-        let saved = cli.saved()?;
+        let saved = Results::read(&file)?;
         let same = (saved.machine.cores, &saved.machine.processor) == (machine.cores, &machine.processor);
         ensure!(same, "{} is from another machine: delete it, or choose other --docs", file.display());
         saved
     } else {
         let fsync = |bytes| load::baseline::fsync(dir, bytes, Duration::from_millis(300));
-        Results { machine, disk: [fsync(1 << 10)?, fsync(1 << 20)?], entries: Vec::new() }
+        Results { format: FORMAT, machine, disk: [fsync(1 << 10)?, fsync(1 << 20)?], runs: Vec::new() }
     };
-    let programs = Programs { malachi: absolute(&cli.malachi)?, tools: absolute(&cli.tools)? };
+    let programs = Programs {
+        malachi: absolute(&cli.malachi)?,
+        baseline: cli.baseline.as_ref().map(absolute).transpose()?,
+        baseline_driver: cli.baseline_driver.as_ref().map(absolute).transpose()?,
+        tools: absolute(&cli.tools)?,
+    };
     Plan::new(cli, dir, programs).run(results).await
 }
 

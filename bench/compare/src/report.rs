@@ -1,34 +1,25 @@
 //! Renders the results as a page with a chart. Every result is shown, whichever broker wins.
 
 mod charts;
+mod targets;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use clap::ValueEnum as _;
-use load::{Table, ms, number};
+use load::{Stat, Table, ms, number};
 
 use crate::results::Metric::{
-    self, AddedMs, ClientNanosPerByte, Deleted, DeviceBytesPerByte, DiskMib, EndToEndP99Ms, EndToEndPauseMs,
-    FsyncsPerRecord, JitPercent, MemoryMib, MinMs, P50Ms, P99Ms, PauseMs, ReadPerSecond, RecordsPerSecond,
-    ServerNanosPerByte,
+    self, AddedMs, BackfillMbPerSecond, BesideP99Ms, ClientNanosPerByte, Deleted, DevicePerByte,
+    DeviceReadPerByte, DiskMib, EndToEndP99Ms, EndToEndPauseMs, FsyncsPerRecord, Interference, JitPercent,
+    KbPerWrite, LagSeconds, MbPerSecond, MemoryMib, MinMs, P50Ms, P99Ms, PauseMs, ReadPerSecond,
+    RecordsPerSecond, ServerNanosPerByte, Steadiness, WritesPerSecond, WrittenMbPerSecond, WrittenPerByte,
 };
-use crate::results::{Entry, Outcome, Results};
-use crate::workload::{Arm, Cell};
+use crate::results::{Entry, Missing, Outcome, Results};
+use crate::workload::{Arm, Broker, Cell};
 
-/// A bound on Malachi's figure divided by a rival's: a minimum for a rate, and otherwise a maximum.
-type Target = (Arm, Metric, f64);
-const TARGETS: [Target; 5] = [
-    (Arm::KafkaFsync, RecordsPerSecond, 2.0),
-    (Arm::KafkaFsync, P99Ms, 1.0),
-    (Arm::Kafka, RecordsPerSecond, 1.0),
-    (Arm::Kafka, ServerNanosPerByte, 0.5),
-    (Arm::Kafka, MemoryMib, 0.2),
-];
-const PAUSE_TARGET: Target = (Arm::Kafka, PauseMs, 0.2);
-const NATIVE_TARGET: Target = (Arm::Malachi, EndToEndP99Ms, 1.2);
 const NOT_RUN: &str = "not run";
+const FAILED: &str = "failed";
 
 /// Writes `performance/comparison.md` and `images/comparison.svg` under `docs`.
 pub(crate) fn write(results: &Results, docs: &Path) -> anyhow::Result<()> {
@@ -39,21 +30,47 @@ pub(crate) fn write(results: &Results, docs: &Path) -> anyhow::Result<()> {
     Ok(fs::write(pages.join("comparison.md"), page(results))?)
 }
 
+/// One round, on one line.
+pub(crate) fn describe(cell: Cell, outcome: &Outcome) -> String {
+    let figures = line(cell, |metric| outcome.figures.get(&metric).copied().map(number));
+    if cell.shape().period > 0 { figures } else { format!("{figures}; each second {:?}", outcome.rates) }
+}
+
+/// All rounds of an arm, on one line.
+pub(crate) fn summary(cell: Cell, entry: &Entry) -> String {
+    match &entry.rounds {
+        Ok(rounds) => format!("median: {}", line(cell, |metric| stat(rounds, metric).map(with_spread))),
+        Err(Missing::Failed(error)) => format!("failed: {error}"),
+        Err(Missing::NotMeasured(reason)) => format!("not measured: {reason}"),
+    }
+}
+
+fn line(cell: Cell, figure: impl Fn(Metric) -> Option<String>) -> String {
+    let mut parts = Vec::new();
+    for &metric in columns(cell) {
+        let (name, unit) = metric.label();
+        parts.extend(figure(metric).map(|figure| format!("{name} {figure} {unit}")));
+    }
+    parts.join(", ")
+}
+
 fn page(results: &Results) -> String {
+    use Cell::*;
     let page = format!(
         include_str!("report/page.txt"),
         cores = results.machine.cores,
         warnings = warnings(results),
-        targets = targets(results),
-        pause = verdict(results, Cell::Failover, Arm::Malachi, PAUSE_TARGET),
-        native = verdict(results, Cell::Keys1000, Arm::Native, NATIVE_TARGET),
+        targets = targets::table(results),
+        baseline = targets::rates_over_baseline(results),
         losses = losses(results),
-        main = figures(results, &Cell::MAIN),
-        slow = figures(results, &Cell::SLOW),
-        single = figures(results, &[Cell::Single, Cell::SingleSlow]),
-        failover = figures(results, &[Cell::Failover]),
-        cross_check = figures(results, &[Cell::Backlog, Cell::KafkaTools]),
-        others = figures(results, &[Cell::Latency, Cell::Transactions, Cell::WideTransactions]),
+        main = figures(results, &[Batches, Small, Keys64, Keys64Slow, Keys1000, Topics]),
+        growing =
+            figures(results, &[Full, FullVolume, FullQuarter, Paced, PacedQuarter, PacedLarge, Producers32]),
+        lagging = figures(results, &[Lagging]),
+        backfill = figures(results, &[Backfill, BackfillVolume, BackfillQuarter]),
+        failover = figures(results, &[Failover]),
+        cross_check = figures(results, &[Backlog, KafkaTools]),
+        others = figures(results, &[Single, Latency, Transactions, WideTransactions]),
         machine = results.machine,
         fsync = number(ms(results.disk[0].latency.p50)),
         disk_mib = number(results.disk[1].per_second),
@@ -64,89 +81,89 @@ fn page(results: &Results) -> String {
 
 /// The figures that the page shows for a cell.
 fn columns(cell: Cell) -> &'static [Metric] {
+    use Cell::*;
     match cell {
-        Cell::Failover => &[PauseMs, EndToEndPauseMs],
-        Cell::Backlog | Cell::KafkaTools => &[RecordsPerSecond, ReadPerSecond],
-        Cell::Single | Cell::SingleSlow => &[MinMs, P50Ms, FsyncsPerRecord, AddedMs],
-        Cell::Latency | Cell::Transactions | Cell::WideTransactions => &[P50Ms, EndToEndP99Ms, JitPercent],
-        _ => &[
+        Batches | Small | Keys64 | Keys64Slow | Keys1000 | Topics => &[
             RecordsPerSecond,
+            Steadiness,
             P99Ms,
             EndToEndP99Ms,
             ServerNanosPerByte,
-            DeviceBytesPerByte,
+            WrittenPerByte,
             MemoryMib,
             Deleted,
             JitPercent,
         ],
+        Full | FullVolume | FullQuarter | Paced | PacedQuarter | PacedLarge | Producers32 => &[
+            MbPerSecond,
+            P50Ms,
+            P99Ms,
+            ServerNanosPerByte,
+            WritesPerSecond,
+            KbPerWrite,
+            WrittenMbPerSecond,
+            WrittenPerByte,
+            DevicePerByte,
+            JitPercent,
+        ],
+        Lagging => &[MbPerSecond, LagSeconds, DeviceReadPerByte, P99Ms, MemoryMib],
+        Backfill | BackfillVolume | BackfillQuarter => {
+            &[MbPerSecond, P99Ms, BesideP99Ms, Interference, BackfillMbPerSecond, DeviceReadPerByte]
+        }
+        Failover => &[PauseMs, EndToEndPauseMs],
+        Backlog | KafkaTools => &[RecordsPerSecond, ReadPerSecond],
+        Single | Latency | Transactions | WideTransactions => {
+            &[P50Ms, EndToEndP99Ms, FsyncsPerRecord, JitPercent]
+        }
     }
 }
 
 fn warnings(results: &Results) -> String {
-    let planned: usize = Cell::value_variants().iter().map(|cell| cell.arms().len()).sum();
     let mut text = String::new();
-    if results.entries.len() < planned {
-        text += &format!("**Only {} of {planned} measurements have run.**\n\n", results.entries.len());
+    let planned = Cell::defaults();
+    let done = planned.iter().filter(|&&cell| results.run(cell).is_some()).count();
+    if done < planned.len() {
+        text += &format!("**Only {done} of {} loads have run.**\n\n", planned.len());
     }
-    let short = results.entries.iter().filter(|entry| entry.is_short());
-    if let Some(seconds) = short.map(|entry| entry.effort.seconds).min() {
-        text += &format!(
-            "**† marks a provisional figure**, from a run with less time (the shortest had {seconds} s), warm-up or \
-             retention than the method says.\n\n"
-        );
+    if results.runs.iter().any(|run| run.is_short()) {
+        text += "**† marks a provisional figure**, from a run with less time, warm-up or rounds than the method says.\n\n";
     }
-    for Entry { cell, arm, outcome, .. } in &results.entries {
-        if let Err(error) = outcome {
-            let error = error.replace(['\n', '`'], " ");
-            text += &format!("**Failed:** {} ({}): `{error:.120}`\n\n", cell.label(), arm.label());
+    for run in &results.runs {
+        let load = run.cell.label();
+        if let Some(warm_up) = run.warm_up.filter(|warm_up| !warm_up.has_settled) {
+            text += &format!(
+                "**Kafka may not have been warm:** {load}: of {} warm-up rounds, no two in a row agreed.\n\n",
+                warm_up.rounds
+            );
+        }
+        for entry in &run.entries {
+            let (heading, reason) = match &entry.rounds {
+                Ok(_) => continue,
+                Err(Missing::Failed(error)) => ("Failed", error),
+                Err(Missing::NotMeasured(reason)) => ("Not measured", reason),
+            };
+            let reason = reason.replace(['\n', '`'], " ");
+            text += &format!("**{heading}:** {load} ({}): `{reason:.120}`\n\n", entry.arm.label());
         }
     }
     text
-}
-
-fn targets(results: &Results) -> Table {
-    let headings = TARGETS.map(|(rival, metric, bound)| {
-        format!(
-            "{}: {} {} {bound}",
-            rival.label(),
-            metric.label().0,
-            if metric.is_rate() { "≥" } else { "≤" }
-        )
-    });
-    let mut table = Table::new(["load".to_owned()].into_iter().chain(headings));
-    for (cells, ours) in [(Cell::MAIN, Arm::Malachi), (Cell::SLOW, Arm::Malachi), (Cell::MAIN, Arm::Native)] {
-        for cell in cells {
-            let label = cell.label() + if ours == Arm::Native { ", native" } else { "" };
-            table.row([label].into_iter().chain(TARGETS.map(|target| verdict(results, cell, ours, target))));
-        }
-    }
-    table
-}
-
-fn verdict(results: &Results, cell: Cell, ours: Arm, (rival, metric, bound): Target) -> String {
-    match [ours, rival].map(|arm| results.figure(cell, arm, metric)) {
-        [Ok(figure), Ok(theirs)] => {
-            let word = if metric.is_worse(figure / theirs, bound) { "**missed**" } else { "met" };
-            format!("{word}: {}{}", number(figure / theirs), results.mark(cell, &[ours, rival]))
-        }
-        [Err(reason), _] | [_, Err(reason)] => reason.into(),
-    }
 }
 
 /// Whether one of Kafka's arms has a better figure than `ours`, or delivered one where `ours` failed.
 fn is_lost(results: &Results, cell: Cell, ours: Arm, metric: Metric) -> bool {
     let mut rivals =
         [Arm::Kafka, Arm::KafkaFsync].into_iter().flat_map(|arm| results.figure(cell, arm, metric));
-    let is_better = |theirs| match results.figure(cell, ours, metric) {
-        Ok(figure) => metric.is_worse(figure, theirs),
-        Err(reason) => reason != NOT_RUN,
+    let is_better = |theirs: Stat| match results.figure(cell, ours, metric) {
+        Ok(figure) => metric.is_worse(figure.median, theirs.median),
+        Err(reason) => reason == FAILED,
     };
-    !ours.is_kafka() && metric.ranks() && rivals.any(is_better)
+    let is_prescribed = metric == MbPerSecond && cell.shape().period > 0;
+    ours.broker() == Broker::Malachi && metric.ranks() && !is_prescribed && rivals.any(is_better)
 }
 
 fn losses(results: &Results) -> String {
     let mut list = String::new();
-    for &cell in Cell::value_variants() {
+    for cell in results.runs.iter().map(|run| run.cell) {
         let lost = columns(cell)
             .iter()
             .filter(|&&metric| cell.arms().iter().any(|&arm| is_lost(results, cell, arm, metric)));
@@ -160,85 +177,113 @@ fn losses(results: &Results) -> String {
 
 /// One table for cells that have the same columns.
 fn figures(results: &Results, cells: &[Cell]) -> String {
+    let runs: Vec<_> = cells.iter().filter_map(|&cell| results.run(cell)).collect();
+    if runs.is_empty() {
+        return "Not run.\n".into();
+    }
     let metrics = columns(cells[0]);
-    let has_trend = cells[0].shape().segment > 0;
     let mut headings = vec!["load".to_owned(), "arm".to_owned()];
     headings
         .extend(metrics.iter().map(|metric| metric.label()).map(|(name, unit)| format!(">{name}, {unit}")));
-    headings.extend(has_trend.then(|| "trend".to_owned()));
     let mut table = Table::new(headings);
-    let mut previous = None;
-    for entry in cells.iter().flat_map(|&cell| results.entries.iter().filter(move |entry| entry.cell == cell))
-    {
-        let &Entry { cell, arm, .. } = entry;
-        let load = if previous.replace(cell) == Some(cell) { String::new() } else { cell.label() };
-        let mut row = vec![load, format!("{}{}", arm.label(), results.mark(cell, &[arm]))];
-        row.extend(metrics.iter().map(|&metric| match results.figure(cell, arm, metric) {
-            _ if metric == JitPercent && !arm.is_kafka() => String::new(),
-            Ok(figure) if is_lost(results, cell, arm, metric) => format!("**{}**", number(figure)),
-            Ok(figure) => number(figure),
-            Err(reason) => reason.into(),
-        }));
-        row.extend(entry.outcome.iter().filter(|_| has_trend).map(trend));
-        table.row(row);
+    for run in runs {
+        let cell = run.cell;
+        for (index, &Entry { arm, .. }) in run.entries.iter().enumerate() {
+            let load = if index == 0 { cell.label() } else { "" };
+            let mut row = vec![load.to_owned(), format!("{}{}", arm.label(), results.mark(cell))];
+            row.extend(metrics.iter().map(|&metric| match results.figure(cell, arm, metric) {
+                _ if metric == JitPercent && !arm.is_kafka() => String::new(),
+                Ok(figure) if is_lost(results, cell, arm, metric) => format!("**{}**", with_spread(figure)),
+                Ok(figure) => with_spread(figure),
+                Err(reason) => reason.into(),
+            }));
+            table.row(row);
+        }
     }
-    if previous.is_some() { table.to_string() } else { "Not run.\n".into() }
+    table.to_string()
 }
 
-/// The rate in up to ten consecutive parts of a measurement.
-fn parts(outcome: &Outcome) -> impl Iterator<Item = f64> {
-    let parts = outcome.rates.chunks(outcome.rates.len().div_ceil(10).max(1));
-    parts.map(|part| part.iter().sum::<u64>() as f64 / part.len() as f64)
+/// The median, and half the distance from the lowest round to the highest.
+fn with_spread(stat: Stat) -> String {
+    let percent = (50.0 * (stat.max - stat.min) / stat.median).round();
+    let is_shown = percent.is_finite() && percent > 0.0;
+    if is_shown { format!("{} ±{percent}%", number(stat.median)) } else { number(stat.median) }
 }
 
-fn trend(outcome: &Outcome) -> String {
-    const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let peak = parts(outcome).fold(1.0, f64::max);
-    parts(outcome).map(|rate| BARS[((rate / peak * 8.0).round() as usize).saturating_sub(1)]).collect()
+/// `None` unless every round has the figure.
+fn stat(rounds: &[Outcome], metric: Metric) -> Option<Stat> {
+    rounds.iter().map(|round| round.figures.get(&metric).copied()).collect()
 }
 
 fn builds(results: &Results) -> String {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for entry in results.entries.iter().filter(|entry| entry.outcome.is_ok()) {
-        *counts.entry(&entry.build).or_default() += 1;
+    let mut loads = BTreeMap::<String, BTreeSet<Cell>>::new();
+    for run in &results.runs {
+        for entry in run.entries.iter().filter(|entry| entry.rounds.is_ok()) {
+            let build = match entry.arm.broker() {
+                Broker::Kafka => entry.build.clone(),
+                Broker::Baseline => format!("Baseline: {}", entry.build),
+                Broker::Malachi => format!("{}, checkout `{}`", entry.build, run.checkout),
+            };
+            loads.entry(build).or_default().insert(run.cell);
+        }
     }
-    counts.iter().map(|(build, count)| format!("- {build}: {count} of the measurements.\n")).collect()
+    loads.iter().map(|(build, cells)| format!("- {build}: {} of the loads.\n", cells.len())).collect()
 }
 
 impl Results {
-    fn outcome(&self, cell: Cell, arm: Arm) -> Result<&Outcome, &'static str> {
-        self.get(cell, arm).ok_or(NOT_RUN)?.outcome.as_ref().map_err(|_| "failed")
+    fn rounds(&self, cell: Cell, arm: Arm) -> Result<&[Outcome], &'static str> {
+        match &self.run(cell).and_then(|run| run.entry(arm)).ok_or(NOT_RUN)?.rounds {
+            Ok(rounds) => Ok(rounds),
+            Err(Missing::Failed(_)) => Err(FAILED),
+            Err(Missing::NotMeasured(_)) => Err("not measured"),
+        }
     }
 
-    fn figure(&self, cell: Cell, arm: Arm, metric: Metric) -> Result<f64, &'static str> {
-        self.outcome(cell, arm)?.figures.get(&metric).copied().ok_or(NOT_RUN)
+    fn figure(&self, cell: Cell, arm: Arm, metric: Metric) -> Result<Stat, &'static str> {
+        stat(self.rounds(cell, arm)?, metric).ok_or(NOT_RUN)
     }
 
-    /// The mark of a figure that depends on a shortened run.
-    fn mark(&self, cell: Cell, arms: &[Arm]) -> &'static str {
-        if arms.iter().filter_map(|&arm| self.get(cell, arm)).any(Entry::is_short) { "†" } else { "" }
+    /// Divides within each round, where the machine's speed differs least.
+    fn ratio(&self, cell: Cell, [ours, theirs]: [Arm; 2], metric: Metric) -> Result<Stat, &'static str> {
+        let pairs = self.rounds(cell, ours)?.iter().zip(self.rounds(cell, theirs)?);
+        let ratios =
+            pairs.map(|(ours, theirs)| Some(ours.figures.get(&metric)? / theirs.figures.get(&metric)?));
+        ratios.collect::<Option<Stat>>().ok_or(NOT_RUN)
+    }
+
+    fn has_baseline(&self) -> bool {
+        self.runs.iter().flat_map(|run| &run.entries).any(|entry| entry.arm.broker() == Broker::Baseline)
+    }
+
+    /// The mark of a figure from a shortened run.
+    fn mark(&self, cell: Cell) -> &'static str {
+        if self.run(cell).is_some_and(|run| run.is_short()) { "†" } else { "" }
     }
 }
 
 impl Metric {
+    /// Whether more is better.
     fn is_rate(self) -> bool {
-        matches!(self, RecordsPerSecond | ReadPerSecond)
+        matches!(self, RecordsPerSecond | MbPerSecond | ReadPerSecond | BackfillMbPerSecond | Steadiness)
     }
 
     fn is_worse(self, value: f64, than: f64) -> bool {
         if self.is_rate() { value < than } else { value > than }
     }
 
-    /// Whether the figure can be won or lost. The others only show that the run was fair.
+    /// Whether the figure can be won or lost. The others explain another figure, or show that the run was fair.
     fn ranks(self) -> bool {
-        !matches!(self, Deleted | JitPercent | FsyncsPerRecord | AddedMs)
+        let explains = matches!(self, Steadiness | KbPerWrite | WrittenMbPerSecond | DevicePerByte);
+        !explains && !matches!(self, Deleted | JitPercent | FsyncsPerRecord | AddedMs | LagSeconds)
     }
 
     /// The name and the unit.
     fn label(self) -> (&'static str, &'static str) {
         match self {
             RecordsPerSecond => ("rate", "records/s"),
+            MbPerSecond => ("rate", "MB/s"),
             ReadPerSecond => ("reading", "records/s"),
+            Steadiness => ("steadiness", "ratio"),
             MinMs => ("minimum", "ms"),
             P50Ms => ("p50", "ms"),
             P99Ms => ("p99", "ms"),
@@ -248,7 +293,16 @@ impl Metric {
             ServerNanosPerByte => ("CPU", "ns/B"),
             ClientNanosPerByte => ("client CPU", "ns/B"),
             JitPercent => ("JIT", "%"),
-            DeviceBytesPerByte => ("device", "B/B"),
+            WrittenPerByte => ("written", "B/B"),
+            WritesPerSecond => ("writes", "requests/s"),
+            WrittenMbPerSecond => ("bandwidth", "MB/s"),
+            KbPerWrite => ("size", "KB/request"),
+            DevicePerByte => ("device", "B/B"),
+            DeviceReadPerByte => ("read from disk", "B/B"),
+            LagSeconds => ("lag", "s"),
+            BesideP99Ms => ("p99 beside the reader", "ms"),
+            Interference => ("rise of p99", "ratio"),
+            BackfillMbPerSecond => ("reader", "MB/s"),
             MemoryMib => ("memory", "MiB"),
             Deleted => ("deleted", "ratio"),
             DiskMib => ("disk", "MiB"),

@@ -6,7 +6,9 @@
 //! | command | replies |
 //! |---|---|
 //! | `load` | an empty line at the start; at the end, acknowledgement samples, delivery samples, and rates |
-//! | `create`, `delete` | an empty line. New topics are filled up to their retention limit |
+//! | `create`, `delete` | an empty line. New topics are filled up to their retention limit, or with `fill` |
+//! | `configure` | an empty line, once Kafka has the settings of `arm` |
+//! | `backfill` | an empty line; after `micros` or the last old record, the bytes of values read; an empty line |
 //! | `expired` | the sum of the partitions' first offsets |
 //! | `victim` | the node to kill |
 //! | `backlog`, `tools` | the rates of writing `records` and then reading them, with our code or Kafka's tools |
@@ -79,7 +81,6 @@ impl DriverArguments {
 
 pub(crate) struct Driver {
     pub(crate) group: ProcessGroup,
-    pub(crate) version: String,
     commands: ChildStdin,
     replies: mpsc::Receiver<String>,
 }
@@ -92,8 +93,9 @@ impl Driver {
         let mut lines = BufReader::new(output).lines().map_while(Result::ok);
         // The thread ends with the process.
         std::thread::spawn(move || lines.try_for_each(|line| sender.blocking_send(line)));
-        let mut driver = Self { group, version: String::new(), commands, replies };
-        driver.version = driver.line().await?;
+        let mut driver = Self { group, commands, replies };
+        // The version shows that it is ready.
+        driver.line().await?;
         Ok(driver)
     }
 

@@ -3,7 +3,9 @@
 //! Each node has its own directory, loopback ports and process group, so killing it kills its children and
 //! nothing else.
 
+mod block;
 mod fsyncs;
+mod metrics;
 mod removal;
 mod servers;
 
@@ -18,12 +20,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use load::Process;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, setpriority_pgrp};
 
+pub(crate) use block::{ControlGroup, Io, device_io};
 use fsyncs::Fsyncs;
-pub(crate) use servers::Programs;
+pub(crate) use metrics::Metrics;
+pub(crate) use servers::{Programs, checkout};
 
-use crate::workload::{Arm, NODES};
+use crate::workload::{Broker, Cell, NODES, Volume};
 
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,41 +39,82 @@ pub(crate) struct Ports {
     metrics: u16,
 }
 
-/// The nodes of one cluster. Dropping it kills them and removes their data.
+/// The nodes of one cluster. Dropping it kills them and removes their data and control groups.
 pub(crate) struct Deployment {
     pub(crate) dir: PathBuf,
     pub(crate) fsyncs: Fsyncs,
+    broker: Broker,
     ports: Vec<Ports>,
     groups: Vec<ProcessGroup>,
+    /// One for each node, or none.
+    control_groups: Vec<ControlGroup>,
 }
 
 impl Deployment {
-    /// Starts the nodes on empty directories under `parent`, and waits until they listen.
-    pub(crate) async fn start(programs: &Programs, arm: Arm, parent: &Path) -> Result<Self> {
+    /// Chooses ports, and creates an empty directory under `parent`.
+    pub(crate) fn new(broker: Broker, parent: &Path) -> Result<Self> {
         let ports = (0..NODES)
             .map(|_| Ok(Ports { kafka: port()?, native: port()?, peer: port()?, metrics: port()? }));
-        let dir = parent.join(format!("{arm:?}"));
         let ports = ports.collect::<Result<_>>()?;
-        let mut this = Self { dir, fsyncs: Fsyncs::new()?, ports, groups: Vec::new() };
-        std::fs::create_dir_all(&this.dir)?;
-        let output = File::create(this.dir.join("output"))?;
+        let dir = parent.join(format!("{broker:?}"));
+        std::fs::create_dir_all(&dir)?;
+        Ok(Self {
+            dir,
+            fsyncs: Fsyncs::new()?,
+            broker,
+            ports,
+            groups: Vec::new(),
+            control_groups: Vec::new(),
+        })
+    }
+
+    /// Call it before `start`.
+    pub(crate) fn create_control_groups(&mut self) -> Result<()> {
+        self.control_groups = (0..NODES).map(|_| ControlGroup::create(&self.dir)).collect::<Result<_>>()?;
+        Ok(())
+    }
+
+    /// Starts the nodes with the settings for `cell`, and waits until they listen.
+    pub(crate) async fn start(&mut self, programs: &Programs, cell: Cell) -> Result<()> {
+        let output = File::create(self.dir.join("output"))?;
         let launched = Instant::now();
         for node in 0..NODES {
-            let mut command = programs.server(arm, &this.ports, node, &this.dir.join(node.to_string()))?;
-            this.fsyncs.preload(&programs.tools, &mut command);
+            let mut command =
+                programs.server(self.broker, &self.ports, node, &self.dir.join(node.to_string()))?;
+            command.envs(cell.memory_limit().map(|limit| ("MALACHI_MEMORY_LIMIT", limit)));
+            self.fsyncs.preload(&programs.tools, &mut command);
             command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
-            this.groups.push(ProcessGroup::spawn(&mut command)?);
+            let group = ProcessGroup::spawn(&mut command)?;
+            if let Some(control_group) = self.control_groups.get(node) {
+                control_group.add(group.0.id())?;
+            }
+            self.groups.push(group);
         }
         for node in 0..NODES {
-            while TcpStream::connect((Ipv4Addr::LOCALHOST, this.ports[node].kafka)).is_err() {
-                if this.groups[node].0.try_wait()?.is_some() || launched.elapsed() > START_TIMEOUT {
-                    this.print_log();
+            while TcpStream::connect((Ipv4Addr::LOCALHOST, self.ports[node].kafka)).is_err() {
+                if self.groups[node].0.try_wait()?.is_some() || launched.elapsed() > START_TIMEOUT {
+                    self.print_log();
                     bail!("the server did not start");
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
-        Ok(this)
+        Ok(())
+    }
+
+    /// Gives each node a volume of its own, or lifts the limits.
+    pub(crate) fn throttle(&self, volume: Option<Volume>) -> Result<()> {
+        self.control_groups.iter().try_for_each(|group| group.throttle(volume))
+    }
+
+    /// Each node's block I/O so far. Empty without control groups.
+    pub(crate) fn io(&self) -> Result<Vec<Io>> {
+        self.control_groups.iter().map(ControlGroup::io).collect()
+    }
+
+    /// Of the first node, which must be Malachi.
+    pub(crate) fn metrics(&self) -> Result<Metrics> {
+        Metrics::fetch(self.ports[0].metrics)
     }
 
     /// Prints the end of the nodes' output.
@@ -108,7 +153,10 @@ impl Deployment {
 
 impl Drop for Deployment {
     fn drop(&mut self) {
+        // A killed node ends only after its queued requests.
+        drop(self.throttle(None));
         self.groups.clear();
+        self.control_groups.clear();
         removal::remove(&self.dir);
     }
 }
@@ -151,6 +199,10 @@ impl ProcessGroup {
 
     pub(crate) fn process(&self) -> Process {
         Process(self.0.id())
+    }
+
+    pub(crate) fn lower_priority(&self) -> Result<()> {
+        Ok(setpriority_pgrp(Some(Pid::from_child(&self.0)), 19)?)
     }
 
     fn kill(&self) {

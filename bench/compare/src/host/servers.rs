@@ -4,18 +4,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
-use super::Ports;
-use crate::workload::Arm;
+use super::{Ports, metrics};
+use crate::workload::Broker;
 
 /// The options of Kafka's `kafka-server-start.sh`, without JMX and the GC log.
 const KAFKA_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 \
     -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent -XX:MaxInlineLevel=15";
 
-/// Absolute paths of the Malachi binary, and of the directory that `install` filled.
+/// Absolute paths of the binaries, and of the directory that `install` filled.
 pub(crate) struct Programs {
     pub(crate) malachi: PathBuf,
+    pub(crate) baseline: Option<PathBuf>,
+    pub(crate) baseline_driver: Option<PathBuf>,
     pub(crate) tools: PathBuf,
 }
 
@@ -23,6 +25,21 @@ fn command(program: impl AsRef<Path>, arguments: &str) -> Command {
     let mut command = Command::new(program.as_ref());
     command.args(arguments.split_whitespace());
     command
+}
+
+/// What a command prints, on one line.
+fn output(command: &mut Command) -> String {
+    match command.output() {
+        Ok(output) if output.status.success() => {
+            String::from_utf8_lossy(&output.stdout).trim().replace('\n', " ")
+        }
+        _ => "unknown".to_owned(),
+    }
+}
+
+/// The commit of the working directory.
+pub(crate) fn checkout() -> String {
+    output(&mut command("git", "describe --always --dirty --exclude=*"))
 }
 
 /// Lists the nodes' peer addresses, each after `prefix(node)`.
@@ -37,40 +54,55 @@ impl Programs {
         self.java("off", "-Xms2G -Xmx2G -XX:+UseParallelGC Driver")
     }
 
-    /// The binary's version and checksum, and the commit of the working directory.
-    pub(crate) fn malachi_build(&self) -> String {
-        let output = |command: &mut Command| match command.output() {
-            Ok(output) if output.status.success() => {
-                String::from_utf8_lossy(&output.stdout).trim().replace('\n', " ")
-            }
-            _ => "unknown".to_owned(),
+    pub(crate) fn native_driver(&self, broker: Broker) -> Result<Command> {
+        let program = match (broker, &self.baseline_driver) {
+            (Broker::Baseline, Some(older)) => older.clone(),
+            _ => std::env::current_exe()?,
         };
-        format!(
-            "{}, SHA-256 `{:.12}`, checkout `{}`",
-            output(&mut command(&self.malachi, "-V")),
-            output(Command::new("sha256sum").arg(&self.malachi)),
-            output(&mut command("git", "describe --always --dirty --exclude=*")),
-        )
+        Ok(command(program, "--driver"))
+    }
+
+    /// Kafka's version and JVM, or Malachi's version and checksum.
+    pub(crate) fn build(&self, broker: Broker) -> String {
+        match self.binary(broker) {
+            // Without input, the driver only prints the versions.
+            None => output(&mut self.java("off", "Driver")),
+            Some(binary) => {
+                let checksum = output(Command::new("sha256sum").arg(binary));
+                format!("{}, SHA-256 `{checksum:.12}`", output(&mut command(binary, "-V")))
+            }
+        }
+    }
+
+    fn binary(&self, broker: Broker) -> Option<&Path> {
+        match broker {
+            Broker::Kafka => None,
+            Broker::Baseline => self.baseline.as_deref(),
+            Broker::Malachi => Some(&self.malachi),
+        }
     }
 
     /// Prepares a node's directory. Returns the node's command.
-    pub(super) fn server(&self, arm: Arm, ports: &[Ports], node: usize, dir: &Path) -> Result<Command> {
+    pub(super) fn server(&self, broker: Broker, ports: &[Ports], node: usize, dir: &Path) -> Result<Command> {
         fs::create_dir_all(dir)?;
-        let mut command =
-            if arm.is_kafka() { self.kafka(ports, node, dir)? } else { self.malachi(ports, node, dir) };
+        let mut command = match broker {
+            Broker::Kafka => self.kafka(ports, node, dir)?,
+            _ => Self::malachi(self.binary(broker).context("no baseline")?, ports, node, dir),
+        };
         command.current_dir(dir);
         Ok(command)
     }
 
-    fn malachi(&self, ports: &[Ports], node: usize, dir: &Path) -> Command {
+    fn malachi(binary: &Path, ports: &[Ports], node: usize, dir: &Path) -> Command {
         let Ports { kafka, native, peer, metrics } = ports[node];
-        let mut command = command(&self.malachi, "server");
+        let mut command = command(binary, "server");
         command
             .env("MALACHI_CONFIG_ENV", "dev")
             .env("MALACHI_KAFKA_PORT", kafka.to_string())
             .env("MALACHI_TCP_PORT", native.to_string())
             .env("MALACHI_CONSOLE_ENABLED", "false")
             .env("MALACHI_DASHBOARD_PORT", metrics.to_string())
+            .env("MALACHI_METRICS_TOKEN", metrics::TOKEN)
             .env("MALACHI_LOG_DATA_DIR", dir.join("log"))
             .env("MALACHI_RAFT_DATA_DIR", dir.join("raft"))
             .env("MALACHI_AUTO_SPLIT", "false")

@@ -2,31 +2,40 @@ use load::baseline::Measurement;
 use load::{Machine, Summary};
 
 use super::*;
-use crate::results::Effort;
+use crate::results::{Effort, FORMAT, Run, WarmUp};
 
-/// Every figure is better the higher `rate` is. A rate of 0 stands for a failure.
-fn entry(cell: Cell, arm: Arm, rate: f64) -> Entry {
-    let figures =
-        columns(cell).iter().map(|&metric| (metric, if metric.is_rate() { rate } else { 1e3 / rate }));
-    let outcome = Outcome { figures: figures.collect(), rates: vec![80, 80, 40, 0] };
-    let outcome = if rate > 0.0 { Ok(outcome) } else { Err("1 missing".to_owned()) };
-    Entry {
+/// Every figure is better the higher a round's rate is. No rounds stand for a failure.
+fn run(cell: Cell, arms: &[(Arm, &[f64])]) -> Run {
+    let round = |&rate: &f64| {
+        let figures =
+            columns(cell).iter().map(|&metric| (metric, if metric.is_rate() { rate } else { 1e3 / rate }));
+        Outcome { figures: figures.collect(), rates: Vec::new() }
+    };
+    let mut entries = Vec::new();
+    for &(arm, rates) in arms {
+        let rounds = match rates {
+            [] => Err(Missing::Failed("1 missing".to_owned())),
+            _ => Ok(rates.iter().map(round).collect()),
+        };
+        entries.push(Entry { arm, build: "a build".into(), rounds });
+    }
+    Run {
         cell,
-        arm,
-        build: "a build".into(),
-        finished_unix_seconds: 0,
-        effort: Effort::full(cell),
-        outcome,
+        checkout: "a commit".into(),
+        started_unix_seconds: 0,
+        effort: Effort::FULL,
+        warm_up: None,
+        entries,
     }
 }
 
-fn results(entries: impl Iterator<Item = Entry>) -> Results {
+fn results(run: Run) -> Results {
     let disk = [Measurement { per_second: 1.0, latency: Summary::default() }; 2];
-    Results { machine: Machine::detect(Path::new(".")), disk, entries: entries.collect() }
+    Results { format: FORMAT, machine: Machine::detect(Path::new(".")), disk, runs: vec![run] }
 }
 
-fn small(rates: &[(Arm, f64)]) -> Results {
-    results(rates.iter().map(|&(arm, rate)| entry(Cell::Small, arm, rate)))
+fn small(kafka: &[f64], malachi: &[f64]) -> Run {
+    run(Cell::Small, &[(Arm::Kafka, kafka), (Arm::Malachi, malachi)])
 }
 
 #[track_caller]
@@ -37,45 +46,94 @@ fn assert_has(results: &Results, expected: &str) {
 
 #[test]
 fn targets_and_losses_follow_the_direction_of_each_metric() {
-    let results = small(&[(Arm::Kafka, 500.0), (Arm::KafkaFsync, 200.0), (Arm::Malachi, 400.0)]);
-    assert_has(&results, "| Small records | met: 2.00 | met: 0.50 | **missed**: 0.80 | **missed**: 1.25 |");
-    assert_has(&results, "| Small records, native | not run |");
-    assert_has(&results, "- Small records: rate, p99, end-to-end, CPU, device, memory\n");
-    assert_has(&results, "| Malachi | **400** | **2.50** |");
-    assert_has(&results, "| ██▄▁ |");
-    assert_has(&results, "Only 3 of");
-    assert_has(&small(&[(Arm::Kafka, 300.0), (Arm::Malachi, 400.0)]), "None among");
+    let slower = results(small(&[500.0], &[400.0]));
+    assert_has(&slower, "| Small records: rate, over Kafka's | ≥ 1.00 | **missed**: 0.80 (");
+    assert_has(&slower, "| Large batches: rate, over Kafka's | ≥ 1.00 | not run |");
+    assert_has(&slower, "- Small records: rate, p99, end-to-end, CPU, written, memory\n");
+    assert_has(&slower, "| Malachi | **400** | 400 | **2.50** |");
+    assert_has(&slower, "Only 1 of");
+    assert_has(&results(small(&[300.0], &[400.0])), "None among");
+    let paced = results(run(Cell::Paced, &[(Arm::Kafka, &[100.0]), (Arm::Malachi, &[400.0])]));
+    assert_has(&paced, "| 10 MB/s: CPU, over Kafka's | ≤ 0.50 | met: 0.25 (");
+    assert_has(&paced, "| 10 MB/s: written, B/B | ≤ 2.20 | **missed**: 2.50 (");
 }
 
 #[test]
-fn the_native_consumer_is_judged_against_the_java_client_on_malachi() {
-    let entries = [entry(Cell::Keys1000, Arm::Malachi, 400.0), entry(Cell::Keys1000, Arm::Native, 200.0)];
-    assert_has(&results(entries.into_iter()), "of the Java client's (**missed**: 2.00)");
+fn ratios_are_taken_within_each_round() {
+    let results = results(small(&[100.0, 800.0, 500.0], &[200.0, 400.0, 1000.0]));
+    assert_has(&results, "met: 2.00 (0.50 to 2.00)");
+    assert_has(&results, "| Kafka | 500 ±70% |");
+}
+
+#[test]
+fn each_client_is_judged_against_the_same_client_on_the_baseline() {
+    let arms: [(Arm, &[f64]); 4] = [
+        (Arm::Baseline, &[500.0]),
+        (Arm::Malachi, &[400.0]),
+        (Arm::NativeBaseline, &[250.0]),
+        (Arm::Native, &[600.0]),
+    ];
+    let results = results(run(Cell::Keys64, &arms));
+    assert_has(&results, "over the Java client's | ≥ 1.00 | met: 1.50 (1.50 to 1.50) | 0.50 (");
+    assert_has(&results, "| 64 partitions | Malachi | 0.80 (");
+    assert_has(&results, "| 64 partitions | Malachi, native | 2.40 (");
+}
+
+#[test]
+fn no_ratio_spans_two_runs() {
+    let mut results = results(small(&[100.0], &[200.0]));
+    results.insert(run(Cell::Small, &[(Arm::Malachi, &[300.0])]));
+    assert_has(&results, "| Small records: rate, over Kafka's | ≥ 1.00 | not run |");
 }
 
 #[test]
 fn a_failure_meets_no_target_counts_as_a_loss_and_is_repeated() {
-    let results = small(&[(Arm::Kafka, 100.0), (Arm::Malachi, 0.0)]);
-    assert_has(&results, "| Small records | failed | failed | failed |");
+    let results = results(small(&[100.0], &[]));
+    assert_has(&results, "| Small records: rate, over Kafka's | ≥ 1.00 | failed |");
     assert_has(&results, "- Small records: rate");
     assert_has(&results, "Small records (Malachi): `1 missing`");
-    let is_saved = |arm| results.has(Cell::Small, arm, Effort::full(Cell::Small));
-    assert_eq!([Arm::Kafka, Arm::Malachi, Arm::Native].map(is_saved), [true, false, false]);
+    assert!(!results.runs[0].covers(&small(&[1.0], &[1.0])));
+}
+
+#[test]
+fn the_page_says_why_a_figure_is_missing_or_doubtful() {
+    let mut throttled = run(Cell::PacedQuarter, &[(Arm::Malachi, &[])]);
+    throttled.entries[0].rounds = Err(Missing::NotMeasured("no root".into()));
+    let throttled = results(throttled);
+    assert_has(&throttled, "**Not measured:** 10 MB/s, quarter volume (Malachi): `no root`");
+    assert_has(&throttled, "| ≤ 115 | not measured |");
+    let warm_up = Some(WarmUp { rounds: 6, has_settled: false });
+    assert_has(&results(Run { warm_up, ..small(&[1.0], &[1.0]) }), "not have been warm:** Small records");
 }
 
 #[test]
 fn a_shortened_run_is_marked_and_a_full_run_repeats_it() {
-    let mut results = small(&[(Arm::Kafka, 100.0), (Arm::Malachi, 200.0)]);
-    let full = Effort::full(Cell::Small);
-    assert!(!page(&results).contains('†'));
+    let full = small(&[100.0], &[200.0]);
+    assert!(!page(&results(small(&[100.0], &[200.0]))).contains('†'));
     for effort in [
-        Effort { seconds: 10, ..full },
-        Effort { warm_up_seconds: 0, ..full },
-        Effort { retention: false, ..full },
+        Effort { seconds: Some(3), ..Effort::FULL },
+        Effort { rounds: 1, ..Effort::FULL },
+        Effort { warm_up_rounds_max: 0, ..Effort::FULL },
     ] {
-        results.entries[0].effort = effort;
-        assert_has(&results, "met: 2.00†");
+        let results = results(Run { effort, ..small(&[100.0], &[200.0]) });
+        assert_has(&results, "met: 2.00 (2.00 to 2.00)†");
         assert!(charts::overview(&results).to_string().contains("Kafka†"));
-        assert_eq!([effort, full].map(|wanted| results.has(Cell::Small, Arm::Kafka, wanted)), [true, false]);
+        assert!(full.covers(&results.runs[0]) && !results.runs[0].covers(&full));
     }
+}
+
+#[test]
+fn another_binary_is_measured_again() {
+    let mut wanted = small(&[1.0], &[1.0]);
+    wanted.entries[1].build = "another build".into();
+    assert!(!small(&[1.0], &[1.0]).covers(&wanted));
+}
+
+#[test]
+fn results_of_another_method_are_refused() {
+    let saved = results(small(&[100.0], &[200.0]));
+    let decoded = Results::decode(&serde_json::to_string(&saved).unwrap()).unwrap();
+    assert_eq!(page(&decoded), page(&saved));
+    let error = Results::decode(r#"{"entries":[]}"#).unwrap_err();
+    assert!(error.to_string().contains("another method"), "{error}");
 }
