@@ -24,6 +24,8 @@ pub(crate) struct Caller {
     pub(crate) skips_unknown_watermark: bool,
     /// The size of a store read.
     pub(crate) window_bytes: usize,
+    /// How many more records the reply takes. If this is set, a read of a backlog may exceed `window_bytes`.
+    pub(crate) wanted_records: u32,
     /// Whether what another caller has left of a batch will not do.
     pub(crate) needs_whole_batches: bool,
     /// Whether the caller also reads open and aborted transactions.
@@ -57,6 +59,7 @@ impl Caller {
             announces_end: false,
             skips_unknown_watermark: false,
             window_bytes: limits::READ_WINDOW_BYTES,
+            wanted_records: 0,
             needs_whole_batches: false,
             reads_uncommitted: false,
             skips_downloads: false,

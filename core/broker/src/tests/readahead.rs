@@ -72,6 +72,32 @@ fn readahead_grows_with_what_each_range_holds() {
 }
 
 #[test]
+fn backlog_in_active_segments_takes_few_round_trips_to_the_disk() {
+    let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
+    let keys: Vec<String> = (0..KEYS).map(|key| format!("k{key}")).collect();
+    let value = "v".repeat(1000);
+    let records: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), value.as_str())).collect();
+    // About 1.2 MB for each range, so that three or four fill a page.
+    for _ in 0..64 {
+        assert_eq!(broker.call(produce_keyed("t", &records)), produced(300));
+    }
+    let mut unread = 66 * KEYS;
+    let mut cursor = None;
+    let mut rounds = Vec::new();
+    while unread > 0 {
+        let request = Fetch { max: 4000, format: FetchFormat::Compressed, cursor, ..fetch("t") };
+        let id = broker.send(Request::Fetch(request));
+        rounds.extend(read_in_rounds(&mut broker));
+        let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("expected a fetch reply") };
+        assert_eq!(u64::from(fetched.count), unread.min(4000));
+        unread -= u64::from(fetched.count);
+        cursor = Some(fetched.cursor);
+    }
+    // In reads of 256 KiB, the backlog takes about 80, and only the first of each range can overlap with others.
+    assert!(rounds.len() <= 40, "{rounds:?}");
+}
+
+#[test]
 fn no_readahead_when_one_range_fills_the_fetch() {
     let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
     let id = broker.send(Request::Fetch(Fetch { max: 5, ..fetch_all() }));

@@ -306,8 +306,10 @@ impl CursorRead {
         // A range's first segment is worth the wait, so that a new consumer's first page is complete.
         self.caller.skips_unknown_watermark =
             self.reports_gaps && self.caller.waits && !self.is_empty() && from > Offset::ZERO;
-        let mut result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..until);
         let count = self.count_max - self.page.count;
+        // A scan with an end may want far less than its range has.
+        self.caller.wanted_records = if self.scan.until.is_none() { count } else { 0 };
+        let mut result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..until);
         if let Poll::Ready(Ok(Found::Batches(batches))) = &result
             && let Ok(topic) = deps.ctx.meta.resolve(self.topic)
             && let Some(filter) = self.key_filter(topic, range)

@@ -232,15 +232,16 @@ impl Reader {
     ) {
         let Batches { offsets, buffer_bytes, segment, stored, yielded, is_sealed, remainder, .. } = batches;
         let (taken, left) = stored.split_at(yielded);
-        let taken_bytes = stored_bytes(taken);
-        caller.lookahead.on_taken(taken_bytes);
-        count_as_load(ctx, writer, segment.range, taken_bytes);
+        caller.lookahead.on_taken(taken);
+        count_as_load(ctx, writer, segment.range, stored_bytes(taken));
         self.ranges.budget.meter(&mut caller.allowance, ctx.rt.now);
         for rest in rest.map(Remainder::from).into_iter().chain(remainder) {
             let bytes = buffer_bytes + taken.last().map_or(0, payload::decoded_bytes);
             self.ranges.partial_batches.put(segment, rest, bytes);
         }
-        if (is_sealed || caller.needs_whole_batches) && !offsets.is_empty() {
+        // The tail cache is unlikely to have the rest of a backlog.
+        let is_backlog = is_sealed || buffer_bytes > limits::READ_WINDOW_BYTES;
+        if (is_backlog || caller.needs_whole_batches) && !offsets.is_empty() {
             self.ranges.cache_readahead(ctx, writer, (segment, offsets.start), left.to_vec(), buffer_bytes);
         }
     }

@@ -420,11 +420,13 @@ impl RangeReader {
         }
         let is_new = !self.waiters.contains_key(&key);
         self.waiters.entry(key).or_default().push(caller.tag);
+        let catch_up_bytes = self.catch_up_bytes(ctx, writer, caller, key);
         if is_new {
-            self.budget.reserve(allowance, topic, caller.window_bytes, ctx.rt.config.frame_bytes_max);
-            start_replica_read(ctx, segment, from, caller.window_bytes);
+            let bytes = catch_up_bytes.unwrap_or(caller.window_bytes);
+            self.budget.reserve(&mut caller.allowance, topic, bytes, ctx.rt.config.frame_bytes_max);
+            start_replica_read(ctx, segment, from, bytes);
         }
-        caller.lookahead.on_store_read(ctx, key);
+        caller.lookahead.on_store_read(ctx, key, catch_up_bytes);
         Poll::Pending
     }
 

@@ -18,6 +18,9 @@ const PROBES_PER_PREFETCH: usize = 8;
 /// Queries are cheap, so their window grows faster than that of store reads.
 const QUERY_WINDOW_GROWTH: usize = 8;
 const QUERY_WINDOW_MAX: usize = 1024;
+/// The fewest ranges read concurrently for a caller that is catching up. So few ranges fill its reply that the window
+/// would never grow, and what this reply leaves of them starts the next one.
+const CATCH_UP_READ_WINDOW: usize = 4;
 
 /// How far to work ahead of one caller. It starts at nothing, because the first range may fill the reply.
 #[derive(Debug, Default)]
@@ -27,6 +30,10 @@ pub(crate) struct Lookahead {
     last_read: Option<RangeId>,
     /// The most that the caller has taken from one read.
     taken_bytes_max: usize,
+    /// The mean stored size of the offsets that the caller took last.
+    offset_bytes: u64,
+    /// The caller's largest read of a backlog.
+    catch_up_bytes: usize,
     /// Watermarks queried concurrently. Grows with each query that was not sent ahead.
     query_window: usize,
     due: Due,
@@ -40,23 +47,37 @@ struct Due {
 }
 
 impl Lookahead {
-    pub(super) fn on_store_read(&mut self, ctx: &Context, (segment, from): Key) {
+    pub(super) fn on_store_read(
+        &mut self,
+        ctx: &Context,
+        (segment, from): Key,
+        catch_up_bytes: Option<usize>,
+    ) {
         if self.last_read.replace(segment.range) != Some(segment.range) {
             self.read_window = (self.read_window * 2).clamp(1, limits::READS_AHEAD_PER_READER_MAX);
+        }
+        if let Some(bytes) = catch_up_bytes {
+            self.catch_up_bytes = self.catch_up_bytes.max(bytes);
+            self.read_window = self.read_window.max(CATCH_UP_READ_WINDOW);
         }
         if !is_likely_end(ctx, segment, from) {
             self.due = Due { reads: self.read_window - 1, queries: 0 };
         }
     }
 
-    pub(super) fn on_taken(&mut self, bytes: usize) {
+    pub(super) fn on_taken(&mut self, batches: &[Batch]) {
+        let Some((first, last)) = batches.first().zip(batches.last()) else { return };
+        let bytes = stored_bytes(batches);
+        let offsets = last.header.end_offset().since(first.header.base_offset);
         self.taken_bytes_max = self.taken_bytes_max.max(bytes);
+        self.offset_bytes = bytes as u64 / offsets.max(1);
     }
 
     /// The next ranges probably have as much as the last ones. What a read leaves of a range costs a round trip that
     /// overlaps with no other, so with small reads a consumer that has fallen behind would stay behind.
     fn read_bytes(&self) -> usize {
-        (2 * self.taken_bytes_max).clamp(limits::READ_AHEAD_BYTES, limits::READ_WINDOW_BYTES)
+        let usual = (2 * self.taken_bytes_max).clamp(limits::READ_AHEAD_BYTES, limits::READ_WINDOW_BYTES);
+        usual.max(self.catch_up_bytes)
     }
 
     pub(super) fn on_query(&mut self) {
@@ -134,6 +155,26 @@ impl Reader {
 }
 
 impl RangeReader {
+    /// The size of the next read, if the segment has and the reply takes more than the caller's usual read.
+    ///
+    /// The reads of one range cannot overlap, and each waits for a disk that is busy with appends. If they stayed
+    /// small, a consumer that has dropped out of the tail cache would read more slowly than producers write.
+    pub(super) fn catch_up_bytes(
+        &self,
+        ctx: &Context,
+        writer: &Writer,
+        caller: &Caller,
+        key @ (_, from): Key,
+    ) -> Option<usize> {
+        let backlog = self.readable_until(ctx, writer, key)?.since(from);
+        let estimate = backlog.min(caller.wanted_records.into()) * caller.lookahead.offset_bytes;
+        // A read ends before the batch that does not fit, which would then need one of its own.
+        let padded = (estimate + estimate / 4).min(limits::CATCH_UP_READ_BYTES_MAX as u64) as usize;
+        let allowance = &caller.allowance;
+        let bytes = padded.min(allowance.bytes_max.saturating_sub(allowance.bytes));
+        (bytes > caller.window_bytes && allowance.can_grow(bytes)).then_some(bytes)
+    }
+
     /// The children that a reader of `span` continues in, if `range` was split and is fully consumed at
     /// `offset`.
     fn split_children(
