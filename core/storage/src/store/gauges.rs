@@ -42,7 +42,7 @@ pub struct Gauges {
     pub recycled_files: usize,
     /// Zero-filled log files available for use.
     pub preallocated_files: usize,
-    /// `Some` while appends stall because of the volume, and for a minute afterwards.
+    /// `Some` while appends stall because of the volume, and for up to a minute afterwards.
     pub volume_limit: Option<VolumeLoad>,
 }
 
@@ -87,7 +87,7 @@ impl Store {
             replicas: self.replicas.len(),
             open_files: shared.open_files(),
             dirty: shared.dirty.len(),
-            tail_cache_bytes: shared.cached_bytes(),
+            tail_cache_bytes: shared.tail_cache.bytes(),
             tail_cache_limit_bytes: shared.config.tail_cache_bytes,
             journal_bytes: shared.journal.bytes(),
             journal_replicas: shared.journal.dependent_count(),

@@ -4,7 +4,8 @@
 //! but writes its bytes twice. So the store gets the most from such a volume if it journals just enough to reach both
 //! caps together.
 //!
-//! - The volume is *limiting* once flushes have stalled in two windows in a row, and until none has for a minute.
+//! - The volume is *limiting* once flushes have stalled in two windows in a row, and until none has for a minute, or
+//!   the load has fallen.
 //! - The highest recent rates stand for the caps. Their ratio is the price of a request in bytes.
 //! - That price is raised and lowered a little in turns. A window that reveals more room raises that cap's estimate,
 //!   so the ratio moves towards the true one.
@@ -22,7 +23,10 @@ const STALL_DIVISOR: u32 = 50;
 const STALLED_WINDOW_DIVISOR: u32 = 4;
 /// One stalled window may be an accident.
 const STALLED_WINDOWS_MIN: u32 = 2;
+/// The volume counts as limiting for this long after a stall, unless the load falls below half of both caps for
+/// [`CALM_WINDOWS`].
 const LIMITING_WINDOWS: u32 = 60;
+const CALM_WINDOWS: u32 = 3;
 /// The longest spacing, as a part of a window: 10 ms by default. It bounds the harm if the stalls have another cause.
 const SPACING_DIVISOR: u32 = 100;
 /// What each window leaves of the estimated caps if it stalls, or of the spacing if it does not.
@@ -42,7 +46,7 @@ const JOURNAL_REQUESTS: u64 = 2;
 /// On average, a flush rewrites half a block before its data and pads half a block after it.
 const PADDING_BYTES: u64 = types::limits::BLOCK_BYTES;
 
-/// What the store's flushes asked of a limiting volume in the last window.
+/// What the store's flushes asked of a limiting volume in the last window that stalled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VolumeLoad {
     /// An estimate from the number of writes and fsyncs. The file system decides the true number.
@@ -85,12 +89,16 @@ struct Window {
     cost: Cost,
     groups: u32,
     stalled: Duration,
+    /// The part of `stalled` that small groups took. Their size does not explain it, so a quota has run out.
+    stalled_small: Duration,
 }
 
 /// What is known of a limiting volume.
 #[derive(Debug)]
 struct Limit {
     stalled_at: Instant,
+    /// When a window last stalled, or used half of a cap.
+    busy_at: Instant,
     /// Per second.
     caps: Cost,
     /// Windows since the volume began to limit.
@@ -130,7 +138,7 @@ impl VolumeLimits {
 
     /// The least time between the starts of two flushes, if the volume needs one.
     pub(super) fn flush_spacing(&self) -> Option<Duration> {
-        self.load().map(|load| load.flush_spacing)
+        self.load().map(|load| load.flush_spacing).filter(|spacing| !spacing.is_zero())
     }
 
     /// How many replicas of a flush group should use the journal. `candidates` has the bytes of those that may, in
@@ -168,6 +176,9 @@ impl VolumeLimits {
         self.window.groups += 1;
         if took >= self.window_length / STALL_DIVISOR {
             self.window.stalled += took;
+            if cost.bytes < REQUEST_BYTES_MAX {
+                self.window.stalled_small += took;
+            }
         }
         if now.since(self.window.since) >= self.window_length {
             self.end_window(now);
@@ -175,8 +186,10 @@ impl VolumeLimits {
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
-        let period = self.window_length * LIMITING_WINDOWS;
-        if self.limit.as_ref().is_some_and(|limit| now.since(limit.stalled_at) >= period) {
+        let Some(limit) = &self.limit else { return };
+        // A flush that is stalling right now ends no window.
+        let is_calm = self.window.since.since(limit.busy_at) >= self.window_length * CALM_WINDOWS;
+        if is_calm || now.since(limit.stalled_at) >= self.window_length * LIMITING_WINDOWS {
             self.limit = None;
         }
     }
@@ -190,28 +203,33 @@ impl VolumeLimits {
         self.stalled_windows = if has_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
         if self.stalled_windows >= STALLED_WINDOWS_MIN && self.limit.is_none() {
             let load = VolumeLoad::default();
-            self.limit = Some(Limit { stalled_at: now, caps: rates, windows: 0, load });
+            self.limit = Some(Limit { stalled_at: now, busy_at: now, caps: rates, windows: 0, load });
         }
         let Some(limit) = &mut self.limit else { return };
-        let flush_spacing = if has_stalled {
-            limit.on_stalled(now);
+        if has_stalled {
+            limit.on_stalled(now, rates);
+        }
+        limit.load.flush_spacing = if window.stalled_small >= elapsed / STALLED_WINDOW_DIVISOR {
             // A fifth fewer flushes than the volume has just allowed.
             (elapsed / window.groups * 5 / 4).min(self.window_length / SPACING_DIVISOR)
         } else {
             limit.load.flush_spacing * DECAY_PERCENT / 100
         };
+        if has_stalled || rates.requests >= limit.caps.requests / 2 || rates.bytes >= limit.caps.bytes / 2 {
+            limit.busy_at = now;
+        }
         limit.caps.requests = limit.caps.requests.max(rates.requests);
         limit.caps.bytes = limit.caps.bytes.max(rates.bytes);
         limit.windows += 1;
-        limit.load =
-            VolumeLoad { requests_per_second: rates.requests, bytes_per_second: rates.bytes, flush_spacing };
     }
 }
 
 impl Limit {
     /// Only a stall shows that a cap may be lower than it was.
-    fn on_stalled(&mut self, now: Instant) {
+    fn on_stalled(&mut self, now: Instant, rates: Cost) {
         self.stalled_at = now;
+        self.load.requests_per_second = rates.requests;
+        self.load.bytes_per_second = rates.bytes;
         self.caps.requests = self.caps.requests * u64::from(DECAY_PERCENT) / 100;
         self.caps.bytes = self.caps.bytes * u64::from(DECAY_PERCENT) / 100;
     }
@@ -340,6 +358,22 @@ mod tests {
         assert!(flusher.limits.flush_spacing().unwrap() < load.flush_spacing / 2);
         flusher.repeat(MS, 31 * SECOND);
         assert_eq!(flusher.limits.load(), None);
+    }
+
+    #[test]
+    fn large_flushes_that_stall_are_not_spaced() {
+        let mut flusher = Flusher::new();
+        for _ in 0..200 {
+            flusher.flush(Cost::of_file(3000 * KB), 25 * MS);
+        }
+        assert!(flusher.limits.is_limiting());
+        assert_eq!(flusher.limits.flush_spacing(), None);
+        // The burst is over.
+        for _ in 0..5 {
+            flusher.now = flusher.now.plus(SECOND);
+            flusher.flush(Cost::of_file(100 * KB), MS);
+        }
+        assert!(!flusher.limits.is_limiting());
     }
 
     #[test]
