@@ -92,6 +92,7 @@ impl World {
             seed,
             open_replicas_max: rng.random_range(1..4),
             tail_cache_bytes: [0, 300, 1 << 20][rng.random_range(0..3)],
+            tail_cache_recent_bytes: [300, 1 << 20][(seed / 11 % 2) as usize],
             block_bytes: crate::disk::block_bytes(seed),
             preallocate_bytes: [(0, 0), (64, 512), (600, 3000)][rng.random_range(0..3)],
             preallocate_below_bytes: 2000,

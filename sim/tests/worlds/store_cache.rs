@@ -6,7 +6,7 @@ use bytes::Bytes;
 use malachi_sim::disk::{Faults, SimDisk};
 use malachi_sim::store::harness::{StoreHarness, batch};
 use storage::store::{Config, Reply, Request};
-use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{Epoch, Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 const MIB: usize = 1 << 20;
 const TAIL: SegmentId = segment(0);
@@ -17,10 +17,50 @@ const fn segment(seq: u64) -> SegmentId {
 }
 
 fn store_with_cache(tail_cache_bytes: usize) -> StoreHarness {
-    let config = Config { tail_cache_bytes, ..Config::default() };
+    let mut store = follower_with_cache(tail_cache_bytes);
+    store.store.expect_reader(Instant(0), TAIL.range, Offset::ZERO);
+    store
+}
+
+/// Nobody reads here, and no batch counts as recent.
+fn follower_with_cache(tail_cache_bytes: usize) -> StoreHarness {
+    let config = Config { tail_cache_bytes, tail_cache_recent_bytes: 0, ..Config::default() };
     let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
     store.create(TAIL);
     store
+}
+
+/// Each is large enough for a flush of its own.
+fn append_batches(store: &mut StoreHarness, count: usize) {
+    for _ in 0..count {
+        store.append(TAIL, &vec![1; 100_000]).expect("a healthy disk");
+    }
+}
+
+#[test]
+fn batches_stay_until_the_slowest_reader_has_them() {
+    let mut store = store_with_cache(MIB);
+    append_batches(&mut store, 8);
+    for from in 0..4 {
+        assert!(is_cached(&mut store, TAIL, from + 4), "the faster reader");
+        assert!(is_cached(&mut store, TAIL, from));
+    }
+    assert_eq!(store.gauges().tail_cache_bytes / 100_000, 4);
+    // The slower one has left.
+    store.tick(Duration::from_secs(10));
+    assert!(is_cached(&mut store, TAIL, 7));
+    assert_eq!(store.gauges().tail_cache_bytes, 0);
+}
+
+#[test]
+fn follower_keeps_batches_only_while_it_has_a_reader() {
+    let mut store = follower_with_cache(MIB);
+    append_batches(&mut store, 1);
+    assert!(!is_cached(&mut store, TAIL, 0));
+    append_batches(&mut store, 2);
+    assert!(is_cached(&mut store, TAIL, 1));
+    store.tick(Duration::from_secs(600));
+    assert_eq!(store.gauges().tail_cache_bytes, 0);
 }
 
 /// Sealing moves journaled frames to the log file, and from there to the cache.
@@ -64,7 +104,7 @@ fn a_smaller_budget_evicts_the_oldest_batches_over_several_steps() {
         store.append(TAIL, &vec![1; MIB]).expect("a healthy disk");
     }
     seal(&mut store, TAIL, 20);
-    assert!(is_cached(&mut store, TAIL, 0));
+    assert_eq!(store.gauges().tail_cache_bytes / MIB, 20);
 
     store.store.set_tail_cache_bytes(5 * MIB);
     assert_eq!(store.gauges().tail_cache_limit_bytes, 5 * MIB);
@@ -84,7 +124,7 @@ fn store_with_slice_of(buffer: &Bytes, len: usize) -> StoreHarness {
     sliced.payload = buffer.slice(..len);
     store.call(Request::Append { segment: TAIL, epoch: Epoch(1), batches: vec![sliced] });
     seal(&mut store, TAIL, 1);
-    assert!(is_cached(&mut store, TAIL, 0));
+    assert!(store.gauges().tail_cache_bytes >= len);
     store
 }
 

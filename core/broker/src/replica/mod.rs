@@ -145,6 +145,10 @@ impl Replicas {
         self.drain(rt);
     }
 
+    pub(crate) fn expect_reader(&mut self, rt: &Runtime, segment: SegmentId, from: types::Offset) {
+        self.store.expect_reader(rt.now, segment.range, from);
+    }
+
     pub(crate) fn set_tail_cache_bytes(&mut self, bytes: usize) {
         self.store.set_tail_cache_bytes(bytes);
     }

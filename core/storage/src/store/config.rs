@@ -15,6 +15,8 @@ pub struct Config {
     pub open_replicas_max: usize,
     /// Size of the cache of recently appended batches, across all replicas.
     pub tail_cache_bytes: usize,
+    /// The part of it that takes every batch. The rest holds only what a reader has yet to read.
+    pub tail_cache_recent_bytes: usize,
     /// Requests that may queue for a busy replica.
     pub queue_max: usize,
     /// At this size, a flush accepts no more frames and a flush group accepts no more replicas.
@@ -70,6 +72,7 @@ impl Default for Config {
             seed: 0,
             open_replicas_max: limits::OPEN_REPLICAS_DEFAULT,
             tail_cache_bytes: limits::TAIL_CACHE_BYTES_DEFAULT,
+            tail_cache_recent_bytes: limits::TAIL_CACHE_BYTES_DEFAULT,
             queue_max: limits::REPLICA_QUEUE_MAX,
             flush_bytes: limits::FLUSH_BYTES,
             join_bytes: limits::FLUSH_BYTES,

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use types::{Instant, SegmentId};
+use types::{Instant, Offset, RangeId, SegmentId};
 
 use super::{Action, Gauges, Request, RequestId, Status, Totals};
 use crate::disk::Completion;
@@ -62,6 +62,9 @@ pub trait SegmentStore: Any + Debug + Send {
 
     /// Runs background work, such as checkpoints and preallocation. Call it a few times per second.
     fn tick(&mut self, _now: Instant, _out: &mut Vec<Action>) {}
+
+    /// A hint that consumers will read the range here, so that its records from `from` on are worth caching.
+    fn expect_reader(&mut self, _now: Instant, _range: RangeId, _from: Offset) {}
 
     /// Changes [`Config::tail_cache_bytes`](super::Config::tail_cache_bytes). The next steps evict any excess.
     fn set_tail_cache_bytes(&mut self, _bytes: usize) {}

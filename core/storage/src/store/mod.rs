@@ -27,13 +27,14 @@ mod request;
 mod shared_state;
 mod startup;
 mod state_log;
+mod tail_cache;
 mod volume_limits;
 
 use std::ops::Bound;
 use std::time::Duration;
 
 use types::collections::SortedMap;
-use types::{Instant, SegmentId};
+use types::{Instant, Offset, RangeId, SegmentId};
 
 pub use config::Config;
 pub use flush_interval::Interval;
@@ -49,6 +50,7 @@ pub use volume_limits::VolumeLoad;
 use self::replica::{META_DAMAGED, Replica};
 use self::shared_state::{JobOwner, SharedState};
 use self::startup::Startup;
+use self::tail_cache::Change;
 use crate::disk;
 use crate::format::meta::Meta;
 
@@ -148,6 +150,7 @@ impl SegmentStore for Store {
         self.shared.now = now;
         self.shared.write_state_if_due(self.shared.inflight.is_empty());
         self.shared.volume.expire(now);
+        self.shared.tail_cache.forget_old_readers(now);
         self.checkpoint_idle();
         self.write_back();
         self.retry_meta_reads();
@@ -155,6 +158,10 @@ impl SegmentStore for Store {
         self.erase();
         self.preallocate(true);
         self.finish_step(out);
+    }
+
+    fn expect_reader(&mut self, now: Instant, range: RangeId, from: Offset) {
+        self.shared.tail_cache.expect_reader(now, range, from);
     }
 
     fn set_tail_cache_bytes(&mut self, bytes: usize) {
@@ -308,8 +315,9 @@ impl Store {
     /// Enforces the tail cache and open file limits, resumes space reclamation, and emits the accumulated
     /// actions.
     fn finish_step(&mut self, out: &mut Vec<Action>) {
-        while let Some((segment, end)) = self.shared.next_cache_eviction() {
-            self.with_replica(segment, |replica, _| replica.evict_cached(end));
+        while let Some(change) = self.shared.tail_cache.next_change(&self.shared.config) {
+            let (Change::Evict(flushed) | Change::Keep(flushed)) = &change;
+            self.with_replica(flushed.segment, |replica, _| replica.change_cached(&change));
         }
         for segment in self.shared.files_to_close() {
             self.with_replica(segment, |replica, shared| replica.close(shared));

@@ -16,6 +16,7 @@ use super::removals::{ReclaimChunk, Removals};
 use super::replica::{FrameBoundary, ReadOp, Recheck};
 use super::startup::StartupJob;
 use super::state_log::{StateLog, StateWrite};
+use super::tail_cache::TailCache;
 use super::volume_limits::VolumeLimits;
 use super::{Action, Config, LogEvent, Reply, RequestId};
 use crate::disk::{DiskJob, FileId, JobId, Name, Path, Step};
@@ -25,9 +26,6 @@ use crate::format::meta::Meta;
 
 /// Maximum files closed at once for replicas that are waiting to open theirs.
 const EVICTIONS_FOR_WAITERS_MAX: usize = 64;
-
-/// How much the tail cache may shrink in one step, so that a smaller budget does not stall the node.
-const CACHE_SHRINK_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Identifies the handler for a job's completion.
 #[derive(Debug)]
@@ -88,12 +86,7 @@ pub(super) struct SharedState {
     /// Replicas waiting for a file descriptor, in FIFO order.
     pub(super) open_waiters: VecDeque<SegmentId>,
     next_use: u64,
-    /// The exclusive end offset and size that each flush added to the tail cache, oldest first, across all
-    /// replicas.
-    cached: VecDeque<(SegmentId, Offset, usize)>,
-    cached_bytes: usize,
-    /// This step stops evicting here, even if the budget is lower.
-    cached_bytes_min: usize,
+    pub(super) tail_cache: TailCache,
     /// Replicas whose durable end has advanced since it was written to `copy.meta`, with the time of the
     /// last write.
     pub(super) needs_checkpoint: SortedMap<SegmentId, Instant>,
@@ -145,9 +138,7 @@ impl SharedState {
             opening: 0,
             open_waiters: VecDeque::new(),
             next_use: 0,
-            cached: VecDeque::new(),
-            cached_bytes: 0,
-            cached_bytes_min: 0,
+            tail_cache: TailCache::default(),
             needs_checkpoint: SortedMap::new(),
             checkpoints: IdleCheckpoints::default(),
             recycled: VecDeque::new(),
@@ -261,35 +252,5 @@ impl SharedState {
             self.open_lru.len() + self.opening + self.open_waiters.len().min(EVICTIONS_FOR_WAITERS_MAX);
         let excess = demand.saturating_sub(self.config.open_replicas_max.max(1));
         self.open_lru.values().take(excess).copied().collect()
-    }
-
-    /// Accounts for batches ending at `end` that were added to the tail cache together.
-    pub(super) fn on_cached(&mut self, segment: SegmentId, end: Offset, bytes: usize) {
-        self.cached.push_back((segment, end, bytes));
-        self.cached_bytes += bytes;
-    }
-
-    pub(super) fn cached_bytes(&self) -> usize {
-        self.cached_bytes
-    }
-
-    /// If the tail cache is over budget, pops its oldest entry and returns the segment and end offset to
-    /// evict. `None` ends the step's evictions.
-    pub(super) fn next_cache_eviction(&mut self) -> Option<(SegmentId, Offset)> {
-        if self.cached_bytes <= self.config.tail_cache_bytes.max(self.cached_bytes_min) {
-            self.cached_bytes_min = self.cached_bytes.saturating_sub(CACHE_SHRINK_BYTES_MAX);
-            return None;
-        }
-        let (segment, end, bytes) = self.cached.pop_front()?;
-        self.cached_bytes -= bytes;
-        release_spare_slots(&mut self.cached);
-        Some((segment, end))
-    }
-}
-
-/// Shrinks a queue of the tail cache that is mostly empty, because the budget does not count empty slots.
-pub(super) fn release_spare_slots<T>(queue: &mut VecDeque<T>) {
-    if queue.len() <= queue.capacity() / 4 {
-        queue.shrink_to(queue.len() * 2);
     }
 }

@@ -185,6 +185,7 @@ impl RangeWriter {
         let paused = self.paused_at.take().map(|since| now.since(since));
         let rolled = self.rolled_at.take().map(|since| now.since(since));
         let replicas = set.replicas.len();
+        env.ctx.replicas.expect_reader(&env.ctx.rt, segment, base);
         self.init_producer_state(env.ctx, segment, base);
         self.transactions.start_segment(segment);
         env.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });

@@ -10,7 +10,7 @@
 //! Frames past `written` are buffered in memory, where readers find them. `written <= synced <= appended`.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::{Bytes, BytesMut};
 use types::{Offset, SegmentId, WallTime};
@@ -18,14 +18,15 @@ use types::{Offset, SegmentId, WallTime};
 use crate::disk::{FileId, Path, Step};
 use crate::format::batch::{Batch, HEADER_BYTES};
 use crate::segment::index::SparseIndex;
-use crate::store::shared_state::{JobOwner, SharedState, release_spare_slots};
+use crate::store::shared_state::{JobOwner, SharedState};
+use crate::store::tail_cache::{Flushed, release_spare_slots};
 use crate::store::{FailReason, RequestId};
 
 /// Memory per cached batch beyond its records: the header and cache bookkeeping. This dominates for small batches.
 const CACHED_OVERHEAD_BYTES: usize = 256;
 
-/// A payload is a slice of a connection's buffer, and keeps all of that alive. The tail cache copies a smaller one,
-/// which may be a tiny part of its buffer. Copying the large ones too would cost throughput.
+/// A payload is a slice of a connection's buffer, and keeps all of that alive. The tail cache's backlog copies a
+/// smaller one, which may be a tiny part of its buffer. Copying the large ones too would cost throughput.
 const CACHED_SLICE_BYTES_MIN: usize = 4096;
 
 /// Copying and checksumming a smaller payload for the journal is cheaper than sharing it.
@@ -268,21 +269,18 @@ impl Log {
         segment: SegmentId,
         boundary: FrameBoundary,
     ) {
+        let offsets = self.written.end..boundary.end;
         self.written = boundary;
         let mut bytes = 0;
         for frame in self.buffered.drain(..self.buffered_count_upto(boundary.position)) {
             if frame.is_backfill {
                 continue;
             }
-            let mut batch = frame.batch;
-            if batch.payload.len() < CACHED_SLICE_BYTES_MIN {
-                batch.payload = Bytes::copy_from_slice(&batch.payload);
-            }
-            bytes += batch.payload.len() + CACHED_OVERHEAD_BYTES;
-            self.cache.push_back(batch);
+            bytes += frame.batch.payload.len() + CACHED_OVERHEAD_BYTES;
+            self.cache.push_back(frame.batch);
         }
         if bytes > 0 {
-            shared.on_cached(segment, boundary.end, bytes);
+            shared.tail_cache.add(Flushed { segment, offsets, bytes });
         }
     }
 
@@ -321,6 +319,17 @@ impl Log {
             self.cache.pop_front();
         }
         release_spare_slots(&mut self.cache);
+    }
+
+    /// Lets the small cached batches of `offsets` release the buffers that they arrived in.
+    pub(super) fn detach_cached(&mut self, offsets: &Range<Offset>) {
+        let first = self.cache.partition_point(|batch| batch.header.base_offset < offsets.start);
+        for batch in self.cache.range_mut(first..).take_while(|batch| batch.header.base_offset < offsets.end)
+        {
+            if batch.payload.len() < CACHED_SLICE_BYTES_MIN {
+                batch.payload = Bytes::copy_from_slice(&batch.payload);
+            }
+        }
     }
 
     /// Reads durable batches from memory, starting with the one that contains `from`. Returns `None` on a

@@ -29,7 +29,6 @@ mod transitions;
 
 use std::collections::VecDeque;
 
-use types::Offset;
 
 pub(super) use self::append::is_contiguous;
 use self::create::CreateTask;
@@ -47,6 +46,7 @@ use self::transitions::{FenceTask, QuarantineTask, RebuiltTask, SealTask};
 use super::replay::JournalReplay;
 use super::shared_state::{JobOwner, SharedState};
 use super::startup::StartupJob;
+use super::tail_cache::Change;
 use super::{Damage, Error, FailReason, LogEvent, Reply, Request, RequestId};
 use crate::disk::{self, ErrorKind, FileId, Output, Step};
 use crate::format::batch::Nonce;
@@ -434,9 +434,11 @@ impl Replica {
     }
 
     /// Drops the batches below an offset from the tail cache.
-    pub(super) fn evict_cached(&mut self, end: Offset) {
-        if let Some(log) = &mut self.log {
-            log.evict_cached(end);
+    pub(super) fn change_cached(&mut self, change: &Change) {
+        let Some(log) = &mut self.log else { return };
+        match change {
+            Change::Evict(flushed) => log.evict_cached(flushed.offsets.end),
+            Change::Keep(flushed) => log.detach_cached(&flushed.offsets),
         }
     }
 }

@@ -73,6 +73,11 @@ impl Replica {
             return shared.reply(request, Reply::Failed(error));
         }
         let cached = self.log.as_ref().and_then(|log| log.read_cached(from, bytes_max));
+        let end = cached
+            .as_ref()
+            .and_then(|batches| batches.last())
+            .map_or(from, |batch| batch.header.end_offset());
+        shared.tail_cache.on_read(shared.now, self.meta.segment.range, from..end);
         if let Some(batches) = cached {
             return shared.reply(request, Reply::Read(batches));
         }
