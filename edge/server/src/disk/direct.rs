@@ -72,31 +72,17 @@ fn reopen(file: &OpenFile, access: OFlags) -> Option<OwnedFd> {
 }
 
 /// Reads exactly `[at, at + len)`. After `None`, a buffered read finds out whether anything is wrong with the file.
-///
-/// One system call reads at most `piece_bytes`, which is whole blocks or more than the read.
-pub(super) fn read(
-    file: &OpenFile,
-    at: u64,
-    len: usize,
-    piece_bytes: usize,
-    buffers: &ReadBuffers,
-) -> Option<Bytes> {
+pub(super) fn read(file: &OpenFile, at: u64, len: usize, buffers: &ReadBuffers) -> Option<Bytes> {
     // Beside a large read, an open costs too little to be worth a cached descriptor.
     let fd = reopen(file, OFlags::RDONLY)?;
     let skipped = (at % BLOCK_BYTES) as usize;
     let blocks_len = (skipped + len).next_multiple_of(BLOCK);
     let content = buffers.fill(blocks_len + BLOCK, |buffer| {
         let start = aligned_start(buffer);
-        let mut filled = 0;
-        for piece in buffer[start..start + blocks_len].chunks_mut(piece_bytes) {
-            let position = at - skipped as u64 + filled as u64;
-            let count = rustix::io::pread(&fd, &mut *piece, position).map_err(drop)?;
-            filled += count;
-            if count < piece.len() {
-                break;
-            }
+        match rustix::io::pread(&fd, &mut buffer[start..start + blocks_len], at - skipped as u64) {
+            Ok(filled) if filled >= skipped + len => Ok(start + skipped..start + skipped + len),
+            Ok(_) | Err(_) => Err(()),
         }
-        if filled >= skipped + len { Ok(start + skipped..start + skipped + len) } else { Err(()) }
     });
     content.ok()
 }

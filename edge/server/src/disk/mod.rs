@@ -42,7 +42,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use storage::disk::scheduler::RunningJob;
-use storage::disk::{Completion, DiskJob, Output, Step};
+use storage::disk::{Completion, DiskJob, Output};
 
 pub use channel::ChannelDisk;
 pub use counters::{DURATION_BOUNDS, Snapshot};
@@ -59,7 +59,7 @@ pub struct Options {
     pub readers: usize,
     /// The memory of the free buffers that are kept for large reads.
     pub read_buffer_bytes: usize,
-    /// The share of its time in which the paced reader reads while the volume is being written, from 1 to 100.
+    /// The share of a reader thread's time for large reads while the volume is being written, from 1 to 100.
     pub backlog_read_percent: u32,
     /// Helper threads that fsync in parallel when one flush covers several files.
     pub sync_helpers: usize,
@@ -89,18 +89,6 @@ impl Default for Options {
 /// Receives completions. Called on the disk's threads.
 type CompletionCallback = Arc<dyn Fn(Completion) + Send + Sync>;
 
-/// Whether a reader thread pauses between its reads.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Pace {
-    Full,
-    Paused,
-}
-
-/// The bytes of log frames that a job asks for. Recovery and metadata use plain reads, which are not paced.
-fn read_bytes(job: &DiskJob) -> usize {
-    job.steps.iter().map(|step| if let Step::ReadFrames { len, .. } = step { *len } else { 0 }).sum()
-}
-
 /// One data directory, open and locked.
 ///
 /// Dropping it finishes all submitted jobs, delivers their completions and releases the lock.
@@ -108,9 +96,6 @@ fn read_bytes(job: &DiskJob) -> usize {
 pub struct RealDisk {
     jobs: Arc<Queue>,
     reads: Arc<Queue>,
-    /// Large reads that would delay flushes. One thread serves them, so their pauses hold up no other read.
-    paced_reads: Arc<Queue>,
-    pacer: Arc<ReadPacer>,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
     /// See [`Options::headroom_bytes`].
@@ -138,22 +123,14 @@ impl RealDisk {
             }
             on_complete(completion);
         });
-        let mut disk = Self {
-            jobs: Arc::default(),
-            reads: Arc::default(),
-            paced_reads: Arc::default(),
-            pacer: Arc::new(ReadPacer::new(options.backlog_read_percent)),
-            shared,
-            threads: Vec::new(),
-            headroom_bytes: options.headroom_bytes,
-            stop_probe: None,
-        };
+        let jobs = Arc::new(Queue::default());
+        let reads = Arc::new(Queue::default());
+        let headroom_bytes = options.headroom_bytes;
+        let mut disk = Self { jobs, reads, shared, threads: Vec::new(), headroom_bytes, stop_probe: None };
         disk.spawn_storage(options, on_complete.clone())?;
+        let pacer = Arc::new(ReadPacer::new(options.backlog_read_percent));
         for number in 0..options.readers.max(1) {
-            disk.spawn_reader(format!("reader-{number}"), Pace::Full, on_complete.clone())?;
-        }
-        if options.backlog_read_percent < 100 {
-            disk.spawn_reader("reader-paced".to_owned(), Pace::Paused, on_complete)?;
+            disk.spawn_reader(number, pacer.clone(), on_complete.clone())?;
         }
         Ok(disk)
     }
@@ -161,7 +138,9 @@ impl RealDisk {
     /// Queues a job without blocking on I/O. Its completion arrives on another thread, possibly before this
     /// call returns.
     pub fn submit(&self, job: DiskJob) {
-        self.submit_all([job]);
+        assert!(!job.steps.is_empty(), "a job has at least one step");
+        let queue = if job.is_read_only() { &self.reads } else { &self.jobs };
+        queue.push(job);
     }
 
     /// Queues several jobs atomically and in order, so that the storage thread sees them together and can
@@ -171,17 +150,7 @@ impl RealDisk {
         let mut writes = Vec::new();
         for job in jobs {
             assert!(!job.steps.is_empty(), "a job has at least one step");
-            if !job.is_read_only() {
-                writes.push(job);
-            } else if self.pacer.must_pace(
-                read_bytes(&job),
-                self.shared.counters.written_bytes(),
-                Instant::now(),
-            ) {
-                self.paced_reads.push(job);
-            } else {
-                reads.push(job);
-            }
+            if job.is_read_only() { reads.push(job) } else { writes.push(job) }
         }
         self.jobs.push_all(writes);
         self.reads.push_all(reads);
@@ -230,32 +199,34 @@ impl RealDisk {
         Ok(())
     }
 
-    fn spawn_reader(&mut self, name: String, pace: Pace, on_complete: CompletionCallback) -> io::Result<()> {
-        let reads = if pace == Pace::Paused { self.paced_reads.clone() } else { self.reads.clone() };
-        let pacer = self.pacer.clone();
-        let shared = self.shared.clone();
-        let mut volume = Volume::new(shared.clone(), 0);
-        self.spawn(name, move || {
+    fn spawn_reader(
+        &mut self,
+        number: usize,
+        pacer: Arc<ReadPacer>,
+        on_complete: CompletionCallback,
+    ) -> io::Result<()> {
+        let reads = self.reads.clone();
+        let mut volume = Volume::new(self.shared.clone(), 0);
+        self.spawn(format!("reader-{number}"), move || {
             while let Some(job) = reads.take_one() {
-                let started = Instant::now();
-                volume.read_piece_bytes =
-                    pacer.piece_bytes(read_bytes(&job), shared.counters.written_bytes(), started);
                 let mut job = RunningJob::new(job);
+                let started = Instant::now();
                 while !job.is_finished() {
                     job.step(&mut volume);
                 }
                 let completion = job.into_completion();
-                let bytes = match &completion.result {
-                    Ok(Output::Data(data)) => data.len(),
-                    Ok(Output::Frames(window)) => window.len(),
-                    _ => 0,
+                let read_bytes = match &completion.result {
+                    Ok(Output::Data(data)) => Some(data.len()),
+                    Ok(Output::Frames(window)) => Some(window.len()),
+                    _ => None,
                 };
-                let now = Instant::now();
-                let pause = pacer.on_read(bytes, now - started, shared.counters.written_bytes(), now);
-                on_complete(completion);
-                if pace == Pace::Paused {
-                    std::thread::sleep(pause);
+                if let Some(bytes) = read_bytes {
+                    let written = volume.shared.counters.written_bytes();
+                    let now = Instant::now();
+                    // Pause before completing, or another thread would take the consumer's next read at once.
+                    std::thread::sleep(pacer.pause(bytes, now - started, written, now));
                 }
+                on_complete(completion);
             }
         })
     }
@@ -275,7 +246,6 @@ impl Drop for RealDisk {
         self.stop_probe = None;
         self.jobs.stop();
         self.reads.stop();
-        self.paced_reads.stop();
         for thread in self.threads.drain(..) {
             // A panic on these threads aborts the process, so there is none to report here.
             let _ = thread.join();

@@ -80,13 +80,13 @@ impl Shared {
         files.get(&file).cloned().ok_or_else(|| Failure::new(ErrorKind::NotOpen, format!("{file:?}")))
     }
 
-    fn read(&self, file: FileId, at: u64, len: usize, piece_bytes: usize) -> Result<Bytes, Failure> {
+    fn read(&self, file: FileId, at: u64, len: usize) -> Result<Bytes, Failure> {
         let file = self.file(file)?;
         // Bound the allocation by the file length, not by the request.
         let available = usize::try_from(file.length()?.saturating_sub(at)).unwrap_or(usize::MAX);
         let len = len.min(available);
         let content = if len >= READ_WINDOW_BYTES {
-            self.read_large(&file, at, len, piece_bytes)?
+            self.read_large(&file, at, len)?
         } else {
             file.read(at, len, &self.read_buffers)?
         };
@@ -94,12 +94,12 @@ impl Shared {
         Ok(content)
     }
 
-    fn read_large(&self, file: &OpenFile, at: u64, len: usize, piece_bytes: usize) -> Result<Bytes, Failure> {
+    fn read_large(&self, file: &OpenFile, at: u64, len: usize) -> Result<Bytes, Failure> {
         let bytes = len as u64;
         if self.direct.is_some()
             && let Some(topic) = file.topic()
             && !self.cache_credits.admit(topic, file.record_read(at..at + bytes), bytes)
-            && let Some(content) = direct::read(file, at, len, piece_bytes, &self.read_buffers)
+            && let Some(content) = direct::read(file, at, len, &self.read_buffers)
         {
             return Ok(content);
         }
@@ -152,8 +152,6 @@ fn kind_of(dir: BorrowedFd<'_>, name: impl rustix::path::Arg) -> Result<FileType
 pub(super) struct Volume {
     headroom: Headroom,
     pub(super) shared: Arc<Shared>,
-    /// The most that one system call of a direct read may take.
-    pub(super) read_piece_bytes: usize,
 }
 
 impl FileSystem for Volume {
@@ -169,9 +167,7 @@ impl FileSystem for Volume {
             Step::Sync(file) => shared.file(*file)?.sync(&shared.counters).map(done),
             Step::SyncDir(dir) => shared.dirs.sync(dir, &shared.counters).map(done),
             Step::ReadFrames { .. } => unreachable!("the scheduler makes it a plain read"),
-            Step::Read { file, at, len } => {
-                shared.read(*file, *at, *len, self.read_piece_bytes).map(Output::Data)
-            }
+            Step::Read { file, at, len } => shared.read(*file, *at, *len).map(Output::Data),
             Step::List(dir) => shared.list(dir).map(Output::Entries),
             Step::Close(file) => {
                 shared.close(*file);
@@ -225,7 +221,7 @@ impl FileSystem for Volume {
 
 impl Volume {
     pub(super) fn new(shared: Arc<Shared>, headroom_bytes: u64) -> Self {
-        Self { headroom: Headroom::new(headroom_bytes), shared, read_piece_bytes: usize::MAX }
+        Self { headroom: Headroom::new(headroom_bytes), shared }
     }
 
     fn allocate(&self, file: FileId, len: u64) -> Result<(), Failure> {

@@ -147,8 +147,7 @@ fn direct_reads_return_exactly_their_bytes_also_before_an_fsync() {
     assert_eq!(fixture.run(vec![vec![write(A, 0, &content)]]), [DONE]);
     let shared = &fixture.writer.volume.shared;
     let file = shared.file(A).expect("the file is open");
-    let read =
-        |at: usize, len| crate::disk::direct::read(&file, at as u64, len, 64 * 1024, &shared.read_buffers);
+    let read = |at: usize, len| crate::disk::direct::read(&file, at as u64, len, &shared.read_buffers);
     let is_supported =
         rustix::fs::open(fixture.root.path().join("f1"), OFlags::DIRECT, Mode::empty()).is_ok();
     for (at, len) in [(0, 4096), (1, 300_000), (4095, 300_000), (400_001, 300_000), (0, 700_001)] {
