@@ -142,6 +142,12 @@ impl Counters {
         get(&self.flushed_bytes)
     }
 
+    /// The bytes of frames written to the journal and to segments. A journaled frame counts twice.
+    pub(super) fn frame_bytes(&self) -> u64 {
+        let data_bytes = |purpose: Purpose| get(&self.by_purpose[purpose as usize].data_bytes);
+        data_bytes(Purpose::Journal) + data_bytes(Purpose::Segment)
+    }
+
     pub(super) fn record_sync(&self, purpose: Purpose, elapsed: Duration) {
         add(&self.by_purpose[purpose as usize].syncs, 1);
         self.syncs.0.observe(elapsed.as_secs_f64());

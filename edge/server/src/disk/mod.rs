@@ -221,7 +221,7 @@ impl RealDisk {
                     _ => None,
                 };
                 if let Some(bytes) = read_bytes {
-                    let written = volume.shared.counters.written_bytes();
+                    let written = volume.shared.counters.frame_bytes();
                     let now = Instant::now();
                     // Pause before completing, or another thread would take the consumer's next read at once.
                     std::thread::sleep(pacer.pause(bytes, now - started, written, now));

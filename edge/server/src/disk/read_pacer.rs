@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use types::limits::READ_WINDOW_BYTES;
 
-/// Unpaced bytes for each byte written.
-const CREDIT_PER_BYTE: u64 = 4;
+/// Unpaced bytes for each byte of frames written.
+const CREDIT_PER_BYTE: u64 = 2;
 /// One segment of the default size, so that recovering a log is not paced.
 const CREDIT_MAX: u64 = 64 << 20;
 /// Pacing ends this long after the last write.
@@ -91,7 +91,7 @@ mod tests {
         let pacer = ReadPacer::new(25);
         let now = Instant::now();
         assert_eq!(unpaced_reads(&pacer, 500 * MIB, now), 64);
-        assert_eq!(unpaced_reads(&pacer, 503 * MIB, now), 12);
+        assert_eq!(unpaced_reads(&pacer, 503 * MIB, now), 6);
         assert_eq!(unpaced_reads(&pacer, 502 * MIB, now), 0, "another thread saw an older total");
     }
 
