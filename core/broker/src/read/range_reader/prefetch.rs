@@ -58,7 +58,10 @@ impl Lookahead {
         }
         if let Some(bytes) = catch_up_bytes {
             self.catch_up_bytes = self.catch_up_bytes.max(bytes);
-            self.read_window = self.read_window.max(CATCH_UP_READ_WINDOW);
+        }
+        // A wider window of such large reads would fill the read-ahead cache.
+        if self.catch_up_bytes > 0 {
+            self.read_window = CATCH_UP_READ_WINDOW;
         }
         if !is_likely_end(ctx, segment, from) {
             self.due = Due { reads: self.read_window - 1, queries: 0 };
