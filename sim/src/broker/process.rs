@@ -1,6 +1,7 @@
 //! Boots and crashes the node, and passes what it does to the clients and the model.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::test_hooks::TestHooks;
 use broker::{
@@ -23,6 +24,8 @@ use crate::invariants::{Violation, delivery, ensure, resources};
 /// Allowance for disk jobs not caused by a request: opens, zero fills, end checkpoints, and two jobs for each
 /// of up to 64 concurrent replica removals.
 const BACKGROUND_JOBS_MAX: usize = 100 + 2 * 64;
+/// The store may space its flushes by this much while its volume stalls.
+const FLUSH_SPACING_MAX: Duration = Duration::from_millis(10);
 
 pub(super) type Machine = driver::Machine<(), ProcessState>;
 pub(super) type Process = driver::Process<ProcessState>;
@@ -173,10 +176,12 @@ impl World {
         if self.machine.awaits_io() || process.is_batching || process.stopped || !process.ready {
             return Ok(());
         }
-        if let (Some(at), Some(interval)) = (process.node.next_flush(), self.config.store.interval) {
+        if let Some(at) = process.node.next_flush() {
+            let configured = self.config.store.interval.map_or(Duration::ZERO, |interval| interval.period);
+            let period = configured.max(FLUSH_SPACING_MAX);
             // The node never sets a timer less than 1 ms ahead.
             let has_timer = process.wake_at.is_some_and(|wake| process.instant(wake).0 <= at.0 + 1000);
-            let within_interval = at <= process.instant(self.clock.now).plus(interval.period);
+            let within_interval = at <= process.instant(self.clock.now).plus(period);
             return ensure(has_timer && within_interval, "INV-5", || {
                 "appends are waiting longer than the flush interval".to_owned()
             });

@@ -53,6 +53,17 @@ fn batches_stay_until_the_slowest_reader_has_them() {
 }
 
 #[test]
+fn reader_of_an_old_segment_keeps_nothing_in_the_cache() {
+    let mut store = follower_with_cache(MIB);
+    store.create(OLD);
+    store.append(OLD, &[1; 100]).expect("a healthy disk");
+    seal(&mut store, OLD, 1);
+    assert!(!is_cached(&mut store, OLD, 0));
+    append_batches(&mut store, 2);
+    assert_eq!(store.gauges().tail_cache_bytes, 0);
+}
+
+#[test]
 fn follower_keeps_batches_only_while_it_has_a_reader() {
     let mut store = follower_with_cache(MIB);
     append_batches(&mut store, 1);

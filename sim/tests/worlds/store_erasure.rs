@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use malachi_sim::disk::{Faults, Layer, SimDisk};
-use malachi_sim::store::harness::StoreHarness;
+use malachi_sim::store::harness::{StoreHarness, batch};
 use storage::store::{Config, Error, Request};
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
@@ -62,6 +62,43 @@ fn store_after_deletions(seed: u64) -> StoreHarness {
 fn assert_intact(store: &mut StoreHarness, count: usize) {
     let (payloads, error) = store.read_all(KEPT);
     assert!(payloads.len() == count && matches!(error, Error::EndOfData { .. }), "{payloads:?} {error}");
+}
+
+#[test]
+fn deleted_records_leave_a_journal_that_fills_slowly_and_is_never_idle() {
+    let config = Config {
+        erasure_period: PERIOD,
+        journal_bytes: 1 << 20,
+        // Flushes that last for a tick must not count as stalls.
+        volume_window: 100 * PERIOD,
+        ..Config::default()
+    };
+    let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
+    let append = |seq, offset, payload: &[u8]| Request::Append {
+        segment: segment(seq),
+        epoch: Epoch(1),
+        batches: vec![batch(segment(seq), Offset(offset), 1, payload)],
+    };
+    for seq in 0..=8 {
+        store.create(segment(seq));
+    }
+    for offset in 0..3 {
+        store.call_batch((0..=8).map(|seq| append(seq, offset, if seq == 8 { SECRET } else { b"kept" })));
+    }
+    store.call(Request::Delete { segment: segment(8) });
+    assert!(!files_with_secret(&store).is_empty());
+    for offset in 3..23 {
+        // Two flushes are in flight at the tick, and every replica has something to send.
+        for seq in 0..8 {
+            store.send(append(seq, 2 * offset - 3, b"kept"));
+        }
+        for seq in 0..8 {
+            store.send(append(seq, 2 * offset - 2, b"kept"));
+        }
+        store.send_tick(PERIOD / 20);
+        store.call_batch([]);
+    }
+    assert_eq!(files_with_secret(&store), [""; 0]);
 }
 
 #[test]

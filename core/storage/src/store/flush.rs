@@ -54,12 +54,11 @@ impl Store {
                 break;
             }
             self.flush_to_files(flush_group, large);
-            if !journaled.is_empty() {
-                let write_backs = self.select_write_backs(&mut journaled);
-                self.flush_to_journal(flush_group, journaled);
-                for segment in write_backs {
-                    self.write_back_replica(flush_group, segment);
-                }
+            // A journal that is too full for any write needs these most.
+            let write_backs = self.select_write_backs(&mut journaled);
+            self.flush_to_journal(flush_group, journaled);
+            for segment in write_backs {
+                self.write_back_replica(flush_group, segment);
             }
         }
         let limit = self.shared.config.join_bytes.min(self.shared.config.flush_bytes);

@@ -334,6 +334,10 @@ impl Journal {
         }
         let count = self.overdue_at_first as u64;
         let due = ((count * position).div_ceil(deadline) as usize).saturating_sub(self.write_backs_started);
+        // An erasure has a deadline in time, however slowly the file fills.
+        if self.slots.iter().any(|slot| slot.is_condemned) {
+            return due.max(WRITE_BACKS_PER_FLUSH);
+        }
         let together = ((count * WRITE_BACK_BYTES / self.bytes_max) as usize).min(WRITE_BACKS_PER_FLUSH);
         if due >= together.min(self.overdue_at_first) { due } else { 0 }
     }

@@ -336,7 +336,9 @@ mod tests {
     #[test]
     fn busy_volume_or_a_single_stall_is_no_limit() {
         let mut flusher = Flusher::new();
-        for stall in [19 * MS, 900 * MS, 30 * SECOND] {
+        flusher.repeat(19 * MS, 5 * SECOND);
+        assert_eq!(flusher.limits.load(), None);
+        for stall in [900 * MS, 30 * SECOND] {
             flusher.repeat(2 * MS, 5 * SECOND - 500 * MS);
             flusher.flush(Cost::of_journal(KB), stall);
             flusher.repeat(2 * MS, 5 * SECOND);

@@ -389,7 +389,8 @@ impl Log {
         let is_small = end - self.written.position < shared.config.preallocate_below_bytes;
         let is_write_back = self.file_submitted.position < self.submitted.position;
         // On a limiting volume, a flush of any size may go to the journal.
-        let expects_journal = shared.is_journal_in_demand() && (is_small || shared.volume.is_limiting());
+        let takes_any_size = shared.volume.is_limiting() && !shared.is_low_on_space();
+        let expects_journal = shared.is_journal_in_demand() && (is_small || takes_any_size);
         self.wants_zeros = is_small && !is_write_back && !expects_journal;
         let mut allocate = None;
         let mut zeros_end = padded(end);

@@ -29,7 +29,6 @@ mod transitions;
 
 use std::collections::VecDeque;
 
-
 pub(super) use self::append::is_contiguous;
 use self::create::CreateTask;
 pub(super) use self::log::FrameBoundary;

@@ -77,7 +77,10 @@ impl Replica {
             .as_ref()
             .and_then(|batches| batches.last())
             .map_or(from, |batch| batch.header.end_offset());
-        shared.tail_cache.on_read(shared.now, self.meta.segment.range, from..end);
+        // A backfill or a repair is too far behind for the cache, and must not fill it with the range's new batches.
+        if cached.is_some() || self.meta.sealed_at.is_none() {
+            shared.tail_cache.on_read(shared.now, self.meta.segment.range, from..end);
+        }
         if let Some(batches) = cached {
             return shared.reply(request, Reply::Read(batches));
         }
