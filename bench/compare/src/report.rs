@@ -273,7 +273,7 @@ impl Metric {
 
     /// Whether the figure can be won or lost. The others explain another figure, or show that the run was fair.
     fn ranks(self) -> bool {
-        let explains = matches!(self, Steadiness | KbPerWrite | WrittenMbPerSecond | WrittenPerByte);
+        let explains = matches!(self, Steadiness | KbPerWrite | WrittenMbPerSecond);
         !explains && !matches!(self, Deleted | JitPercent | FsyncsPerRecord | AddedMs | LagSeconds)
     }
 
