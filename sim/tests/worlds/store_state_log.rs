@@ -311,8 +311,8 @@ fn frames_of_an_earlier_replica_or_another_segment_are_not_a_torn_tail() {
 fn torn_journal_record_does_not_count_if_the_log_has_its_frames() {
     let mut store = with_one_frame_each(4);
     (1..3).for_each(|offset| drop(store.call_batch((0..4).map(|range| append(range, offset)))));
-    // A flush of its own writes the journaled frame back.
-    store.call(append(0, 3));
+    // This is too large for the journal, so its flush writes the journaled frame back.
+    store.append(segment(0), &[7; 40_000]).expect("a healthy disk");
     assert!(store.disk.corrupt("journal/a.log", 1024 + 170, &[1]));
     let mut store = store.after_power_loss();
     assert_eq!([0, 1].map(|range| torn_end(&mut store, range)), [None, Some(3 * FRAME)]);

@@ -97,7 +97,9 @@ fn journaled_logs_get_no_zeros_even_if_most_flushes_have_one_replica() {
 
 #[test]
 fn write_backs_are_spread_over_the_generation() {
-    let config = Config { journal_bytes: 8 << 20, block_bytes: 64, ..Config::default() };
+    // Logs of the same size would all outgrow their allocated space at once, and be flushed for that.
+    let config =
+        Config { journal_bytes: 8 << 20, preallocate_bytes: (0, 0), block_bytes: 64, ..Config::default() };
     let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
     for range in 0..16 {
         store.create(segment(range));

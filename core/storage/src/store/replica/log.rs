@@ -273,7 +273,8 @@ impl Log {
         self.written = boundary;
         let mut bytes = 0;
         for frame in self.buffered.drain(..self.buffered_count_upto(boundary.position)) {
-            if frame.is_backfill {
+            // A hole in the cache would cut reads short.
+            if frame.is_backfill && self.cache.is_empty() {
                 continue;
             }
             bytes += frame.batch.payload.len() + CACHED_OVERHEAD_BYTES;
