@@ -42,7 +42,7 @@ pub struct Gauges {
     pub recycled_files: usize,
     /// Zero-filled log files available for use.
     pub preallocated_files: usize,
-    /// `Some` while appends stall because of the volume, and for up to a minute afterwards.
+    /// `Some` while appends stall because of the volume, or would without the spacing of flushes.
     pub volume_limit: Option<VolumeLoad>,
 }
 

@@ -4,13 +4,12 @@
 //! but writes its bytes twice. So the store gets the most from such a volume if it journals just enough to reach both
 //! caps together.
 //!
-//! - The volume is *limiting* once flushes have stalled in two windows in a row, and until none has for a minute, or
-//!   the load has fallen.
+//! - The volume is *limiting* from when flushes keep stalling, until they have not for a while or the load has fallen.
 //! - The highest recent rates stand for the caps. Their ratio is the price of a request in bytes.
 //! - That price is raised and lowered a little in turns. A window that reveals more room raises that cap's estimate,
 //!   so the ratio moves towards the true one.
-//! - A volume that has run out of requests stalls until its next quota. Spacing the flushes by a few milliseconds
-//!   avoids that. The spacing shrinks while nothing stalls.
+//! - A volume that has used up a quota stalls even small flushes until the next one. Spacing the flushes by a few
+//!   milliseconds avoids that. The spacing shrinks while nothing stalls, but hardly so near the known cap.
 
 use std::ops::AddAssign;
 use std::time::Duration;
@@ -23,13 +22,21 @@ const STALL_DIVISOR: u32 = 50;
 const STALLED_WINDOW_DIVISOR: u32 = 4;
 /// One stalled window may be an accident.
 const STALLED_WINDOWS_MIN: u32 = 2;
-/// The volume counts as limiting for this long after a stall, unless the load falls below half of both caps for
-/// [`CALM_WINDOWS`].
+/// The size of a small group does not explain its stall. This many in one window show that a quota runs out.
+const QUOTA_STALLS_MIN: u32 = 6;
+/// The volume counts as limiting for this long after a stall, and for as long as its flushes are spaced.
 const LIMITING_WINDOWS: u32 = 60;
+/// That ends early if the load stays below half of both caps for this long.
 const CALM_WINDOWS: u32 = 3;
+/// For this long after a quota has run out, the spacing keeps the requests below their cap. Then it shrinks, because
+/// a busy processor can look the same. If the stalls return, the cap is real, and the next try comes much later.
+const FIRST_TRY_WINDOWS: u32 = 8;
+const LATER_TRY_WINDOWS: u32 = 120;
+/// What each window leaves of a spacing that shrinks.
+const SPACING_DECAY_PERCENT: u32 = 85;
 /// The longest spacing, as a part of a window: 10 ms by default. It bounds the harm if the stalls have another cause.
 const SPACING_DIVISOR: u32 = 100;
-/// What each window leaves of the estimated caps if it stalls, or of the spacing if it does not.
+/// What a window that stalls leaves of the estimated caps.
 const DECAY_PERCENT: u32 = 97;
 /// The price of a request is this much higher in one window, and lower by the same factor in the next.
 const PRICE_STEP_PERCENT: u64 = 120;
@@ -89,8 +96,7 @@ struct Window {
     cost: Cost,
     groups: u32,
     stalled: Duration,
-    /// The part of `stalled` that small groups took. Their size does not explain it, so a quota has run out.
-    stalled_small: Duration,
+    small_stalls: u32,
 }
 
 /// What is known of a limiting volume.
@@ -99,6 +105,8 @@ struct Limit {
     stalled_at: Instant,
     /// When a window last stalled, or used half of a cap.
     busy_at: Instant,
+    /// When the spacing may shrink although the requests are near their cap. `None` until a quota has run out.
+    next_try: Option<Instant>,
     /// Per second.
     caps: Cost,
     /// Windows since the volume began to limit.
@@ -176,9 +184,7 @@ impl VolumeLimits {
         self.window.groups += 1;
         if took >= self.window_length / STALL_DIVISOR {
             self.window.stalled += took;
-            if cost.bytes < REQUEST_BYTES_MAX {
-                self.window.stalled_small += took;
-            }
+            self.window.small_stalls += u32::from(cost.bytes < REQUEST_BYTES_MAX);
         }
         if now.since(self.window.since) >= self.window_length {
             self.end_window(now);
@@ -189,7 +195,10 @@ impl VolumeLimits {
         let Some(limit) = &self.limit else { return };
         // A flush that is stalling right now ends no window.
         let is_calm = self.window.since.since(limit.busy_at) >= self.window_length * CALM_WINDOWS;
-        if is_calm || now.since(limit.stalled_at) >= self.window_length * LIMITING_WINDOWS {
+        let quiet = now.since(limit.stalled_at);
+        // Only a flush ends a window, so the spacing of an idle store does not shrink.
+        let is_spaced = !limit.load.flush_spacing.is_zero() && now.since(self.completed_at) < quiet / 2;
+        if is_calm || (quiet >= self.window_length * LIMITING_WINDOWS && !is_spaced) {
             self.limit = None;
         }
     }
@@ -199,22 +208,33 @@ impl VolumeLimits {
         let elapsed = now.since(window.since);
         let per_second = |count: u64| (u128::from(count) * 1_000_000 / elapsed.as_micros().max(1)) as u64;
         let rates = Cost { requests: per_second(window.cost.requests), bytes: per_second(window.cost.bytes) };
+        let lacks_quota = window.small_stalls >= QUOTA_STALLS_MIN;
         let has_stalled = window.stalled >= elapsed / STALLED_WINDOW_DIVISOR;
         self.stalled_windows = if has_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
-        if self.stalled_windows >= STALLED_WINDOWS_MIN && self.limit.is_none() {
+        if self.limit.is_none()
+            && (self.stalled_windows >= STALLED_WINDOWS_MIN || (has_stalled && lacks_quota))
+        {
             let load = VolumeLoad::default();
-            self.limit = Some(Limit { stalled_at: now, busy_at: now, caps: rates, windows: 0, load });
+            self.limit =
+                Some(Limit { stalled_at: now, busy_at: now, next_try: None, caps: rates, windows: 0, load });
         }
         let Some(limit) = &mut self.limit else { return };
-        if has_stalled {
+        if has_stalled || lacks_quota {
             limit.on_stalled(now, rates);
         }
-        limit.load.flush_spacing = if window.stalled_small >= elapsed / STALLED_WINDOW_DIVISOR {
-            // A fifth fewer flushes than the volume has just allowed.
-            (elapsed / window.groups * 5 / 4).min(self.window_length / SPACING_DIVISOR)
-        } else {
-            limit.load.flush_spacing * DECAY_PERCENT / 100
-        };
+        let spacing_max = self.window_length / SPACING_DIVISOR;
+        let is_near_cap = rates.requests >= limit.caps.requests * 2 / 3;
+        if lacks_quota {
+            limit.caps = rates;
+            let is_confirmed = limit.next_try.is_some_and(|at| at <= now);
+            let windows = if is_confirmed { LATER_TRY_WINDOWS } else { FIRST_TRY_WINDOWS };
+            limit.next_try = limit.next_try.max(Some(now.plus(self.window_length * windows)));
+            // A third fewer flushes than the volume has just allowed, which leaves room for bursts.
+            limit.load.flush_spacing = (elapsed / window.groups * 3 / 2).min(spacing_max);
+        } else if !is_near_cap || limit.next_try <= Some(now) {
+            let spacing = limit.load.flush_spacing * SPACING_DECAY_PERCENT / 100;
+            limit.load.flush_spacing = if spacing < spacing_max / 20 { Duration::ZERO } else { spacing };
+        }
         if has_stalled || rates.requests >= limit.caps.requests / 2 || rates.bytes >= limit.caps.bytes / 2 {
             limit.busy_at = now;
         }
@@ -283,6 +303,23 @@ mod tests {
             }
         }
 
+        /// Two seconds with a quota of 40 flushes in each 100 ms.
+        fn run_out_of_quota(&mut self) {
+            for _ in 0..20 {
+                self.repeat(MS, 39 * MS);
+                self.flush(Cost::of_journal(KB), 61 * MS);
+            }
+        }
+
+        /// Flushes as often as the spacing allows, without a stall.
+        fn spacing_after(&mut self, period: Duration) -> Option<Duration> {
+            let end = self.now.plus(period);
+            while self.now < end {
+                self.flush(Cost::of_journal(KB), self.limits.flush_spacing().unwrap_or(MS).max(MS));
+            }
+            self.limits.flush_spacing()
+        }
+
         /// The bytes per second that 20 replicas append in the next 20 s, with `bytes` each in every group.
         fn rate(&mut self, caps: Cost, bytes: u64) -> u64 {
             let start = self.now;
@@ -347,19 +384,16 @@ mod tests {
     }
 
     #[test]
-    fn flushes_are_spaced_while_the_requests_run_out_and_not_for_long_after() {
+    fn spacing_soon_ends_unless_the_stalls_return_without_it() {
         let mut flusher = Flusher::new();
-        // A quota of 40 flushes in each 100 ms.
-        for _ in 0..20 {
-            flusher.repeat(MS, 39 * MS);
-            flusher.flush(Cost::of_journal(KB), 61 * MS);
-        }
-        let load = flusher.limits.load().unwrap();
-        assert_eq!((load.requests_per_second, load.flush_spacing.as_micros()), (800, 3125));
-        flusher.repeat(MS, 30 * SECOND);
-        assert!(flusher.limits.flush_spacing().unwrap() < load.flush_spacing / 2);
-        flusher.repeat(MS, 31 * SECOND);
-        assert_eq!(flusher.limits.load(), None);
+        flusher.run_out_of_quota();
+        assert!(flusher.spacing_after(5 * SECOND) > Some(3 * MS));
+        assert_eq!(flusher.spacing_after(20 * SECOND), None);
+
+        flusher.run_out_of_quota();
+        assert!(flusher.spacing_after(100 * SECOND) > Some(3 * MS));
+        assert_eq!(flusher.spacing_after(45 * SECOND), None);
+        assert!(!flusher.limits.is_limiting());
     }
 
     #[test]
@@ -381,7 +415,7 @@ mod tests {
     #[test]
     fn spacing_is_bounded_on_a_volume_that_is_slow_anyway() {
         let mut flusher = Flusher::new();
-        flusher.repeat(500 * MS, 10 * SECOND);
+        flusher.repeat(100 * MS, 10 * SECOND);
         assert_eq!(flusher.limits.flush_spacing(), Some(10 * MS));
     }
 }

@@ -215,7 +215,7 @@ const STORE: &[Series] = &[
     ("malachi_store_journal_usable", "1 if the journal is available, so that small appends to many segments can share one fsync; \
          otherwise 0", |s| u64::from(s.gauges.store.journal_usable)),
     ("malachi_store_state_log_failing", "1 while the state log cannot be written; otherwise 0", |s| u64::from(s.gauges.store.state_log_failing)),
-    ("malachi_volume_limiting", "1 while appends stall because of the log volume, and for a minute afterwards; otherwise 0", |s| u64::from(s.gauges.store.volume_limit.is_some())),
+    ("malachi_volume_limiting", "1 while the log volume limits appends, or has recently; otherwise 0", |s| u64::from(s.gauges.store.volume_limit.is_some())),
     ("malachi_store_recycled_files", "Log files of deleted replicas kept for reuse", |s| count(s.gauges.store.recycled_files)),
     ("malachi_store_preallocated_files", "Preallocated, zero-filled log files ready for use", |s| count(s.gauges.store.preallocated_files)),
 ];

@@ -80,7 +80,7 @@ pub(super) fn local_disk_cause(view: &View<'_>) -> Option<Cause> {
 pub(super) fn volume_limit_cause(view: &View<'_>) -> Option<Cause> {
     let load = view.ctx.replicas.store().gauges().volume_limit?;
     let text = format!(
-        "the log volume of {} has limited appends in the last minute; it last allowed {:.1} MB and about {} \
+        "the log volume of {} has recently limited appends; it allowed {:.1} MB and about {} \
          requests per second (the request rate is an estimate)",
         view.local_name(),
         load.bytes_per_second as f64 / 1e6,
