@@ -172,7 +172,7 @@ fn idle_ranges_ask_a_follower_that_returns_in_batches() {
     let mut it = Fixture::new(MANY, true);
     let inspections = |cluster: &Cluster| {
         let is_inspection = |message: &&Message| {
-            matches!(message, Message::Replica(ReplicaRequest { request: ToReplica::Inspect { .. }, .. }))
+            matches!(message, Message::Replica(ReplicaRequest { request: ToReplica::Inspect, .. }))
         };
         cluster.rpc_log.iter().filter(is_inspection).count()
     };
