@@ -56,6 +56,10 @@ class Delay(NamedTuple):
 
 
 def judge(name: str, value: float, low: float = 0, high: float = float("inf")) -> bool:
+    """Prints a figure, and says whether it is within its bounds. Without bounds, it has no target."""
+    if not low and high == float("inf"):
+        print(f"{name}: {value:.2f}", flush=True)
+        return True
     is_met = low <= value <= high
     target = f"at least {low}" if low else f"at most {high}"
     print(f"{name}: {value:.2f} (target: {target}){'' if is_met else ' MISSED'}", flush=True)

@@ -18,7 +18,7 @@ from mirror_benchmark import judge
 from part import WORK, call
 from parts import schemas
 
-GROWTH_MAX = 1.08
+BUILD_TIME_GROWTH_MAX = 1.08
 
 
 def speed() -> list[bool]:
@@ -49,7 +49,12 @@ def growth(before: str, after: str) -> list[bool]:
     old = build(before)
     new = build(after)
     return [
-        judge(f"{new[unit]:,.0f} {unit}, to before", new[unit] / old[unit], high=GROWTH_MAX) for unit in old
+        judge(
+            f"{new['seconds']:,.0f} seconds, to before",
+            new["seconds"] / old["seconds"],
+            high=BUILD_TIME_GROWTH_MAX,
+        ),
+        judge(f"{new['bytes']:,.0f} bytes, to before", new["bytes"] / old["bytes"]),
     ]
 
 

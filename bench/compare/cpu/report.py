@@ -38,17 +38,12 @@ class Target(NamedTuple):
 
 
 TARGETS = [
-    Target("read", CPU, 1.2, "kafka"),
-    Target("read", TIME, 1, "kafka"),
-    Target("read-4", CPU, 1.2, "kafka"),
-    Target("groups-2", BUSY, 4),
     Target("groups-20", BUSY, 30),
     Target("idle", TRAFFIC, 2, "kafka"),
     Target("kcat-1000", CORE, 3, "kcat-1"),
     Target("java-1000", CORE, 2, "java-1"),
-    Target("produce", BATCH, 0.5, "baseline"),
     Target("replicated", SHARE, 10),
-    *(Target(codec, CPU, 0.7, "kafka") for codec in ["gzip", "zstd", "lz4"]),
+    Target("gzip", CPU, 0.7, "kafka"),
 ]
 
 

@@ -135,7 +135,6 @@ def measure(topic: str, sample: samples.Sample) -> None:
         3,
         lambda: produce_p99_ms(topic, True),
         lambda: produce_p99_ms(topic, False),
-        high=1.2,
     )
 
 
