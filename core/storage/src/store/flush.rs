@@ -150,7 +150,11 @@ impl Store {
             return SortedSet::new();
         }
         let due = |segment: &SegmentId| {
-            let replica = self.replicas.get(segment)?;
+            // A replica whose write-back fails keeps the journal full for good, and must not join every flush then.
+            let replica = self
+                .replicas
+                .get(segment)
+                .filter(|replica| !journaled.is_empty() || !replica.is_stopped())?;
             replica
                 .needs_write_back(journal.inactive_file())
                 .then(|| (Reverse(replica.unsent_bytes()), *segment))

@@ -32,6 +32,8 @@ const CALM_WINDOWS: u32 = 3;
 /// a busy processor can look the same. If the stalls return, the cap is real, and the next try comes much later.
 const FIRST_TRY_WINDOWS: u32 = 8;
 const LATER_TRY_WINDOWS: u32 = 120;
+/// A try shrinks any spacing to nothing within this time, so later stalls are not its result.
+const TRY_WINDOWS: u32 = 20;
 /// What each window leaves of a spacing that shrinks.
 const SPACING_DECAY_PERCENT: u32 = 85;
 /// The longest spacing, as a part of a window: 10 ms by default. It bounds the harm if the stalls have another cause.
@@ -226,7 +228,9 @@ impl VolumeLimits {
         let is_near_cap = rates.requests >= limit.caps.requests * 2 / 3;
         if lacks_quota {
             limit.caps = rates;
-            let is_confirmed = limit.next_try.is_some_and(|at| at <= now);
+            let is_confirmed = limit
+                .next_try
+                .is_some_and(|at| at <= now && now.since(at) < self.window_length * TRY_WINDOWS);
             let windows = if is_confirmed { LATER_TRY_WINDOWS } else { FIRST_TRY_WINDOWS };
             limit.next_try = limit.next_try.max(Some(now.plus(self.window_length * windows)));
             // A third fewer flushes than the volume has just allowed, which leaves room for bursts.

@@ -93,6 +93,10 @@ impl Replica {
         self.log.as_ref().map_or(0, |log| log.appended.position - log.file_submitted.position)
     }
 
+    pub(in crate::store) fn is_stopped(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.stopped.is_some())
+    }
+
     /// Whether a flush to the log file would change no file-system metadata.
     pub(in crate::store) fn is_filled(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.appended.position <= log.filled)
