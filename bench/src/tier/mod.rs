@@ -214,7 +214,7 @@ impl Bench<'_> {
         let (case, bytes) = self.evicted("puts", &records).await?;
         let ours = self.bucket.proxy.counts().puts;
         assert_eq!(case.read(TOPIC).await?, records);
-        self.table.add("PUTs (target ≤ 0.072)", ours as f64, "MiB uploaded", bytes / f64::from(1 << 20));
+        self.table.add("PUTs", ours as f64, "MiB uploaded", bytes / f64::from(1 << 20));
         Ok(())
     }
 
