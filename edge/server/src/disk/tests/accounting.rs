@@ -50,7 +50,8 @@ fn purposes_add_up_to_what_the_files_hold() {
         writes.bytes.data += number;
         writes.bytes.padding += BLOCK_BYTES - number;
         writes.bytes.zeros += BLOCK_BYTES + number;
-        writes.calls += 1;
+        // A job that creates its file is no flush, so its write and its zeros are not coalesced.
+        writes.calls += 2;
         writes.syncs += 1;
     }
     let counters = fixture.counters();
