@@ -149,7 +149,7 @@ fn operator() {
 
 #[test]
 fn queues() {
-    let total = run("queues", 0..8);
+    let total = run("queues", 0..16);
     exceeds(&total, &[("share_deliveries", 3000), ("share_redeliveries", 200), ("share_locks_certain", 100)]);
     exceeds(&total, &[("share_acks_confirmed", 2000), ("share_acks_refused", 20), ("share_resets", 0)]);
     exceeds(&total, &[("dead_letters", 20), ("dead_letters_explained", 0), ("ring_changes", 0)]);
