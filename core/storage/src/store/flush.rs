@@ -104,12 +104,22 @@ impl Store {
     }
 
     /// While the journal is in demand, logs get no zeros. A flush to such a log also changes its metadata, and costs
-    /// more than a journal write even if it is alone.
+    /// more than a journal write even if it is alone. That holds only for a replica that owes a write-back anyway.
+    /// For another, the journal would add one, and a fence or a seal would have to wait for it.
     fn journal_replicas_min(&self, small: &[SegmentId]) -> usize {
         let lacks_zeros = |segment| self.replicas.get(segment).is_some_and(|replica| !replica.is_filled());
         let pays_alone = self.shared.volume.is_limiting()
             || (self.shared.is_journal_in_demand() && small.iter().any(lacks_zeros));
-        if pays_alone { 1 } else { self.shared.config.journal_replicas_min }
+        let owes_write_back = |segment| {
+            self.replicas
+                .get(segment)
+                .is_some_and(|replica| replica.unwritten_bytes() > replica.unsent_bytes())
+        };
+        if pays_alone && small.iter().all(owes_write_back) {
+            1
+        } else {
+            self.shared.config.journal_replicas_min
+        }
     }
 
     /// Selects the replicas to write back with this journal write, and takes them out of `journaled`: the write-back
