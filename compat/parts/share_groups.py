@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import signal
 from collections.abc import Iterator
 from itertools import count
@@ -180,11 +181,66 @@ def run_example(_installed: Path, logs: Path) -> None:
     require(ok and output.count("has crashed") == 3, f"the example failed: see {logs}")
 
 
+def ledger_outcomes(ledger: Service) -> list[str]:
+    """Each finished delivery, as `KEY:VALUE OUTCOME`."""
+    found = re.findall(r"worker \d +(\S+) +(\w+)\n", ledger.output())
+    return [f"{job} {outcome}" for job, outcome in found]
+
+
+def run_ledger(_installed: Path, logs: Path) -> None:
+    """The jobs of docs/developers/ordered-workers.md must end in order, and Ctrl-C must stop the workers."""
+    expected = {
+        "ann": ["ann:open accept", "ann:deposit release", "ann:deposit accept", "ann:close accept"],
+        "bob": ["bob:open accept", "bob:refund reject", "bob:deposit accept"],
+    }
+    jobs = ["ann:open", "ann:deposit", "ann:close", "bob:open", "bob:refund", "bob:deposit"]
+    script = [confluent.interpreter(), "-B", ROOT / "examples/queues/ledger.py"]
+    with cluster.start(logs) as nodes:
+        bootstrap = nodes.bootstrap
+        cluster.create_topic(bootstrap, "payments", 1)
+        cluster.create_topic(bootstrap, DEAD_LETTERS, 1, {"errors.deadletterqueue.group.enable": "true"})
+        cluster.configure_group(bootstrap, "ledger", CONFIGS | {"malachi.key.order": "true"})
+        kcat.write(bootstrap, "payments", jobs)
+        faults = ["--fail-once", "ann:deposit", "--reject", "bob:refund"]
+        outcomes = run_workers([*script, "-b", bootstrap, *faults], logs / "ledger.log", deliveries=7)
+        for key, wanted in expected.items():
+            own = [outcome for outcome in outcomes if outcome.startswith(f"{key}:")]
+            require(own == wanted, f"the jobs of {key} ended as {own}")
+        letters = [letter.value for letter in kcat.read(bootstrap, DEAD_LETTERS)]
+        require(letters == [b"refund"], f"the dead letters are {letters}")
+
+        # If Ctrl-C had lost the last accept, that job would come again before this one.
+        kcat.write(bootstrap, "payments", ["ann:reopen"])
+        settings = logs / "client.conf"
+        settings.write_text(f"# As for kcat -F\nbootstrap.servers={bootstrap}\n")
+        outcomes = run_workers([*script, "-F", settings], logs / "again.log", deliveries=1)
+        require(outcomes == ["ann:reopen accept"], f"the second run did {outcomes}")
+
+
+def run_workers(command: list, log: Path, deliveries: int) -> list[str]:
+    """Runs `ledger.py` for this many deliveries, and stops it as Ctrl-C does. Returns its outcomes."""
+    with Service(command, log) as ledger:
+
+        def is_done() -> bool:
+            ledger.check()
+            return len(ledger_outcomes(ledger)) >= deliveries
+
+        wait_for(f"{deliveries} deliveries in {log}", is_done, PROGRESS_SECONDS)
+        ledger.process.send_signal(signal.SIGINT)
+        wait_for("the workers to stop", lambda: ledger.process.poll() is not None, PROGRESS_SECONDS)
+        require(ledger.process.returncode == 0, f"the example failed: see {log}")
+    return ledger_outcomes(ledger)
+
+
 PART = Scenarios(
     title=f"Share groups, with Kafka's tools {KAFKA_VERSION}",
     about="Two workers accept records and a third rejects them. Each broker is killed together with a "
     "worker, and then all brokers at once. Every record must be accepted or have a dead letter, and none may "
-    "return after a confirmed accept. The example of queues runs without faults.",
+    "return after a confirmed accept. The examples of queues run without faults.",
     install=lambda _: kafka_jars(),
-    tests={"VerifiableShareConsumer": survive_kills, "the example": run_example},
+    tests={
+        "VerifiableShareConsumer": survive_kills,
+        "the example": run_example,
+        "the example in key order": run_ledger,
+    },
 )
