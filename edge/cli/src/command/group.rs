@@ -43,7 +43,7 @@ pub(crate) enum Command {
     /// Without a topic, the group moves in all of its topics. The command checks them all first, and asks once.
     ///
     /// With --partition, only that partition of a fixed topic moves, and it can also move to an offset.
-    #[command(alias = "seek")]
+    #[command(alias = "seek", mut_arg("all_topics", |option| option.hide(false)))]
     Reset(group_position::Reset),
     /// List each partition's or range's next uncommitted record, or move a consumer group past one of them
     ///
@@ -61,7 +61,7 @@ pub(crate) enum Command {
     /// Split the topic until it has a range for every member of the group
     Split(Change),
     /// Delete a consumer group and its committed position; its consumers must be stopped
-    #[command(visible_alias = "rm")]
+    #[command(visible_alias = "rm", mut_arg("all_topics", |option| option.hide(false)))]
     Delete(Change),
 }
 
@@ -416,6 +416,7 @@ async fn evict(Evict { target, member }: Evict) -> anyhow::Result<()> {
 async fn split(Change { consent, target }: Change) -> anyhow::Result<()> {
     let mut client = target.connect.open(connect::ADMIN).await?;
     let topic = target.only_topic(&client, "a split").await?;
+    target.require_clear_target(&client, consent, std::slice::from_ref(&topic)).await?;
     let group = target.group();
     // A broker of release 0.4 does not know this request.
     if let Ok(Some(_)) = client.describe_share_group(&topic, &name_of(group)).await {

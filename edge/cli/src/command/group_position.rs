@@ -117,6 +117,9 @@ pub(super) async fn reset(args: Reset) -> anyhow::Result<()> {
         Some(option) => vec![target.only_topic(&client, option).await?],
         None => target.topics(&client).await?,
     };
+    if !args.dry_run {
+        target.require_clear_target(&client, args.consent, &topics).await?;
+    }
     let needs_preview = args.dry_run || !args.consent.is_given() || topics.len() > 1;
     let mut destinations = Vec::new();
     let mut previews = Vec::new();
@@ -226,6 +229,7 @@ pub(super) async fn delete(Change { consent, target }: Change) -> anyhow::Result
     let group = target.group();
     let name = target.name();
     let topics = target.topics(&client).await?;
+    target.require_clear_target(&client, consent, &topics).await?;
     if !consent.is_given() || topics.len() > 1 {
         for topic in &topics {
             // Report a misspelt name before asking, and running consumers before the first deletion.

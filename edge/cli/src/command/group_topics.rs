@@ -8,6 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use client::{Client, Error, Reason};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use super::consent::Consent;
 use crate::connect::ConnectArgs;
 use crate::{failure, print};
 
@@ -21,6 +22,7 @@ const QUERIES_IN_FLIGHT: usize = 16;
 #[derive(Debug, clap::Args)]
 pub(crate) struct GroupTopics {
     /// Consumer group name. `TOPIC GROUP` is short for `GROUP --topic TOPIC`
+    #[arg(value_parser = parse_first_name)]
     group: String,
     /// With this, the first name is the topic's.
     #[arg(hide = true, value_name = "GROUP", conflicts_with_all = ["topic", "all_topics"])]
@@ -28,7 +30,7 @@ pub(crate) struct GroupTopics {
     /// Only this topic (default: all topics of the group)
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     topic: Option<String>,
-    /// The default, which Kafka's tool makes explicit.
+    /// All topics of the group. With --yes, a group that has several needs this or a topic
     #[arg(long, hide = true, conflicts_with = "topic")]
     all_topics: bool,
     /// Print JSON. Without a topic, that is an array with an object for each topic
@@ -65,6 +67,37 @@ impl GroupTopics {
             topics = topics_with_members(client, &self.name()).await?;
         }
         if topics.is_empty() { Err(Error::Refused(Reason::NoSuchGroup).into()) } else { Ok(topics) }
+    }
+
+    /// Fails if `--yes` would change `topics` although the one name may be what an empty variable has left of
+    /// `TOPIC GROUP`. Without `--yes`, the question names the group and its topics.
+    pub(super) async fn require_clear_target(
+        &self,
+        client: &Client,
+        consent: Consent,
+        topics: &[String],
+    ) -> anyhow::Result<()> {
+        if !consent.is_given() || self.topic().is_some() || self.all_topics {
+            return Ok(());
+        }
+        let group = self.group();
+        anyhow::ensure!(
+            topics.len() == 1,
+            failure::usage(format!(
+                "nothing changed; group {group:?} has {}, so --yes needs --topic or --all-topics",
+                list(topics)
+            ))
+        );
+        let first_with_prefix = client.list_topics(group, None, 1).await?.topics;
+        anyhow::ensure!(
+            first_with_prefix.iter().all(|topic| topic.name != group),
+            failure::usage(format!(
+                "nothing changed; {group:?} names both a topic and a group, so --yes needs a second name. The \
+                 group has {}; if you mean it, add --topic",
+                list(topics)
+            ))
+        );
+        Ok(())
     }
 
     /// Like [`Self::topics`], but fails if there are several. `subject` is the command or option that needs one.
@@ -121,6 +154,15 @@ impl GroupTopics {
             Some(_) if self.json => print::json(&views),
             _ => Ok(()),
         }
+    }
+}
+
+/// An empty one comes from a script's variable. The group whose name is empty needs the form `TOPIC ''`.
+fn parse_first_name(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        Err("the first name, a group's or a topic's, cannot be empty")
+    } else {
+        Ok(text.to_owned())
     }
 }
 

@@ -5,7 +5,7 @@ use wire::{Reason, Request};
 
 use crate::process::{Fixture, wait_for};
 use crate::shell::fake::{FakeBroker, ScriptAction};
-use crate::shell::{run, text};
+use crate::shell::{outcome, run, text};
 
 #[track_caller]
 fn prints(fixture: &Fixture, line: &str, expected: &str) {
@@ -110,7 +110,7 @@ fn a_group_is_reset_and_deleted_on_all_of_its_topics_or_on_none() {
     create_groups(fixture);
     assert_eq!(column(fixture, "group reset both --to-end --dry-run", "lag_after"), [0, 0]);
     fails(fixture, "group reset both --to-end", "on topics \"a\", \"b\" will go from 8 to 0");
-    fails(fixture, "group reset both --to-group one --yes", "nothing changed: on topic \"b\"");
+    fails(fixture, "group reset both --all-topics --to-group one --yes", "nothing changed: on topic \"b\"");
     fails(fixture, "group reset both --partition 0 --to-offset 1 --yes", "choose one with --topic");
     fails(fixture, "group split both", "choose one with --topic");
     fails(fixture, "group delete both", "on topics \"a\", \"b\"");
@@ -120,8 +120,59 @@ fn a_group_is_reset_and_deleted_on_all_of_its_topics_or_on_none() {
     prints(fixture, "group reset both --topic b --to-end --yes", "lag 5 before, 0 after");
     assert_eq!(column(fixture, "group reset both --all-topics --to-latest --yes", "lag_before"), [3, 0]);
     assert_eq!(column(fixture, "group describe both", "lag"), [0, 0]);
-    assert_eq!(column(fixture, "group delete both --yes", "topic"), ["a", "b"]);
+    assert_eq!(column(fixture, "group delete both --all-topics --yes", "topic"), ["a", "b"]);
     assert_eq!(column(fixture, "groups", "group"), ["one"]);
+}
+
+#[test]
+fn a_script_with_an_empty_variable_changes_no_group() {
+    let fixture = &Fixture::new();
+    let _broker = fixture.start();
+    create_groups(fixture);
+    fixture.run("group create b b").unwrap();
+    for command in ["group reset --to-latest --yes", "group delete --yes"] {
+        fails(
+            fixture,
+            &format!("{command} both"),
+            "topics \"a\", \"b\", so --yes needs --topic or --all-topics",
+        );
+    }
+    for command in ["group reset --to-latest --yes", "group delete --yes", "group split --yes"] {
+        fails(fixture, &format!("{command} a"), "It is a topic");
+        fails(fixture, &format!("{command} b"), "\"b\" names both a topic and a group");
+        for names in [&["", "both"][..], &["", ""], &[""]] {
+            let error = outcome(fixture.cli(command).args(names)).unwrap_err();
+            assert!(error.contains("cannot be empty"), "{command} {names:?}: {error}");
+        }
+    }
+    for command in ["group reset --to-latest --yes b", "group delete --yes b"] {
+        let error = outcome(fixture.cli(command).arg("")).unwrap_err();
+        assert!(error.contains("no_such_group"), "{command}: {error}");
+    }
+    assert_eq!(column(fixture, "group reset both --to-end --dry-run --yes", "lag_before"), [3, 5]);
+    prints(fixture, "group reset b --topic b --to-end --yes", "lag 5 before, 0 after");
+
+    // The start of a topic's name is not a topic's name.
+    fixture.run("topic create one-more").unwrap();
+    prints(fixture, "group reset one --to-start --yes", "lag 0 before, 3 after");
+    prints(fixture, "group delete one --yes", "deleted group \"one\" on topic \"a\"");
+}
+
+#[test]
+fn a_script_with_an_empty_variable_changes_no_acl() {
+    let fixture = &Fixture::new();
+    let _broker = fixture.start();
+    fixture.run("acl grant alice consume *").unwrap();
+    let before = fixture.run("acl list").unwrap();
+    for words in ["alice produce", "alice write", "alice write --topic", "alice consume --group"] {
+        let line = format!("acl grant {words}");
+        fails(fixture, &line, "required");
+        outcome(fixture.cli(&line).arg("")).expect_err(&line);
+    }
+    fails(fixture, "acl revoke alice consume", "required");
+    // Revoking what was never granted need not fail.
+    let _ = outcome(fixture.cli("acl revoke alice consume --topic").arg(""));
+    assert_eq!(fixture.run("acl list").unwrap(), before);
 }
 
 #[test]
@@ -134,7 +185,7 @@ fn a_reset_that_fails_halfway_says_what_it_did() {
     });
     let fake = fake.topic("a").topic("b").topic("c");
     fake.with(|state| state.positions.extend(["a", "b", "c"].map(|topic| ((topic.into(), "g".into()), 7))));
-    let output = run(&fake, &["group", "reset", "g", "--to-start", "--yes"], None);
+    let output = run(&fake, &["group", "reset", "g", "--all-topics", "--to-start", "--yes"], None);
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(text(&output.stdout).lines().count(), 1, "{output:?}");
     for part in ["group_active", "was reset on topic \"a\"", "unchanged on topic \"c\"", "on topic \"b\": "] {
