@@ -90,6 +90,22 @@ def check_anonymous_port():
         raise AssertionError("the chart exposed an anonymous port")
 
 
+def check_stop_and_start():
+    """A stop is no way around the drain: the cluster comes back only with all of its pods."""
+    print("a stopped cluster does not start with fewer pods", flush=True)
+    scale = "kubectl -n malachi scale statefulset/malachi --replicas"
+    run(f"{scale}=0")
+    wait(lambda: not get(cluster.BROKER_PODS)["items"])
+    patch = """kubectl -n malachi patch statefulset/malachi --patch '{"spec":{"replicas":2}}'"""
+    # The failed upgrade comes first, because it must not weaken the policy.
+    for command in ["change --set replicas=2", f"{scale}=2", patch]:
+        refusal = shell(f"! {command} 2>&1")
+        assert "start all of its 3 pods first" in refusal, refusal
+    run(f"{scale}=3")
+    shell("kubectl -n malachi rollout status statefulset/malachi")
+    check_cluster(3)
+
+
 def check_chart(cleanup):
     run("helm lint --strict deploy/helm/malachi")
     assert "9092" not in run("helm template deploy/helm/malachi --set kafka.enabled=false")
@@ -131,6 +147,7 @@ def check_chart(cleanup):
     run("kubectl -n malachi delete pods --all")
     shell("kubectl -n malachi rollout status statefulset/malachi")
     check_cluster(3)
+    check_stop_and_start()
 
 
 def remove_containers():

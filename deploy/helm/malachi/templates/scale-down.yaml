@@ -16,7 +16,11 @@ and Argo CD renders without the cluster.
 {{- /* Where Helm can see that no pod goes, an upgrade need not wait for a job. */ -}}
 {{- $events := "pre-upgrade,pre-rollback" -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-  {{- if le (int .spec.replicas) $replicas -}}
+  {{- $members := dig "annotations" "malachi/replicas" "0" .metadata | int -}}
+  {{- /* The policy refuses this too, but the failed upgrade would give it the lower count. */ -}}
+  {{- if and $guard (eq (int .spec.replicas) 0) (lt $replicas $members) -}}
+    {{- fail (printf "a stopped cluster cannot be drained; start all of its %d pods first" $members) -}}
+  {{- else if le (int .spec.replicas) $replicas -}}
     {{- $events = "pre-rollback" -}}
   {{- else if and $guard (not $hasHook) -}}
     {{- fail "only an image of 0.6 or later can drain the pods that a lower `replicas` would stop" -}}
@@ -131,6 +135,9 @@ spec:
     - { name: before, expression: "oldObject.?spec.?replicas.orValue(0)" }
     - { name: after, expression: "object.?spec.?replicas.orValue(0)" }
     - { name: drained, expression: "oldObject.metadata.?annotations[?'malachi/drained'].orValue('')" }
+    # The scale subresource has no annotations either, so it gets the count of this revision.
+    - name: members
+      expression: "int(oldObject.metadata.?annotations[?'malachi/replicas'].orValue('{{ $replicas }}'))"
   validations:
     # Stopping all pods loses nothing. The hook's annotation counts for one generation, and one count.
     - expression: >-
@@ -139,6 +146,9 @@ spec:
       message: >-
         the pods that would stop are not drained; lower the chart's `replicas` with `helm upgrade`, whose hook drains
         them. See "Scale down" in docs/operators/kubernetes.md
+    - expression: variables.before != 0 || variables.after == 0 || variables.after >= variables.members
+      messageExpression: >-
+        'a stopped cluster cannot be drained; start all of its ' + string(variables.members) + ' pods first'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -6,6 +6,9 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "malachi.labels" . | nindent 4 }}
+  annotations:
+    # The guard against a scale-down needs the count also while the cluster is stopped.
+    malachi/replicas: "{{ int .Values.replicas }}"
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-headless
