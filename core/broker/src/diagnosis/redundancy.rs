@@ -11,7 +11,7 @@ use metadata::vnode::{RangeReplica, Segment, Vnode};
 use types::{NodeId, RangeId};
 
 use crate::context::Context;
-use crate::metadata::{Catalog, placement_rules};
+use crate::metadata::{Catalog, assignments, placement_rules};
 
 /// Whether the vnode records lags, which one of release 0.5 does not.
 pub(super) fn is_known(meta: &Catalog, state: &Vnode) -> bool {
@@ -89,11 +89,17 @@ pub(super) struct SegmentCounts {
 
 /// The replication factor, capped at the number of nodes that can get a replica of the range.
 ///
-/// A draining node does not count even if its drain is blocked, because no open segment rolls to include it.
+/// A draining node counts only while the range [cannot do without it](assignments::needed_draining_nodes).
 fn replicas_wanted(meta: &Catalog, range: RangeId) -> usize {
     let has_hard_rule = meta.config(range.topic).require.value.is_some();
     let rules = has_hard_rule.then(|| placement_rules::segment_rules(meta, range.topic));
     let is_allowed = |node: &NodeId| rules.as_ref().is_none_or(|rules| rules.allows(*node));
     let factor = placement_rules::replication_factor(meta, range);
-    placement_rules::active_nodes(meta).filter(is_allowed).take(factor).count()
+    let active = placement_rules::active_nodes(meta).filter(is_allowed).take(factor).count();
+    if active == factor {
+        return factor;
+    }
+    let unfilled = assignments::width_min(meta, range).saturating_sub(active);
+    let draining = assignments::needed_draining_nodes(meta, range).into_iter().filter(is_allowed);
+    active + draining.take(unfilled).count()
 }

@@ -66,22 +66,33 @@ pub(crate) fn width_min(meta: &Catalog, range: RangeId) -> usize {
 /// The draining nodes that the range cannot do without yet, and that stay followers of its new segments.
 ///
 /// None of their drains can have been reported as finished, after which the node may be destroyed. A drain waits for
-/// the automatic assignments that name its node. For a manual one, it waits only for the segments.
+/// the automatic assignments that name its node, but not for the manual ones. It also waits for the segments on the
+/// node, and for the vnodes of which that is a member.
 pub(crate) fn needed_draining_nodes(meta: &Catalog, range: RangeId) -> Vec<NodeId> {
-    let is = |node: NodeId, state| meta.cluster().node(node).is_some_and(|row| row.state == state);
-    let (listed, awaited) = if let Some(assignment) = automatic(meta, range) {
+    let cluster = meta.cluster();
+    let is = |node: NodeId, state| cluster.node(node).is_some_and(|row| row.state == state);
+    let automatic = automatic(meta, range);
+    let (listed, awaited) = if let Some(assignment) = automatic {
         (&assignment.replicas[..], &assignment.replicas[..])
-    } else if let Some(assignment) = of(meta, range)
-        && let Some((_, newest)) = meta.state_for(range.topic).segments_of(range).next_back()
-    {
-        (&assignment.replicas[..], &newest.replicas[..])
+    } else if let Some(assignment) = of(meta, range) {
+        let newest = meta.state_for(range.topic).segments_of(range).next_back();
+        (&assignment.replicas[..], newest.map_or(&[][..], |(_, segment)| &segment.replicas[..]))
     } else {
         return Vec::new();
     };
-    if listed.iter().filter(|node| is(**node, NodeState::Active)).count() >= width_min(meta, range) {
+    let width_min = width_min(meta, range);
+    if listed.iter().filter(|node| is(**node, NodeState::Active)).count() >= width_min {
         return Vec::new();
     }
-    listed.iter().copied().filter(|node| is(*node, NodeState::Draining) && awaited.contains(node)).collect()
+    let mut nodes = listed.to_vec();
+    // The planner adds no draining node, so a list that began or grew during the drain is too short.
+    if automatic.is_some() && listed.len() < width_min {
+        nodes.extend(cluster.nodes().map(|(node, _)| node).filter(|node| !listed.contains(node)));
+    }
+    let lacks_nodes = cluster.active_count() < width_min;
+    let is_unfinished = |node: NodeId| awaited.contains(&node) || (lacks_nodes && cluster.is_placed(node));
+    nodes.retain(|node| is(*node, NodeState::Draining) && is_unfinished(*node));
+    nodes
 }
 
 /// Refuses the sets that a topic with `config` could not follow.

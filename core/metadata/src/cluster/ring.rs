@@ -161,7 +161,8 @@ impl Cluster {
     }
 
     /// Whether the node is a member of any current or joining vnode.
-    pub(super) fn is_placed(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn is_placed(&self, node: NodeId) -> bool {
         let Some(topology) = &self.topology else { return false };
         let in_joining_vnode = topology.joining_vnode().is_some_and(|(_, nodes)| nodes.contains(&node));
         in_joining_vnode || topology.placements.values().any(|nodes| nodes.contains(&node))

@@ -460,6 +460,20 @@ fn elected_leader_that_has_yet_to_see_the_seal_is_not_avoided() {
 }
 
 #[test]
+fn assigned_node_that_was_away_during_its_blocked_drain_is_taken_back() {
+    let mut cluster = assigned(3, &[0, 1, 2], 4);
+    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    cluster.isolate(2);
+    cluster.advance(TWO_REPAIR_PASSES);
+    holders_of_next_record(&mut cluster);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 1]);
+    cluster.reconnect(2);
+    cluster.advance(Duration::from_secs(75));
+    assert_eq!(holders_of_next_record(&mut cluster), [0, 1, 2]);
+}
+
+#[test]
 fn assigned_node_gets_new_segments_while_its_drain_is_blocked() {
     let mut cluster = assigned(3, &[2, 1, 0], 4);
     as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));

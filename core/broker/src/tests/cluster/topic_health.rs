@@ -66,7 +66,7 @@ fn replicas_that_a_hard_rule_forbids_are_not_missed() {
 }
 
 #[test]
-fn a_draining_node_is_not_awaited_although_it_has_no_successor() {
+fn a_draining_node_is_awaited_until_the_operator_does_without_it() {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
@@ -74,6 +74,12 @@ fn a_draining_node_is_not_awaited_although_it_has_no_successor() {
     cluster.advance(Duration::from_secs(15));
     assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     cluster.reconnect(2);
+    assert_eq!(await_status(&mut cluster, 0, Status::UnderReplicated).replication_factor, 3);
+    cluster.advance(Duration::from_secs(70));
+    assert_eq!(await_status(&mut cluster, 0, Status::Healthy).replication_factor, 3);
+    assert!(cluster.segments(0, "t").iter().all(|(_, segment)| segment.replicas.len() == 3));
+    as_changed(cluster.call(0, change_node(2, NodeChange::Shrink, false)));
+    cluster.advance(Duration::from_secs(15));
     assert_eq!(await_status(&mut cluster, 0, Status::Healthy).replication_factor, 2);
     assert_eq!(count(&mut cluster, "segments_incomplete"), 0);
 }

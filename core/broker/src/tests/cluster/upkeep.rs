@@ -321,6 +321,66 @@ fn node_whose_drain_is_blocked_gets_the_segments_that_it_has_missed() {
     });
 }
 
+/// Whether there are segments, and each has `width` replicas.
+fn segments_have_width(cluster: &Cluster, width: usize) -> bool {
+    let widths = Vec::from_iter(state(cluster).replica_sets().map(|(_, replicas)| replicas.len()));
+    !widths.is_empty() && widths.iter().all(|other| *other == width)
+}
+
+/// Creates the topic while `draining` has no successor.
+fn create_during_drain(cluster: &mut Cluster, draining: usize) {
+    as_changed(cluster.call(0, change_node(draining, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    cluster.use_topics(&["t"]);
+    assert_eq!(cluster.call(0, create_fixed(1)), Reply::DONE);
+}
+
+#[test]
+fn topic_created_during_a_blocked_drain_uses_the_node_until_there_is_a_successor() {
+    let mut cluster = cluster_of(3);
+    create_during_drain(&mut cluster, 2);
+    write(&mut cluster, 0, 0);
+    assert!(segments_have_width(&cluster, 3), "{:?}", open_segments(&cluster));
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(open_segments(&cluster).len(), 1, "no segment rolls in vain");
+    let explanation = cluster.explain(1, wire::Request::Explain(wire::request::Subject::Balance).into());
+    assert_eq!(explanation.cause, "drain_blocked");
+
+    cluster.join_with(|config| config.set_balance_delay(Duration::ZERO));
+    cluster.wait_until("the successor has taken the segments", |it| {
+        state(it).replica_sets().all(|(_, set)| set.len() == 3 && !set.contains(&id(2)))
+    });
+}
+
+#[test]
+fn open_segment_takes_back_an_unlisted_node_whose_drain_is_blocked() {
+    let mut cluster = cluster_of(3);
+    create_during_drain(&mut cluster, 2);
+    cluster.isolate(2);
+    cluster.advance(TWO_REPAIR_PASSES);
+    write(&mut cluster, 0, 0);
+    assert!(segments_have_width(&cluster, 2));
+    cluster.reconnect(2);
+    cluster.advance(TWO_REPAIR_PASSES);
+    cluster.wait_until("the records have three copies", |it| segments_have_width(it, 3));
+    write(&mut cluster, 0, 0);
+    assert!(segments_have_width(&cluster, 3));
+}
+
+#[test]
+fn node_that_has_finished_draining_is_no_last_resort() {
+    let mut cluster = cluster_of(4);
+    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    cluster.wait_until("the node has left its vnodes", |it| {
+        it.nodes.iter().all(|node| !node.node.ctx.meta.cluster().is_placed(id(2)))
+    });
+    create_during_drain(&mut cluster, 3);
+    cluster.isolate(3);
+    cluster.advance(TWO_REPAIR_PASSES);
+    write(&mut cluster, 0, 0);
+    assert!(segments_have_width(&cluster, 2), "{:?}", open_segments(&cluster));
+}
+
 #[test]
 fn drain_that_would_narrow_an_empty_topic_says_what_it_waits_for() {
     let mut cluster = with_topic(4, 1);

@@ -204,8 +204,11 @@ pub(in crate::write) fn should_roll(ctx: &Context, placed: &Placed<'_>, assignme
     let added: Vec<NodeId> = next.iter().copied().filter(|node| !replicas.contains(node)).collect();
     let drops_full_node = replicas.iter().any(|node| lacks_space(ctx, *node) && !next.contains(node));
     let follows_urgent_change = segment.seq < assignment.moves_below && added.iter().any(is_listed);
-    let takes_node_back =
-        added.iter().any(|node| is_listed(node) && left_out.contains(node) && is_back(ctx, *node));
+    let was_missed = |node: &NodeId| match is_listed(node) {
+        true => left_out.contains(node),
+        false => next.len() > replicas.len() && draining_followers(ctx, range).contains(node),
+    };
+    let takes_node_back = added.iter().any(|node| was_missed(node) && is_back(ctx, *node));
     // The segment may have opened while a zone was away.
     let is_placed_better = next.len() == replicas.len()
         && rules.cost(&next) < rules.cost(replicas)

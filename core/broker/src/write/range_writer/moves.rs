@@ -7,6 +7,7 @@
 //! | Another leader or follower, by an urgent change | At once |
 //! | Another leader, otherwise | Once that node is settled, unless returns are off |
 //! | A follower that the segment had to do without | Once that node is settled |
+//! | Too few nodes, and a draining one could add a copy | Once that node has been healthy for as long |
 //! | Another follower, otherwise | When it rolls anyway |
 //!
 //! An event reports each change. The periodic placement check finds those that came in a snapshot, and those that
