@@ -18,8 +18,8 @@ const THROTTLED_REPORTED_MAX: usize = 16;
 const CAUSES_OF_SLOW_READS: [&str; 5] =
     ["falling_behind", "not_committing", "members_idle", "no_commit_yet", "measuring"];
 
-/// `waiting` resolves by itself, and `stalled` needs an operator or a client to act. Only consumer groups can be
-/// `idle`, `falling_behind` or `blocked`, or have `lost_records`.
+/// `waiting` resolves by itself, and `stalled` needs an operator or a client to act. Consumer groups and balancing
+/// can be `idle`. Only groups can be `falling_behind` or `blocked`, or have `lost_records`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -33,14 +33,16 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The wire has only three verdicts, so the others travel as a group's `state` fact.
+    /// The wire has only three verdicts, so the others travel as a group's `state` fact, or follow from the cause.
     pub fn of(explanation: &response::Explanation) -> Self {
         let state = facts(explanation, "state").next().unwrap_or_default();
+        let has_nothing_to_move = matches!(&explanation.cause[..], b"balanced" | b"limited");
         match (state.as_str(), explanation.verdict) {
             ("idle", _) => Self::Idle,
             ("falling_behind", _) => Self::FallingBehind,
             ("blocked", _) => Self::Blocked,
             ("lost_records", _) => Self::LostRecords,
+            (_, response::Verdict::Progressing) if has_nothing_to_move => Self::Idle,
             (_, response::Verdict::Progressing) => Self::Progressing,
             (_, response::Verdict::Waiting) => Self::Waiting,
             (_, response::Verdict::Stalled) => Self::Stalled,

@@ -79,8 +79,11 @@ pub enum Error {
     /// Nothing was received within the timeout.
     #[error("the peer stopped responding")]
     IdleTimeout,
-    /// A [`PathTest`] failed at either end.
-    #[error("the network path drops large packets or loses too many; check its MTU and packet loss")]
+    /// A [`PathTest`] failed at either end. A process that stalls during the test looks the same.
+    #[error(
+        "the link test got no timely answer: either node is short of CPU or paused, or the network drops large \
+         packets or loses too many; check the load of both nodes, then the MTU and packet loss"
+    )]
     BadPath,
     #[error("protocol violation by the peer: {0}")]
     Malformed(&'static str),

@@ -173,7 +173,7 @@ const CORE: &[Series] = &[
 const CLUSTER: &[Series] = &[
     ("malachi_nodes", "Nodes registered in the cluster", |s| count(s.gauges.cluster.nodes)),
     ("malachi_peers_up", "Peers that this node is connected to", |s| count(s.gauges.cluster.peers_up)),
-    ("malachi_peers_bad_path", "Peers whose direct link is not used, because it drops large packets or loses too many", |s| count(s.gauges.bad_paths)),
+    ("malachi_peers_bad_path", "Peers whose direct link is not used, because its test fails: a node is short of CPU, or packets are lost", |s| count(s.gauges.bad_paths)),
     ("malachi_node_slow", "1 while this node leaves primaries and Raft leaderships to others, because its disk is slow", |s| count(usize::from(s.gauges.is_slow))),
     ("malachi_peers_relayed", "Peers that this node reaches only through another node", |s| count(s.peers_relayed)),
     ("malachi_vnode_domain_violations", "Vnodes led by this node whose members break a constraint or span fewer failure domains than MALACHI_MIN_DOMAINS", |s| count(s.gauges.domain_violations.vnodes)),

@@ -21,7 +21,8 @@ use crate::observations::Observations;
 use crate::read::Reader;
 use crate::write::Writer;
 
-const REPAIR_PATH: &str = "check the MTU and the packet loss between the nodes; they reconnect by themselves";
+const REPAIR_PATH: &str =
+    "check the nodes' load, then the MTU and packet loss between them; they reconnect by themselves";
 
 /// Read-only access to everything that an explanation draws on.
 pub(super) struct View<'a> {
@@ -231,8 +232,12 @@ impl View<'_> {
         let peers = self.observations.bad_paths(&self.ctx.rt);
         let names = self.node_names(peers.filter(|peer| [*peer, self.ctx.rt.config.node].contains(&node)));
         let local = self.local_name();
-        (!names.is_empty())
-            .then(|| format!("the network between {local} and {names} drops large packets or loses too many"))
+        (!names.is_empty()).then(|| {
+            format!(
+                "the link between {local} and {names} fails its test: a node is short of CPU or paused, or the \
+                 network drops large packets or loses too many"
+            )
+        })
     }
 
     pub(super) fn describe_relayed(&self) -> Option<String> {
