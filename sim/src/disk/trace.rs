@@ -82,7 +82,7 @@ impl Trace {
         self.line(|| format!("{step:?} -> {}", describe_result(result)));
     }
 
-    pub(crate) fn add_completion(&mut self, Completion { job, result }: &Completion) {
+    pub(crate) fn add_completion(&mut self, Completion { job, result, .. }: &Completion) {
         self.add(job.0);
         self.line(|| format!("{job:?} completed: {:?}", result.as_ref().map(drop)));
     }

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use storage::disk::Disk;
+use storage::disk::{Completion, Disk};
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
 use storage::store::{
     Action, Config, Error, Extent, Gauges, LogEvent, MemoryStore, Reply, Request, RequestId, SegmentStore,
@@ -132,11 +132,22 @@ impl StoreHarness {
     /// Completes one disk job and discards any replies. Returns `false` if the disk is idle.
     pub fn step(&mut self) -> bool {
         let Some(completion) = self.disk.wait() else { return false };
+        self.complete(completion);
+        true
+    }
+
+    /// Completes all disk jobs, which the disk reports to have taken `took`, and discards any replies.
+    pub fn complete_all_in(&mut self, took: std::time::Duration) {
+        while let Some(completion) = self.disk.wait() {
+            self.complete(Completion { took: Some(took), ..completion });
+        }
+    }
+
+    fn complete(&mut self, completion: Completion) {
         let mut actions = Vec::new();
         self.store.complete(self.now, completion, &mut actions);
         self.store.flush(self.now, &mut actions);
         self.submit(actions);
-        true
     }
 
     fn submit(&mut self, actions: Vec<Action>) -> usize {

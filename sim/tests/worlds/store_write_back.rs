@@ -147,6 +147,23 @@ fn volume_that_is_short_of_requests_gets_larger_appends_through_the_journal() {
     assert!((0..8).all(|range| store.read_all(segment(range)).0.len() == 6));
 }
 
+#[test]
+fn late_completions_blame_the_volume_only_if_the_disk_was_slow() {
+    const LATE: Duration = Duration::from_millis(40);
+    let limit_after = |took| {
+        let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &Config::default());
+        store.create(segment(0));
+        for offset in 0..100 {
+            store.send(append(0, offset, 100));
+            store.send_tick(LATE);
+            store.complete_all_in(took);
+        }
+        store.gauges().volume_limit
+    };
+    assert_eq!(limit_after(Duration::from_millis(1)), None);
+    assert!(limit_after(LATE).is_some_and(|limit| !limit.flush_spacing.is_zero()));
+}
+
 /// One replica with two records, whose next appends are journaled if they are below 3,000 bytes.
 fn one_replica(seed: u64) -> StoreHarness {
     let config = Config {

@@ -82,11 +82,11 @@ impl Disk {
                 Ok(result) => output = result,
                 Err(kind) => {
                     let error = Error { kind, step, detail: "injected failure".to_owned() };
-                    return Some(Completion { job: job.id, result: Err(error) });
+                    return Some(Completion::new(job.id, Err(error)));
                 }
             }
         }
-        Some(Completion { job: job.id, result: Ok(output) })
+        Some(Completion::new(job.id, Ok(output)))
     }
 
     /// Closes all files and drops the queued jobs.

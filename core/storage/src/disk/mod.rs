@@ -46,6 +46,7 @@ pub mod scheduler;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -221,6 +222,17 @@ pub struct Completion {
     pub job: JobId,
     /// The output of its last step, or the failure that stopped it.
     pub result: Result<Output, Error>,
+    /// How long the disk had the job, if the driver measures that. By the submitter's own clock a job takes longer
+    /// whenever the submitter is busy.
+    pub took: Option<Duration>,
+}
+
+impl Completion {
+    /// A completion that nobody has timed.
+    #[must_use]
+    pub fn new(job: JobId, result: Result<Output, Error>) -> Self {
+        Self { job, result, took: None }
+    }
 }
 
 /// The output of a successful step.

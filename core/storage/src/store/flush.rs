@@ -373,9 +373,9 @@ impl SharedState {
         self.pacer.expedite();
     }
 
-    pub(super) fn on_flush_job_completed(&mut self, flush_group: u64) {
-        if let Some(group) = self.inflight.on_job_completed(flush_group) {
-            self.volume.on_group_completed(self.now, group.submitted_at, group.cost);
+    pub(super) fn on_flush_job_completed(&mut self, flush_group: u64, took: Option<Duration>) {
+        if let Some(group) = self.inflight.on_job_completed(self.now, flush_group, took) {
+            self.volume.on_group_completed(self.now, group.took, group.cost);
         }
     }
 

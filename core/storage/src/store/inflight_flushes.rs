@@ -7,6 +7,8 @@
 //! A disk that finds both groups queued runs them as one. Appends that join later then get the next fsync, as
 //! they would have anyway.
 
+use std::time::Duration;
+
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, SegmentId};
 
@@ -16,7 +18,9 @@ const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct FlushGroup {
-    pub(super) submitted_at: Instant,
+    submitted_at: Instant,
+    /// The longest that the disk had one of its completed jobs.
+    pub(super) took: Duration,
     pub(super) cost: Cost,
     /// Jobs not yet completed.
     jobs: usize,
@@ -81,9 +85,15 @@ impl InflightFlushes {
         Some((*id, *group.files.intersection(dirty).next()?))
     }
 
-    /// Returns the group if this was its last job.
-    pub(super) fn on_job_completed(&mut self, id: u64) -> Option<FlushGroup> {
+    /// Returns the group if this was its last job. `took` is that of the job's completion.
+    pub(super) fn on_job_completed(
+        &mut self,
+        now: Instant,
+        id: u64,
+        took: Option<Duration>,
+    ) -> Option<FlushGroup> {
         let group = self.groups.get_mut(&id)?;
+        group.took = group.took.max(took.unwrap_or(now.since(group.submitted_at)));
         group.jobs -= 1;
         if group.jobs == 0 { self.groups.remove(&id) } else { None }
     }

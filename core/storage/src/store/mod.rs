@@ -104,13 +104,13 @@ impl SegmentStore for Store {
         match self.shared.take_owner(completion.job) {
             Some(JobOwner::Startup(job)) => self.on_startup_job(job, result),
             Some(JobOwner::Flush { flush_group, segment, boundary }) => {
-                self.shared.on_flush_job_completed(flush_group);
+                self.shared.on_flush_job_completed(flush_group, completion.took);
                 self.with_replica(segment, |replica, shared| {
                     replica.on_flush_completed(shared, boundary, result)
                 });
             }
             Some(JobOwner::Journal { flush_group, journal_end, covered }) => {
-                self.shared.on_flush_job_completed(flush_group);
+                self.shared.on_flush_job_completed(flush_group, completion.took);
                 self.on_journal_write_completed(journal_end, covered, result);
             }
             Some(JobOwner::CreateJournal(files)) => self.on_journal_created(files, result),

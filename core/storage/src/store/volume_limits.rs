@@ -186,8 +186,9 @@ impl VolumeLimits {
         best_count
     }
 
-    pub(super) fn on_group_completed(&mut self, now: Instant, submitted_at: Instant, cost: Cost) {
-        let took = now.since(submitted_at.max(self.completed_at));
+    /// `took` is the disk's own time. A delay on the store's thread says nothing about the volume.
+    pub(super) fn on_group_completed(&mut self, now: Instant, took: Duration, cost: Cost) {
+        let took = took.min(now.since(self.completed_at));
         self.completed_at = now;
         self.window.cost += cost;
         self.window.groups += 1;
@@ -301,9 +302,8 @@ mod tests {
         }
 
         fn flush(&mut self, cost: Cost, took: Duration) {
-            let submitted_at = self.now;
             self.now = self.now.plus(took);
-            self.limits.on_group_completed(self.now, submitted_at, cost);
+            self.limits.on_group_completed(self.now, took, cost);
             self.limits.expire(self.now);
         }
 

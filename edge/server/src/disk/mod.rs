@@ -21,6 +21,7 @@ mod failure;
 mod file;
 mod headroom;
 pub mod health;
+mod job_timer;
 mod links;
 pub(crate) mod purpose;
 mod queue;
@@ -47,6 +48,7 @@ use storage::disk::{Completion, DiskJob, Output};
 pub use channel::ChannelDisk;
 pub use counters::{DURATION_BOUNDS, Snapshot};
 
+use job_timer::JobTimer;
 use queue::Queue;
 use read_pacer::ReadPacer;
 use volume::{Shared, Volume};
@@ -97,6 +99,7 @@ pub struct RealDisk {
     jobs: Arc<Queue>,
     reads: Arc<Queue>,
     shared: Arc<Shared>,
+    timer: Arc<JobTimer>,
     threads: Vec<JoinHandle<()>>,
     /// See [`Options::headroom_bytes`].
     headroom_bytes: u64,
@@ -117,7 +120,10 @@ impl RealDisk {
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared::new(root::open(root)?, options.direct_io, options.read_buffer_bytes));
         let counted = shared.clone();
-        let on_complete: CompletionCallback = Arc::new(move |completion| {
+        let timer = Arc::new(JobTimer::default());
+        let timed = timer.clone();
+        let on_complete: CompletionCallback = Arc::new(move |mut completion| {
+            completion.took = timed.stop(completion.job);
             if let Err(error) = &completion.result {
                 counted.counters.record_failure(error);
             }
@@ -126,7 +132,8 @@ impl RealDisk {
         let jobs = Arc::new(Queue::default());
         let reads = Arc::new(Queue::default());
         let headroom_bytes = options.headroom_bytes;
-        let mut disk = Self { jobs, reads, shared, threads: Vec::new(), headroom_bytes, stop_probe: None };
+        let mut disk =
+            Self { jobs, reads, shared, timer, threads: Vec::new(), headroom_bytes, stop_probe: None };
         disk.spawn_storage(options, on_complete.clone())?;
         let pacer = Arc::new(ReadPacer::new(options.backlog_read_percent));
         for number in 0..options.readers.max(1) {
@@ -138,9 +145,7 @@ impl RealDisk {
     /// Queues a job without blocking on I/O. Its completion arrives on another thread, possibly before this
     /// call returns.
     pub fn submit(&self, job: DiskJob) {
-        assert!(!job.steps.is_empty(), "a job has at least one step");
-        let queue = if job.is_read_only() { &self.reads } else { &self.jobs };
-        queue.push(job);
+        self.submit_all([job]);
     }
 
     /// Queues several jobs atomically and in order, so that the storage thread sees them together and can
@@ -152,6 +157,7 @@ impl RealDisk {
             assert!(!job.steps.is_empty(), "a job has at least one step");
             if job.is_read_only() { reads.push(job) } else { writes.push(job) }
         }
+        self.timer.start(&writes);
         self.jobs.push_all(writes);
         self.reads.push_all(reads);
     }

@@ -29,10 +29,6 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, job: DiskJob) {
-        self.push_all(vec![job]);
-    }
-
     /// Adds jobs atomically: a consumer sees all of them or none.
     pub(super) fn push_all(&self, jobs: Vec<DiskJob>) {
         let count = jobs.len();

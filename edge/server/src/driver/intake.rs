@@ -126,7 +126,7 @@ mod tests {
     async fn every_batch_takes_from_every_queue_while_all_stay_full() {
         let Queues { inputs, completions, peers, .. } = Queues::new();
         let mut intake = Intake::new(completions.1, peers.1, inputs.1);
-        let completion = || Completion { job: JobId(0), result: Ok(Output::Done) };
+        let completion = || Completion::new(JobId(0), Ok(Output::Done));
         for _ in 0..2 * BACKLOG_MAX / BATCH_MAX {
             while completions.0.try_send((Volume::Log, completion())).is_ok() {}
             while peers.0.try_send(PeerInput::Events(Vec::new())).is_ok() {}

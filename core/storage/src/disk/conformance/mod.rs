@@ -106,7 +106,7 @@ impl<D: Disk> Fixture<D> {
     fn await_jobs(&mut self, ids: &[JobId]) -> Vec<Result<Output, Error>> {
         let mut results = SortedMap::new();
         for _ in ids {
-            let Completion { job, result } = self.next_completion();
+            let Completion { job, result, .. } = self.next_completion();
             let bypass_set = self.submitted[&job].bypass_set();
             for earlier in ids.iter().take_while(|id| **id != job).filter(|id| !results.contains_key(*id)) {
                 let both = self.submitted[earlier].metadata_set().zip(bypass_set.as_ref());

@@ -149,7 +149,7 @@ pub fn reads_run_concurrently_with_writes<D: Disk>(fixture: &mut Fixture<D>) {
     }
     let mut written = Vec::new();
     for _ in 0..200 {
-        let Completion { job, result } = fixture.next_completion();
+        let Completion { job, result, .. } = fixture.next_completion();
         if writers.contains(&job) {
             assert_eq!(result, Ok(Output::Done));
             written.push(job);

@@ -57,7 +57,7 @@ impl RunningJob {
 
     #[must_use]
     pub fn into_completion(self) -> Completion {
-        Completion { job: self.job.id, result: self.result }
+        Completion::new(self.job.id, self.result)
     }
 
     pub(super) fn is_ok(&self) -> bool {

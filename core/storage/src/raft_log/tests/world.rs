@@ -40,11 +40,11 @@ impl MemoryDisk {
                 Ok(step_output) => output = step_output,
                 Err(kind) => {
                     let error = DiskError { kind, step, detail: "injected".to_owned() };
-                    return Completion { job: job.id, result: Err(error) };
+                    return Completion::new(job.id, Err(error));
                 }
             }
         }
-        Completion { job: job.id, result: Ok(output) }
+        Completion::new(job.id, Ok(output))
     }
 
     pub(super) fn step(&mut self, step: Step) -> Result<Output, ErrorKind> {

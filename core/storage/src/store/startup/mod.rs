@@ -236,7 +236,7 @@ mod tests {
         while let Some(Action::Disk(job)) = actions.first().cloned() {
             actions.remove(0);
             let result = Err(disk::Error { kind: ErrorKind::NotFound, step: 1, detail: String::new() });
-            store.complete(types::Instant(0), disk::Completion { job: job.id, result }, &mut actions);
+            store.complete(types::Instant(0), disk::Completion::new(job.id, result), &mut actions);
         }
         assert!(matches!(actions[..], [Action::StartFailed(_)]), "{actions:?}");
     }

@@ -9,6 +9,7 @@ mod metadata_io;
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, mpsc};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags};
@@ -138,6 +139,19 @@ fn only_durable_data_flushes_are_timed() {
         fixture.run(vec![steps]);
         assert_eq!(fixture.counters().flush_durations.get_sample_count(), timed);
     }
+}
+
+#[test]
+fn completion_of_a_write_says_how_long_the_disk_had_it() {
+    let root = tempfile::tempdir().unwrap();
+    let (sender, completions) = mpsc::channel();
+    let on_complete = move |completion: Completion| sender.send((completion.took, Instant::now())).unwrap();
+    let disk = RealDisk::open(root.path(), &Options::default(), on_complete).unwrap();
+    let steps = vec![Step::Create { file: A, path: path("a") }, write(A, 0, b"a"), Step::Sync(A)];
+    let submitted_at = Instant::now();
+    disk.submit(DiskJob { id: JobId(1), steps });
+    let (took, completed_at) = completions.recv().unwrap();
+    assert!(took.is_some_and(|took| took <= completed_at - submitted_at), "{took:?}");
 }
 
 #[test]
