@@ -7,7 +7,7 @@ import cluster
 import kcat
 from part import WORK, Scenarios, Service, call, wait_for
 
-VERSION = "2.16.2"
+VERSION = "2.17.0"
 PRODUCER = Path(__file__).parent / "confluent_files/producer.py"
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import brokers
 from part import Scenarios, Service, attempt, call, require
 
-VERSION = "2.16.2"
+VERSION = "2.17.0"
 PACKAGES = [
     f"confluent-kafka[avro,protobuf,json]=={VERSION}",
     "fastavro==1.16.0",

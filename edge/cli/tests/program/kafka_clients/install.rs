@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use crate::shell::{assert_ok, text};
 
-const CONFLUENT_KAFKA: &str = "confluent-kafka==2.16.2";
+const CONFLUENT_KAFKA: &str = "confluent-kafka==2.17.0";
 
 /// A JVM with the jars that `make test-kafka` uses. Needs the capabilities `java` and `python`.
 pub(crate) fn java() -> Command {
