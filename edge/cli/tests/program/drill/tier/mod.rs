@@ -123,13 +123,14 @@ fn read_all(node: &Node, mut reader: Reader, batches: u64) -> Reader {
     reader
 }
 
-/// Only the metadata of the kept backups may remain, which is smaller than one record.
+/// Only the metadata of the kept backups may remain: at most one object for each vnode, each smaller than one record.
 #[track_caller]
 fn wait_until_swept(fixture: &Fixture, minio: &Minio, bucket: &str) {
     wait(fixture, "the last data object to be deleted", || {
         let mut objects = minio.objects(bucket).unwrap();
         objects.retain(|(name, _)| !name.contains("manifests/"));
-        objects.len() <= 1 && objects.iter().all(|(_, bytes)| *bytes < VALUE_BYTES as u64)
+        let vnode_count = json(fixture, "cluster ring")["vnodes"].as_array().unwrap().len();
+        objects.len() <= vnode_count && objects.iter().all(|(_, bytes)| *bytes < VALUE_BYTES as u64)
     });
 }
 
