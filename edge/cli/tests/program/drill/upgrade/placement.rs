@@ -24,6 +24,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// Written all the time, also while a node is down.
 const BUSY: [&str; 3] = ["busy", "elastic", MANUAL];
 const MANUAL: &str = "manual";
+const MANUAL_PARTITIONS: u32 = 4;
 /// Has one replica, so it is written only while all nodes are up.
 const SINGLE: &str = "single";
 /// Written once while a node was down, so a stand-in was the last primary of some partitions.
@@ -133,10 +134,10 @@ impl Drill {
             Vec::from_iter(self.rig.nodes[0].status(&self.rig.runtime).nodes.iter().map(|it| it.node));
         let create = Request::CreateFixedTopic {
             topic: Some(MANUAL.into()),
-            partitions: 4,
+            partitions: MANUAL_PARTITIONS,
             settings: SettingChanges::default(),
             dry_run: false,
-            assignments: vec![nodes[..3].to_vec(); 4],
+            assignments: vec![nodes[..3].to_vec(); MANUAL_PARTITIONS as usize],
         };
         self.rig.runtime.block_on(async { self.rig.nodes[0].admin().await.call(create).await }).unwrap();
         self.acked.insert(MANUAL, 0);
@@ -181,9 +182,13 @@ impl Drill {
 
     /// Returns what is stored. `original` has the leaders that 0.5 prefers.
     fn assert_finalizing_moves_nothing(&mut self, original: &Listing) -> Listing {
-        // Manual assignments return to their leader even with a delay of zero.
-        let has_returned = |listing: &Listing| leaders(listing, MANUAL).eq(leaders(original, MANUAL));
-        let mut before = self.await_listing("before finalizing", has_returned);
+        // A manual assignment follows its elected leader even with a delay of zero. That is the preferred one, unless
+        // its restart lasted long enough for the election of a stand-in.
+        self.wait("the elected leaders", |drill| {
+            drill.write_all();
+            (0..MANUAL_PARTITIONS).find_map(|range| drill.displaced_leader(range))
+        });
+        let mut before = self.await_listing("before finalizing", |_| true);
         let open = self.open_segments();
         raise_version(&self.rig, 0);
         let range_count = before.values().map(|partitions| partitions.len() as u64).sum::<u64>();
@@ -286,6 +291,16 @@ impl Drill {
             }
             Some(listing)
         })
+    }
+
+    /// Explains a manual range, unless its elected leader is the first of its open segment's replicas.
+    fn displaced_leader(&self, range: u32) -> Option<String> {
+        let explained =
+            self.rig.cli(0, &format!("explain range {MANUAL} {range}")).unwrap_or_else(|text| text);
+        let replicas = explained.lines().find_map(|line| line.strip_prefix("replicas\t"));
+        let primary = replicas.and_then(|replicas| replicas.split(',').next());
+        let elected = explained.lines().find_map(|line| Some(line.split_once("the elected leader is ")?.1));
+        (elected.is_none() || elected != primary).then_some(explained)
     }
 
     fn open_segments(&self) -> Vec<OpenSegment> {
