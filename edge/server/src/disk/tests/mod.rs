@@ -143,14 +143,17 @@ fn only_durable_data_flushes_are_timed() {
 
 #[test]
 fn completion_of_a_write_says_how_long_the_disk_had_it() {
-    let root = tempfile::tempdir().unwrap();
+    let root = tempfile::tempdir().expect("a temporary directory can be created");
     let (sender, completions) = mpsc::channel();
-    let on_complete = move |completion: Completion| sender.send((completion.took, Instant::now())).unwrap();
-    let disk = RealDisk::open(root.path(), &Options::default(), on_complete).unwrap();
+    let on_complete = move |completion: Completion| {
+        sender.send((completion.took, Instant::now())).expect("the test is waiting");
+    };
+    let disk =
+        RealDisk::open(root.path(), &Options::default(), on_complete).expect("the directory can be opened");
     let steps = vec![Step::Create { file: A, path: path("a") }, write(A, 0, b"a"), Step::Sync(A)];
     let submitted_at = Instant::now();
     disk.submit(DiskJob { id: JobId(1), steps });
-    let (took, completed_at) = completions.recv().unwrap();
+    let (took, completed_at) = completions.recv().expect("the job completes");
     assert!(took.is_some_and(|took| took <= completed_at - submitted_at), "{took:?}");
 }
 
