@@ -64,8 +64,9 @@ const scenarios = {
       equal(Number(baseOffset), index * messages.length);
     }
     const { read } = await join();
-    const fields = ({ key, value, headers, timestamp }) => ({ key, value, headers, timestamp });
-    await eventually(() => deepEqual(read.map(fields), [...messages, ...messages]));
+    // A failed comparison lists a buffer with a line for each byte, and its diff takes quadratic memory.
+    const fields = ({ key, value, headers, timestamp }) => [key, value?.toString("hex"), headers, timestamp];
+    await eventually(() => deepEqual(read.map(fields), [...messages, ...messages].map(fields)));
   },
 
   async producerCreatesTopicAndUsesEachAcks() {
