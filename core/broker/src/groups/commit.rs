@@ -357,8 +357,14 @@ fn propose_positions(
         Some(_) => Catalog::knows_positions,
         None => Catalog::could_issue_positions,
     };
+    let coordinator_is_behind = Error::Meta(MetadataError::Unavailable);
     if cursor.topic != topic || !is_valid(&deps.ctx.meta, topic, &cursor.positions) {
-        return Err(Error::InvalidCursor);
+        // A peer has made the same check, so its metadata is newer.
+        return Err(if matches!(origin, Origin::Peer(..)) {
+            coordinator_is_behind
+        } else {
+            Error::InvalidCursor
+        });
     }
     let Cursor { member, mut positions, reset_epoch, .. } = cursor;
     let is_reset = member.is_none() && matches!(origin, Origin::Reset { .. } | Origin::Peer(..));
@@ -384,7 +390,8 @@ fn propose_positions(
     let live = deps.ctx.meta.resolve(topic).map_err(|_| Error::Meta(MetadataError::NoSuchTopic))?;
     // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
     if member.is_some() && !live.vnode().are_at_range_boundaries(topic, &positions) {
-        return Err(Error::InvalidCursor);
+        let is_behind = deps.ctx.raft.leads_from_behind(&deps.ctx.meta, topic);
+        return Err(if is_behind { coordinator_is_behind } else { Error::InvalidCursor });
     }
     if let Some(identity) = &member {
         positions = members.coordinator.owned_positions(&key, identity, positions);

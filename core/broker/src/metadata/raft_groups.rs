@@ -260,6 +260,13 @@ impl RaftGroups {
         self.group(group).is_some_and(Group::is_ready)
     }
 
+    /// Whether this node leads the topic's vnode, but followers may have applied entries that it has not. That happens
+    /// after an election, and when its disk is slower than those of a quorum.
+    pub(crate) fn leads_from_behind(&self, meta: &Catalog, topic: TopicId) -> bool {
+        let group = meta.owner_of(topic).and_then(|vnode| self.group(vnode));
+        group.is_some_and(|it| it.role() == Role::Leader && (!it.is_ready() || it.applied() < it.commit()))
+    }
+
     /// Groups that this node leads and in which it has applied all entries of earlier terms.
     pub(crate) fn led_groups(&self) -> impl Iterator<Item = VnodeId> {
         self.host.groups().filter(|(_, group)| group.is_ready()).map(|(id, _)| id)

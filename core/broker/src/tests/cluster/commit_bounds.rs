@@ -1,7 +1,7 @@
 //! No request stores or reads from a position beyond the committed end, and no stale node refuses a valid one.
 
 use peer::Message;
-use types::cursor::Cursor;
+use types::cursor::{Cursor, SpanPosition};
 use wire::request::{ResetGroup, Subject};
 
 use super::forwarding::primary;
@@ -253,4 +253,35 @@ fn stale_node_serves_a_cursor_that_is_ahead_of_it() {
     assert_eq!(cluster.call(other, Request::Fetch(request.clone())), failed(Reason::Unavailable));
     cluster.reconnect_without_catching_up(other);
     assert_eq!(fetch_page(&mut cluster, other, &request).values, ["b"]);
+}
+
+/// Two followers are a quorum, so they apply a split that the leader has not written yet.
+#[test]
+fn coordinator_that_is_behind_does_not_call_a_cursor_invalid() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let other = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
+    let of_member = Fetch { group: name("g"), member: name("m"), ..fetch("t") };
+    let whole = Cursor::decode(&fetch_page(&mut cluster, other, &of_member).cursor).unwrap();
+    let parent = whole.positions[0];
+    let (low, _) = parent.span.split().unwrap();
+    let in_parent = SpanPosition { span: low, ..parent };
+    let in_child = SpanPosition { range: types::RangeSeq(1), ..in_parent };
+    let commits = [in_parent, in_child]
+        .map(|at| commit("t", "g", &Cursor { positions: vec![at], ..whole.clone() }.encode()));
+    assert_eq!(cluster.call(other, commits[0].clone()), failed(Reason::InvalidCursor));
+
+    cluster.stalled_disk = cluster.leader(FIRST_VNODE);
+    cluster.nodes[other].send(split(0));
+    cluster.wait_until("the follower knows the split", |cluster| {
+        cluster.nodes[other].node.ctx.meta.knows_positions(whole.topic, &[in_child])
+    });
+    for request in commits.clone() {
+        assert_eq!(cluster.call(other, request), failed(Reason::Unavailable));
+    }
+    cluster.stalled_disk = None;
+    cluster.advance(Duration::from_secs(1));
+    for request in commits {
+        assert_eq!(cluster.call(other, request), Reply::DONE);
+    }
 }
