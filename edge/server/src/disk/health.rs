@@ -160,6 +160,8 @@ impl RealDisk {
         let shared = self.shared.clone();
         let lock = Inode::of(&shared.root().lock.metadata()?);
         let headroom_bytes = self.headroom_bytes;
+        // The node serves before the first probe.
+        measure_space(&shared, headroom_bytes);
         self.spawn("volume-probe".to_owned(), move || {
             while stopped.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 shared.read_buffers.release_if_idle();
@@ -177,11 +179,8 @@ impl RealDisk {
     }
 }
 
-fn probe(shared: &Shared, lock: Inode, headroom_bytes: u64) -> Result<(), Failure> {
-    let root = shared.root();
-    lock.check_at(&root.path.join(LOCK_NAME))?;
-    shared.links.check_raft_log()?;
-    let space = rustix::fs::fstatvfs(&root.lock).ok().map(|volume| VolumeSpace {
+fn measure_space(shared: &Shared, headroom_bytes: u64) {
+    let space = rustix::fs::fstatvfs(&shared.root().lock).ok().map(|volume| VolumeSpace {
         // As in `df`, reserved blocks count as neither used nor free.
         total_bytes: (volume.f_blocks.saturating_sub(volume.f_bfree) + volume.f_bavail)
             .saturating_mul(volume.f_frsize),
@@ -189,6 +188,13 @@ fn probe(shared: &Shared, lock: Inode, headroom_bytes: u64) -> Result<(), Failur
         headroom_bytes: reserved_bytes(&volume, headroom_bytes),
     });
     *shared.health.space.write().unwrap_or_else(PoisonError::into_inner) = space;
+}
+
+fn probe(shared: &Shared, lock: Inode, headroom_bytes: u64) -> Result<(), Failure> {
+    let root = shared.root();
+    lock.check_at(&root.path.join(LOCK_NAME))?;
+    shared.links.check_raft_log()?;
+    measure_space(shared, headroom_bytes);
     let started_at = Instant::now();
     let test_write = || shared.health.test_write.write().unwrap_or_else(PoisonError::into_inner);
     test_write().0 = Some(started_at);

@@ -400,6 +400,15 @@ fn jobs_are_batched_while_the_disk_is_busy() {
 }
 
 #[test]
+fn free_space_is_known_before_the_first_probe() {
+    let root = tempfile::tempdir().expect("a temporary directory can be created");
+    let disk = RealDisk::open(root.path(), &Options::default(), |_: Completion| {});
+    let mut disk = disk.expect("a temporary directory can be opened");
+    disk.monitor().expect("the threads start");
+    assert!(disk.health().space().is_some_and(|space| space.total_bytes > 0));
+}
+
+#[test]
 fn drop_completes_all_submitted_jobs() {
     let root = tempfile::tempdir().expect("a temporary directory can be created");
     let (done, completions) = mpsc::channel();
