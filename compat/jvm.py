@@ -6,6 +6,8 @@ from pathlib import Path
 from part import call
 
 QUICK = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+# Without it, the JVM prints a warning when Snappy or Zstandard loads its library.
+NATIVE_CODECS = "--enable-native-access=ALL-UNNAMED"
 LOGGER = "org.slf4j:slf4j-simple:1.7.36"
 
 
@@ -47,7 +49,7 @@ def compile_all(sources: list[Path], into: Path, path: list[Path]) -> None:
 def command(path: list[Path], heap: str = "256m", level: str = "warn") -> list:
     """A JVM's command, up to its main class. `level` applies to `LOGGER`."""
     logging = f"-Dorg.slf4j.simpleLogger.defaultLogLevel={level}"
-    return ["java", f"-Xmx{heap}", *QUICK, logging, "-cp", joined(path)]
+    return ["java", f"-Xmx{heap}", *QUICK, NATIVE_CODECS, logging, "-cp", joined(path)]
 
 
 def joined(path: list[Path]) -> str:
