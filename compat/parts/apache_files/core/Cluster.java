@@ -91,6 +91,11 @@ public class Cluster {
         if (!isRunning(broker)) return;
         if (running().size() == MEMBERS.size()) {
             for (Node node : running()) Node.await("node " + node.id + " to be ready", node::isReady);
+            if (MEMBERS.size() >= 5) {
+                // The metadata survives two stops with five members, which it would otherwise get after a minute.
+                founder.runCli("config", "set", "vnode.replication.factor=5");
+                founder.runCli("cluster", "wait");
+            }
         }
         kill(MEMBERS.get(broker.config().nodeId()));
         if (hasMajority()) Node.awaitMembers(running());
