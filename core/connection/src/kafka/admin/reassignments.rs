@@ -1,5 +1,7 @@
 //! AlterPartitionReassignments, ListPartitionReassignments and ElectLeaders.
 
+use std::time::Duration;
+
 use interface::api::kafka::admin::{Cluster, Partition, Reply, Request, Topic};
 use interface::api::kafka::assignments::{Change, Obstacle};
 use kafka::ErrorCode;
@@ -29,6 +31,8 @@ const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 /// Keeps a Raft entry small.
 const CHANGES_PER_COMMAND: usize = 256;
+/// How long an unclean election waits for the cluster's own.
+const FAILOVER_WAIT: Duration = Duration::from_secs(5);
 
 /// The node requests of one Kafka request.
 #[derive(Clone, Copy)]
@@ -335,8 +339,15 @@ pub(in crate::kafka) async fn elect_leaders(cx: &Call, request: ElectLeadersRequ
         }
     }
     let cluster = &cluster;
+    let wait_until = controller.deadline.min(cx.now().plus(FAILOVER_WAIT));
     let elect = |asked: TopicPartitions| async move {
         let numbers = (!elects_all).then_some(&asked.partitions[..]);
+        let refreshed;
+        let mut cluster = cluster;
+        if kind == UNCLEAN && cluster.is_ok() {
+            refreshed = await_failovers(controller, asked.topic.as_str(), numbers, wait_until).await;
+            cluster = &refreshed;
+        }
         let plan = match elect_in(controller, cluster, asked.topic.as_str(), numbers, kind).await {
             Ok(plan) => plan,
             // Only a partition can carry the error.
@@ -355,6 +366,36 @@ pub(in crate::kafka) async fn elect_leaders(cx: &Call, request: ElectLeadersRequ
     let results = each(topics, elect).await;
     let (code, _) = status(cluster);
     ElectLeadersResponse::default().with_error_code(code).with_replica_election_results(results)
+}
+
+/// Waits while one of the partitions has a replica that is up, but no leader yet. An operator who has just restarted
+/// that replica would otherwise hear that it cannot lead, a moment before it does.
+async fn await_failovers(
+    controller: Controller<'_>,
+    name: &str,
+    numbers: Option<&[i32]>,
+    until: Instant,
+) -> Result<Cluster, Failure> {
+    let cx = controller.cx;
+    loop {
+        let cluster = ask!(controller, Request::Cluster(cx.listener), Cluster).map_err(cluster_failure)?;
+        let Some(topic) = controller.topic(name).await? else { return Ok(cluster) };
+        let may_fail_over = |partition| {
+            let replicas = cluster.replicas(&topic, partition);
+            replicas.leader.is_none() && replicas.offline.len() < replicas.all.len()
+        };
+        let is_waiting = match numbers {
+            Some(numbers) => {
+                numbers.iter().filter_map(|number| partition_of(&topic, *number)).any(may_fail_over)
+            }
+            None => topic.partitions.iter().any(may_fail_over),
+        };
+        let retry_at = cx.now().plus(RETRY_PAUSE);
+        if !is_waiting || retry_at >= until {
+            return Ok(cluster);
+        }
+        cx.sleep_until(retry_at).await;
+    }
 }
 
 /// Without `numbers`, in all partitions.
