@@ -29,7 +29,8 @@ impl Call for PrepareHandover {
         let Self { vnode, kept } = self;
         job.with_env(move |env| env.deps.transactions.begin_handover(env.deps.ctx, vnode, kept)).await;
         let wait = async {
-            while !job.with_env(move |env| env.deps.transactions.is_ready_for_handover(vnode)).await {
+            while !job.with_env(move |env| env.deps.transactions.continue_handover(env.deps.ctx, vnode)).await
+            {
                 job.sleep(POLL_INTERVAL).await;
             }
         };

@@ -1,5 +1,5 @@
 //! Brings transactions to an end before a planned move, because the next coordinator would take their EndTxn only on
-//! a new connection.
+//! a new connection, and would repeat the markers of one whose completion is not stored.
 //!
 //! For a moment, no AddPartitionsToTxn or AddOffsetsToTxn begins a transaction. Those requests wait, and are then sent
 //! to the next coordinator. Producers of transaction version 2 send neither, and are not held up. Safety does not rest
@@ -34,6 +34,11 @@ impl Entry {
     fn awaits_unnamed_end(&self) -> bool {
         self.deciders.has_adder() && (self.row.state == State::Open || !self.held.is_empty())
     }
+
+    fn delays_handover(&self) -> bool {
+        let is_completing = matches!(self.row.state, State::Ended { .. }) && self.stored < self.changed;
+        self.awaits_unnamed_end() || self.row.marker().is_some() || is_completing
+    }
 }
 
 impl Transactions {
@@ -41,16 +46,24 @@ impl Transactions {
         let now = ctx.rt.now;
         let leaves =
             |topic: &TopicName| self.topics[topic].leadership.0 == vnode && !kept.covers(token_of(topic));
-        let open = self.ids.iter().filter(|(_, entry)| entry.awaits_unnamed_end() && leaves(&entry.topic));
+        let open = self.ids.iter().filter(|(_, entry)| entry.delays_handover() && leaves(&entry.topic));
         let unfinished = open.map(|(id, _)| id.clone()).collect();
         self.handovers.retain(|_, handover| now < handover.until);
         self.handovers
             .insert(vnode, Handover { kept, until: now.plus(HANDOVER_WAIT_MAX + MOVE_TIME), unfinished });
     }
 
-    pub(crate) fn is_ready_for_handover(&mut self, vnode: VnodeId) -> bool {
+    /// Has the completions stored without their usual delay. Returns whether all transactions have ended.
+    pub(crate) fn continue_handover(&mut self, ctx: &mut Context, vnode: VnodeId) -> bool {
         let Some(handover) = self.handovers.get_mut(&vnode) else { return true };
-        handover.unfinished.retain(|id| self.ids.get(id).is_some_and(Entry::awaits_unnamed_end));
+        handover.unfinished.retain(|id| self.ids.get(id).is_some_and(Entry::delays_handover));
+        for id in &handover.unfinished {
+            let entry = self.ids.get_mut(id).expect("the others were just removed");
+            if ctx.rt.now < entry.store_at {
+                entry.store_at = ctx.rt.now;
+                wake(ctx, id, entry.store_at);
+            }
+        }
         handover.unfinished.is_empty()
     }
 

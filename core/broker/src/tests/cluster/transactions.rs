@@ -397,6 +397,21 @@ fn planned_move_lets_a_transaction_end_on_its_connection_and_begins_no_other() {
 }
 
 #[test]
+fn planned_move_repeats_no_marker() {
+    for is_split in [false, true] {
+        let (mut cluster, client, old) = with_open_transaction();
+        start_planned_move(&mut cluster, is_split);
+        cluster.wait_until("the move is due", is_handing_over);
+        assert_eq!(client.end(&mut cluster, true), Ok(client.producer));
+        cluster.wait_until("the coordinator has moved", |it| has_moved(it, &client.id, old));
+        cluster.advance(Duration::from_secs(3));
+        // A new coordinator counts each transaction whose markers it writes.
+        let commits = cluster.nodes.iter().map(|it| it.node.transactions.stats().committed);
+        assert_eq!(commits.sum::<u64>(), 1, "split: {is_split}");
+    }
+}
+
+#[test]
 fn open_transaction_does_not_stop_a_planned_move() {
     for is_split in [false, true] {
         let (mut cluster, client, old) = with_open_transaction();
