@@ -303,7 +303,9 @@ fn search_error(
         return ReadError::Overloaded;
     }
     let asked_remote_primary = search.attempts.is_none() && source != Source::Node(ctx.rt.config.node);
-    if asked_remote_primary {
+    // It is no loss, so a replica that did not answer may have the segment.
+    let is_elsewhere = search.attempts.is_some() && matches!(error, store::Error::NoSuchSegment);
+    if asked_remote_primary || is_elsewhere {
         return ReadError::Unavailable;
     }
     ctx.log(LogEvent::ReadFailed { segment, offset: search.next, detail: error.to_string() });

@@ -153,6 +153,8 @@ impl RangeReader {
     ) -> Option<StoreFailure> {
         // A lagging replica is not an error as long as another replica may have the records.
         let is_lagging = matches!(failure, StoreFailure::Store(store::Error::EndOfData { .. }));
+        // Nor is a missing one. A node that was cut off as the segment opened is listed for it until the repair.
+        let is_missing = matches!(failure, StoreFailure::Store(store::Error::NoSuchSegment));
         let verdict = ctx.verdict(&tried);
         let is_confirmed = matches!(verdict, Verdict::Confirm { .. }) && self.confirm_replica_set(ctx, key);
         let next = match verdict {
@@ -164,7 +166,7 @@ impl RangeReader {
                 return Some(StoreFailure::Unrecoverable { resumes: until, is_corrupt: tried.any_corrupt() });
             }
             _ if self.missing_replicas.deferred.contains(&key) => return None,
-            _ if (is_lagging || tried.any_corrupt())
+            _ if (is_lagging || is_missing || tried.any_corrupt())
                 && (tried.any_unanswered() || has_unreachable_replica(ctx, segment)) =>
             {
                 return Some(StoreFailure::Unavailable);
@@ -176,8 +178,10 @@ impl RangeReader {
             && !is_lagging
             && !ctx.meta.segment(segment).is_some_and(Segment::is_evicted)
         {
-            // Another replica will serve the read, but the operator should still learn of the local failure.
-            ctx.log(LogEvent::ReadFailed { segment, offset: from, detail: error.to_string() });
+            if !is_missing {
+                // Another replica will serve the read, but the operator should still learn of the local failure.
+                ctx.log(LogEvent::ReadFailed { segment, offset: from, detail: error.to_string() });
+            }
             ctx.emit(InternalEvent::ReadFailed(segment));
         }
         let remote = ctx.meta.segment(segment).and_then(|row| row.remote.as_deref());

@@ -361,6 +361,40 @@ fn isolated_incomplete_replica_is_not_reported_as_damaged() {
 }
 
 #[test]
+fn replica_that_was_never_created_is_not_reported_as_damaged() {
+    let (mut cluster, primary, absent) = setup(InMemory);
+    let range = primaries(&cluster, 0, "t")[0].0.range;
+    let Reply::Fetched(first) = cluster.call(absent, Request::Fetch(fetch("t"))) else { panic!() };
+    let roll = |cluster: &mut Cluster| {
+        with_node(&mut cluster.nodes[primary], |node| {
+            node.writer.roll_active_segment(&mut node.ctx, range, crate::SealCause::Age);
+        });
+        cluster.advance(Duration::from_millis(200));
+    };
+    cluster.hold(move |from, to, message| {
+        [from, to].contains(&absent) && matches!(message, peer::Message::Replica(_))
+    });
+    roll(&mut cluster);
+    assert_eq!(cluster.call(primary, produce("t", &["second"])), produced(1));
+    roll(&mut cluster);
+    cluster.wait_until("the node is listed for a sealed segment that it lacks", |cluster| {
+        let segments = cluster.segments(absent, "t");
+        segments.get(1).is_some_and(|(_, row)| !row.is_active() && row.replicas.contains(&id(absent)))
+    });
+    cluster.isolate(absent);
+    cluster.hold = None;
+
+    let rest = Request::Fetch(Fetch { cursor: Some(first.cursor), ..fetch("t") });
+    assert_eq!(cluster.call(absent, rest.clone()), failed(Reason::Unavailable));
+    cluster.reconnect(absent);
+    cluster
+        .wait_until("the node is reconnected", |it| it.nodes[absent].node.ctx.rt.liveness.is_up(id(primary)));
+    assert_eq!(values(cluster.call(absent, rest)), ["second"]);
+    let events = &cluster.nodes[absent].log_events;
+    assert!(!events.iter().any(|event| matches!(event, LogEvent::ReadFailed { .. })), "{events:?}");
+}
+
+#[test]
 fn former_primary_reads_from_the_new_one() {
     let (mut cluster, primary, other) = setup_with_replicas(OnDisk, 1);
     let start_poll = |cluster: &mut Cluster, node: usize| {

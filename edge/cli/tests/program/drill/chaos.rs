@@ -31,13 +31,9 @@ const ALL: [Fault; 6] = [
     Fault::RollingRestart,
 ];
 
-/// A segment can open with a node that is just being cut off. Until the repair, that node is listed for a replica that
-/// it never created, and cannot tell this from a deleted one. Any other failed read fails the drill.
-const EXPECTED_LOGS: [&str; 1] = [r#"reason="no replica of this segment""#];
-
 pub(crate) fn run(config: DrillConfig) {
     let mut random = Random::new(config.seed);
-    let mut rig = Rig::start(&EXPECTED_LOGS, Volumes::Plain);
+    let mut rig = Rig::start(&[], Volumes::Plain);
     let load = rig.load();
     let began = Instant::now();
     // Inject each fault once, then random ones until time runs out.
