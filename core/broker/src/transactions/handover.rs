@@ -35,9 +35,11 @@ impl Entry {
         self.deciders.has_adder() && (self.row.state == State::Open || !self.held.is_empty())
     }
 
-    fn delays_handover(&self) -> bool {
+    /// Markers that are stalled already would only use up the whole wait.
+    fn delays_handover(&self, now: Instant) -> bool {
+        let is_stalled = self.ending.as_ref().is_some_and(|it| it.since.plus(HANDOVER_WAIT_MAX) <= now);
         let is_completing = matches!(self.row.state, State::Ended { .. }) && self.stored < self.changed;
-        self.awaits_unnamed_end() || self.row.marker().is_some() || is_completing
+        self.awaits_unnamed_end() || self.row.marker().is_some() && !is_stalled || is_completing
     }
 }
 
@@ -46,7 +48,7 @@ impl Transactions {
         let now = ctx.rt.now;
         let leaves =
             |topic: &TopicName| self.topics[topic].leadership.0 == vnode && !kept.covers(token_of(topic));
-        let open = self.ids.iter().filter(|(_, entry)| entry.delays_handover() && leaves(&entry.topic));
+        let open = self.ids.iter().filter(|(_, entry)| entry.delays_handover(now) && leaves(&entry.topic));
         let unfinished = open.map(|(id, _)| id.clone()).collect();
         self.handovers.retain(|_, handover| now < handover.until);
         self.handovers
@@ -56,7 +58,9 @@ impl Transactions {
     /// Has the completions stored without their usual delay. Returns whether all transactions have ended.
     pub(crate) fn continue_handover(&mut self, ctx: &mut Context, vnode: VnodeId) -> bool {
         let Some(handover) = self.handovers.get_mut(&vnode) else { return true };
-        handover.unfinished.retain(|id| self.ids.get(id).is_some_and(Entry::delays_handover));
+        handover
+            .unfinished
+            .retain(|id| self.ids.get(id).is_some_and(|entry| entry.delays_handover(ctx.rt.now)));
         for id in &handover.unfinished {
             let entry = self.ids.get_mut(id).expect("the others were just removed");
             if ctx.rt.now < entry.store_at {
