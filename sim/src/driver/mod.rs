@@ -5,7 +5,7 @@
 //!
 //! A paused process gets no step, or it would not notice its pause. What a world passes to [`deliver`] waits for it.
 //!
-//! - [`machine`] is the state of a node and its process.
+//! - [`mod@machine`] is the state of a node and its process.
 //! - [`actions`] is the only file that performs a node's actions.
 //! - [`peer_link`] runs the production link at each end of a connection.
 

@@ -359,7 +359,7 @@ fn propose_positions(
     };
     let coordinator_is_behind = Error::Meta(MetadataError::Unavailable);
     if cursor.topic != topic || !is_valid(&deps.ctx.meta, topic, &cursor.positions) {
-        // A peer has made the same check, so its metadata is newer.
+        // A peer has made the same check, so one of the two has stale metadata.
         return Err(if matches!(origin, Origin::Peer(..)) {
             coordinator_is_behind
         } else {

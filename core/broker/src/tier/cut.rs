@@ -41,7 +41,7 @@ pub(super) struct Census {
     pub(super) problem: Option<String>,
     /// Whether all were cut while no transaction committed.
     pub(super) is_atomic: bool,
-    /// See [`Export::producer_bytes`].
+    /// See [`Export::producer_bytes`](super::export::Export::producer_bytes).
     pub(super) producer_bytes: u64,
     /// The ring at the cut, before and after its pending change. By the end of the exports, it may have changed again.
     pub(super) rings: Vec<Ring>,

@@ -2,11 +2,11 @@
 //!
 //! | Function | When | Rules |
 //! |---|---|---|
-//! | [`layout`] | A topic is created or grows | All, for the new ranges |
-//! | [`extend`] | A range from release 0.5 gets its assignment | 1, without moving it |
-//! | [`repair`] | A node, a rule or a factor has changed | 1: hard rules, free space, zones, soft rules |
-//! | [`balance`] | Once in each balance delay | 2: a topic's leaders. 3: load and numbers. 4: disks |
-//! | [`obstacles`] | `balance` has no move left | |
+//! | [`layout()`] | A topic is created or grows | All, for the new ranges |
+//! | [`extend()`] | A range from release 0.5 gets its assignment | 1, without moving it |
+//! | [`repair()`] | A node, a rule or a factor has changed | 1: hard rules, free space, zones, soft rules |
+//! | [`balance()`] | Once in each balance delay | 2: a topic's leaders. 3: load and numbers. 4: disks |
+//! | [`obstacles()`] | `balance` has no move left | |
 //!
 //! Each function books what it plans in the [`Cluster`]. A caller passes one `Cluster` through all its topics, so that
 //! they do not all choose the same empty node.

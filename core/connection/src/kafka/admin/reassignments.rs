@@ -31,7 +31,7 @@ const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 /// Keeps a Raft entry small.
 const CHANGES_PER_COMMAND: usize = 256;
-/// How long an unclean election waits for the cluster's own.
+/// How long an unclean election waits for a failover.
 const FAILOVER_WAIT: Duration = Duration::from_secs(5);
 
 /// The node requests of one Kafka request.
