@@ -6,7 +6,7 @@ make run            Start a development broker and its web console, with its dat
 make check          Quick check: formatting, clippy and the unit tests of changed crates
 make test           The unit, process, Python and console tests. Lists the tests that this machine cannot run
                     as skipped. Or only some stages: STAGES=name,name
-make lint           Check the formatting, and run clippy and ruff
+make lint           Check the formatting, and run clippy, rustdoc and ruff
 make test-sim       The optimised simulator's tests, with fixed seeds of every world, and the benchmarks' tests
 make test-console   All browser tests of the web console; make test runs a short form
 make test-python    Only the Python package's checks and tests: ARGS="-k name"

@@ -22,7 +22,11 @@ const AFTER_BUILD: [&[Stage]; 3] = [
         Stage::new("doctests", "test doctests").in_background(),
     ],
 ];
-const LINT: [Stage; 2] = [Stage::new("format", "test format"), Stage::new("clippy", "test clippy")];
+const LINT: [Stage; 3] = [
+    Stage::new("format", "test format"),
+    Stage::new("clippy", "test clippy"),
+    Stage::new("rustdoc", "test rustdoc"),
+];
 const SIMULATION: [Stage; 2] =
     [Stage::new("simulator", "test simulator"), Stage::new("benchmarks", "test benchmarks")];
 /// The capabilities that are a tool to install, each with what `make test` skips without it.
@@ -121,6 +125,9 @@ pub(crate) fn stage(name: &str) -> Result {
             console::check_format()
         }
         "clippy" => clippy(),
+        // Not left to `make certify`, where the repair of one comment would void every stage.
+        "rustdoc" => run(cargo("doc --locked --workspace --no-deps --document-private-items --keep-going")
+            .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links")),
         "simulator" => run_all(&harness::binaries(&Simulator::build()?.messages), processors()),
         "benchmarks" => run_all(&harness::binaries(&harness::build_benchmark_tests()?), processors()),
         _ => Err("unknown stage".into()),

@@ -48,7 +48,7 @@ const CHECKS: [Check; 13] = [
     Check::drill("drill-tier", "certify drill-tier"),
     Check::drill("drill-overload", "certify drill-overload"),
     Check::drill("drill-upgrade", "certify drill-upgrade"),
-    // The pages link to files in every area, and rustdoc reads every crate.
+    // The pages link to files in every area.
     Check { stage: Stage::new("docs", "certify docs"), ignored_areas: &[], length: None, narrowed_by: &[] },
 ];
 const SIM_SECONDS: Length = Length { variable: "SIM_SECONDS", full_seconds: 600 };
@@ -219,11 +219,7 @@ pub(crate) fn stage(name: &str) -> Result {
                 .args(["--seconds", &SIM_SECONDS.seconds(variable)?.to_string()]))
         }
         "scale" => run(Simulator::build()?.command().args(["--world", "scale"])),
-        "docs" => {
-            crate::docs()?;
-            run(cargo("doc --locked --workspace --no-deps --document-private-items")
-                .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"))
-        }
+        "docs" => crate::docs(),
         // `FROM` is a seed here, but a commit to the upgrade drill.
         drill => run(cargo("xtask")
             .arg(drill)
