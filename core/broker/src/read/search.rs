@@ -237,6 +237,12 @@ impl Reader {
             {
                 return complete(ctx, tag, ReadOutcome::Searched(Err(error)));
             }
+            // A replica that did not answer may have what the others merely lack.
+            let is_store_error = matches!(&response, ReplicaResponse::Store(store::Reply::Failed(error))
+                if !matches!(error, store::Error::NoSuchSegment | store::Error::EndOfData { .. }));
+            if attempts.any_unanswered() && !is_store_error {
+                return complete(ctx, tag, ReadOutcome::Searched(Err(ReadError::Unavailable)));
+            }
         }
         let error = match response.into_store_reply() {
             store::Reply::OffsetForTime(offset) => {
@@ -303,9 +309,7 @@ fn search_error(
         return ReadError::Overloaded;
     }
     let asked_remote_primary = search.attempts.is_none() && source != Source::Node(ctx.rt.config.node);
-    // It is no loss, so a replica that did not answer may have the segment.
-    let is_elsewhere = search.attempts.is_some() && matches!(error, store::Error::NoSuchSegment);
-    if asked_remote_primary || is_elsewhere {
+    if asked_remote_primary {
         return ReadError::Unavailable;
     }
     ctx.log(LogEvent::ReadFailed { segment, offset: search.next, detail: error.to_string() });

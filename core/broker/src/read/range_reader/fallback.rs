@@ -169,6 +169,10 @@ impl RangeReader {
             _ if (is_lagging || is_missing || tried.any_corrupt())
                 && (tried.any_unanswered() || has_unreachable_replica(ctx, segment)) =>
             {
+                if is_missing {
+                    // A stale segment is then sealed sooner.
+                    ctx.emit(InternalEvent::ReadFailed(segment));
+                }
                 return Some(StoreFailure::Unavailable);
             }
             _ => return Some(failure),
@@ -214,7 +218,8 @@ impl RangeReader {
 
 fn has_unreachable_replica(ctx: &Context, segment: SegmentId) -> bool {
     let entry = ctx.meta.state_for(segment.range.topic).segment(segment);
-    entry.is_some_and(|entry| entry.replicas.iter().any(|node| !ctx.rt.liveness.is_up(*node)))
+    let may_return = |node: &NodeId| !ctx.rt.liveness.is_up(*node) && !ctx.is_node_gone(*node);
+    entry.is_some_and(|entry| entry.replicas.iter().any(may_return))
 }
 
 /// Starts a read on the preferred replica, local or remote.

@@ -375,14 +375,18 @@ fn replica_that_was_never_created_is_not_reported_as_damaged() {
         [from, to].contains(&absent) && matches!(message, peer::Message::Replica(_))
     });
     roll(&mut cluster);
+    let seek = wire::Request::SeekTime { topic: name("t"), at_ms: cluster.nodes[primary].wall.0 };
     assert_eq!(cluster.call(primary, produce("t", &["second"])), produced(1));
     roll(&mut cluster);
     cluster.wait_until("the node is listed for a sealed segment that it lacks", |cluster| {
         let segments = cluster.segments(absent, "t");
         segments.get(1).is_some_and(|(_, row)| !row.is_active() && row.replicas.contains(&id(absent)))
     });
+    let seek = cluster.nodes[absent].send(seek);
+    cluster.deliver_all();
     cluster.isolate(absent);
     cluster.hold = None;
+    assert_eq!(cluster.await_reply(absent, seek), failed(Reason::Unavailable));
 
     let rest = Request::Fetch(Fetch { cursor: Some(first.cursor), ..fetch("t") });
     assert_eq!(cluster.call(absent, rest.clone()), failed(Reason::Unavailable));
