@@ -40,7 +40,9 @@ impl World {
         let record = TopicName::new(topic.as_bytes()).ok()?;
         // A migrating topic is temporarily on two vnodes.
         let lists = |state: &&Vnode| state.topic_by_name(&record).is_some() && state.owns(&record);
-        self.latest_vnode_states().into_iter().find(lists)
+        // A node that is cut off may still have the state of a vnode that was merged away.
+        let current = self.latest_by_vnode().into_iter().filter(|(vnode, _)| !self.has_left(*vnode));
+        current.map(|(_, state)| state).find(lists)
     }
 
     /// Whether the newest metadata lists the node as a replica of the segment.
