@@ -27,8 +27,7 @@ pub(super) struct ProcessState {
     pub(super) needs_restart: bool,
     /// A graceful shutdown is in progress.
     pub(super) is_leaving: bool,
-    /// Consecutive minimum-length timers; see [`crate::invariants::resources::no_busy_loop`].
-    pub(super) immediate_wakeups: u32,
+    pub(super) immediate_wakeups: crate::invariants::resources::ImmediateWakeups,
     /// The failure detector's last report on each peer.
     pub(super) peer_views: SortedMap<NodeId, PeerView>,
     /// The last reported measurement of each volume, while its capacity is limited.

@@ -87,7 +87,8 @@ impl Host for World {
         if self.upgrade.runs_old_build(id) && self.process(id).state.needs_restart {
             return Ok(());
         }
-        resources::no_busy_loop(id, micros_ahead, &mut self.process(id).state.immediate_wakeups)
+        let now = self.clock.now;
+        resources::no_busy_loop(id, now, micros_ahead, &mut self.process(id).state.immediate_wakeups)
     }
 
     fn became_ready(&mut self, id: NodeId) -> Result<(), Violation> {

@@ -36,10 +36,27 @@ const TIMER_MIN: u64 = 1000;
 /// More consecutive minimum-length timers than this cannot be a coincidence.
 const CONSECUTIVE_MAX: u32 = 1000;
 
-/// Checks a timer set `micros` ahead. `consecutive` counts the minimum-length timers in a row.
-pub(crate) fn no_busy_loop(node: NodeId, micros: u64, consecutive: &mut u32) -> Result<(), Violation> {
-    *consecutive = if micros <= TIMER_MIN { *consecutive + 1 } else { 0 };
-    ensure(*consecutive <= CONSECUTIVE_MAX, "BUSY-LOOP", || {
-        format!("node {node} requested an immediate wakeup {consecutive} times in a row")
+/// A node's minimum-length timers in a row.
+#[derive(Debug, Default)]
+pub(crate) struct ImmediateWakeups {
+    count: u32,
+    /// Each event before this time only sets the same timer again.
+    counts_from: u64,
+}
+
+/// Checks a timer set `micros` after `now`.
+pub(crate) fn no_busy_loop(
+    node: NodeId,
+    now: u64,
+    micros: u64,
+    wakeups: &mut ImmediateWakeups,
+) -> Result<(), Violation> {
+    if micros > TIMER_MIN {
+        *wakeups = ImmediateWakeups::default();
+    } else if now >= wakeups.counts_from {
+        *wakeups = ImmediateWakeups { count: wakeups.count + 1, counts_from: now + micros };
+    }
+    ensure(wakeups.count <= CONSECUTIVE_MAX, "BUSY-LOOP", || {
+        format!("node {node} requested an immediate wakeup {} times in a row", wakeups.count)
     })
 }
