@@ -177,6 +177,8 @@ fn tiering() {
     let total = run("tiering", 2..13);
     exceeds(&total, &[("evictions", 100), ("folds", 5), ("remote_reads", 300), ("objects_deleted", 300)]);
     exceeds(&total, &[("records_restored", 10_000), ("store_faults", 20), ("replacements", 20)]);
+    // A vnode applies expiries and gives up the compacted topic in one step, and the migration then stalls.
+    run("tiering", [179_948_590_800_404].into_iter());
 }
 
 #[test]

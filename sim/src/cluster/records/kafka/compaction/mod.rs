@@ -119,9 +119,9 @@ impl Compaction {
     /// Takes the newest state of a vnode, in which only retention may have left offsets without a segment.
     pub(in crate::cluster) fn observe(&mut self, state: &Vnode, now: u64) -> Result<u64, Violation> {
         let name = TopicName::new(topic_name(0).as_bytes()).expect("the name is valid");
-        let Some((topic, row)) = state.topic_by_name(&name).filter(|_| state.owns(&name)) else {
-            return Ok(0);
-        };
+        // Ownership is not required. The donor of a migration can apply its last expiries in the same step in which
+        // it gives up the name, and readers see them long before the recipient owns the topic.
+        let Some((topic, row)) = state.topic_by_name(&name) else { return Ok(0) };
         self.ranges
             .extend(state.ranges_of(topic).map(|(id, _)| (id, if row.is_fixed() { id.seq.0 } else { 0 })));
         let is_listed = |(seq, offset)| {
