@@ -43,7 +43,7 @@ use peer::Message;
 use peer::message::copy::Order;
 use storage::store;
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, RangeId, SegmentId, TopicId, VnodeId};
+use types::{Instant, NodeId, RangeId, SegmentId, SegmentSeq, TopicId, VnodeId};
 
 use self::sealed_segment::Progress;
 use super::Deps;
@@ -60,7 +60,7 @@ use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{CopyRpc, MaintenanceIo, RepairIo, RepairStep, RepairTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
-use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_over};
+use crate::write::placement::{choose_replicas, has_fast_quorum, is_decommissioning, should_hand_over};
 
 pub(crate) use assigner::led_reassignments;
 pub(crate) use failover::SealProgress;
@@ -563,8 +563,7 @@ fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: 
         let next =
             ctx.meta.state_for(id.range.topic).prepared_segment(id.range).map_or(&[][..], |(_, next)| next);
         let must_leave = |node: &NodeId| {
-            !view.members.contains(node)
-                && (*node == local || !assignments::needed_draining_nodes(&ctx.meta, id.range).contains(node))
+            !view.members.contains(node) && (*node == local || !is_needed_follower(ctx, id, *node))
         };
         segment.is_active()
             && segment.replicas.first() == Some(&local)
@@ -577,6 +576,23 @@ fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: 
         writer.roll_active_segment(ctx, segment.range, SealCause::Moved);
     }
     !to_roll.is_empty()
+}
+
+/// Whether the segment after this primary's `segment` would need the draining `node` too.
+fn is_needed_follower(ctx: &Context, segment: SegmentId, node: NodeId) -> bool {
+    let range = segment.range;
+    if !assignments::needed_draining_nodes(&ctx.meta, range).contains(&node) {
+        return false;
+    }
+    // An assignment gives the draining node's place to any other node, except one that a reassignment removes. Such
+    // a node can still stand in, so only placement can tell whether the draining one is needed.
+    let removes_nodes = assignments::of(&ctx.meta, range).is_some_and(|row| row.removing().next().is_some());
+    if !removes_nodes {
+        return true;
+    }
+    let next = SegmentId { range, seq: SegmentSeq(segment.seq.0.saturating_add(1)) };
+    let width_min = assignments::width_min(&ctx.meta, range);
+    choose_replicas(ctx, next).is_none_or(|set| set.contains(&node) || set.len() < width_min)
 }
 
 /// Quarantines local replicas that the scrub found corrupt, which makes the damage visible to the vnode

@@ -483,3 +483,50 @@ fn assigned_node_gets_new_segments_while_its_drain_is_blocked() {
     cluster.wait_until("the segments have left", |cluster| is_only_on(cluster, &[0, 1]));
     assert_eq!(holders_of_next_record(&mut cluster), [0, 1]);
 }
+
+/// Writes a record to a segment that will not fill up, and returns the nodes that have it.
+fn holders_of_last_record(cluster: &mut Cluster) -> Vec<usize> {
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.segment_bytes = 1 << 20;
+    }
+    holders_of_next_record(cluster);
+    let holders = holders_of_next_record(cluster);
+    let (open, _) = cluster.segments(0, "t").pop().unwrap();
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert!(cluster.nodes[0].node.ctx.meta.segment(open).unwrap().is_active(), "no segment rolls in vain");
+    holders
+}
+
+fn no_segment_lists(cluster: &Cluster, node: usize) -> bool {
+    cluster.segments(0, "t").iter().all(|(_, segment)| !segment.replicas.contains(&id(node)))
+}
+
+#[test]
+fn idle_segment_leaves_a_shrunk_cluster_for_the_node_that_a_reassignment_removes() {
+    let mut cluster = assigned(4, &[0, 1, 2], 4);
+    assert_eq!(reassign(&mut cluster, &[0, 2, 3]), None);
+    as_changed(cluster.call(0, change_node(3, NodeChange::Drain, false)));
+    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(holders_of_last_record(&mut cluster), [0, 1, 2]);
+
+    as_changed(cluster.call(0, change_node(2, NodeChange::Shrink, false)));
+    cluster.wait_until("the segments have left", |it| no_segment_lists(it, 2) && no_segment_lists(it, 3));
+    assert_eq!(holders_of_last_record(&mut cluster), [0, 1]);
+}
+
+#[test]
+fn idle_segment_leaves_a_draining_node_for_the_node_that_a_reassignment_removes() {
+    let mut cluster = assigned(4, &[0, 1, 2], 4);
+    cluster.isolate(3);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(reassign(&mut cluster, &[0, 2, 3]), None);
+    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(holders_of_last_record(&mut cluster), [0, 1, 2]);
+
+    cluster.reconnect(3);
+    cluster.advance(TWO_REPAIR_PASSES);
+    cluster.wait_until("the segments have left", |it| no_segment_lists(it, 2));
+    assert_eq!(holders_of_last_record(&mut cluster), [0, 1, 3]);
+}
