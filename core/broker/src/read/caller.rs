@@ -34,6 +34,8 @@ pub(crate) struct Caller {
     pub(crate) skips_downloads: bool,
     /// Whether it waits for that, even if it would not wait for new records.
     pub(super) awaits_download: bool,
+    /// Whether a primary has disputed a range's active segment in any pass.
+    pub(crate) was_disputed: bool,
     /// What it has read from cached blocks since it last let other events run.
     pub(super) uninterrupted_bytes: usize,
     /// Set once the end is confirmed: how long the caller may still wait for an unavailable range.
@@ -64,6 +66,7 @@ impl Caller {
             reads_uncommitted: false,
             skips_downloads: false,
             awaits_download: false,
+            was_disputed: false,
             uninterrupted_bytes: 0,
             final_deadline: None,
             was_suspended: false,

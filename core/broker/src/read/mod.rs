@@ -189,6 +189,7 @@ impl Reader {
             }
             ReadTimer::LongPoll(tag) => self.end_waits(ctx, vec![tag], ReadOutcome::TimedOut),
             ReadTimer::Search(tag) => self.resume_search(ctx, writer, tag, false),
+            ReadTimer::RetrySearch(tag) => self.resume_search(ctx, writer, tag, true),
             ReadTimer::Download(topic) => self.wake_topic(ctx, topic),
             ReadTimer::IdleCheck => self.check_idle_readers(ctx),
             ReadTimer::Admit => self.ranges.admit_queued(ctx),

@@ -10,11 +10,12 @@
 
 use std::ops::RangeInclusive;
 use std::task::Poll;
+use std::time::Duration;
 
 use metadata::vnode::Segment;
 use storage::store;
 use types::collections::SortedMap;
-use types::{Offset, RangeId, SegmentId, TopicId, WallTime};
+use types::{Instant, Offset, RangeId, SegmentId, TopicId, WallTime};
 
 use super::end_check::{EndWaiter, WATERMARK_WAIT};
 use super::high_watermark::locate::Location;
@@ -30,6 +31,9 @@ use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::read::{ReadError, ReadIo, ReadOutcome, ReadTag, ReadTimer, TimeOffset};
 use crate::write::{Writer, ended_before};
 
+/// Backoff before a search queries a primary again that has disputed the active segment.
+const DISPUTE_RETRY_AFTER: Duration = Duration::from_millis(50);
+
 /// A lookup of the first record in a range that was appended at or after a time.
 #[derive(Debug)]
 pub(crate) struct Search {
@@ -42,6 +46,8 @@ pub(crate) struct Search {
     next: Offset,
     /// Whether the local primary has been waited for. Later appends must not delay the search again.
     has_awaited_fsync: bool,
+    /// When a primary first disputed the active segment.
+    disputed_at: Option<Instant>,
     /// The failures of the current request. `None` if only the primary can answer it.
     attempts: Option<Attempts>,
 }
@@ -59,6 +65,7 @@ impl Search {
             ticket,
             next: Offset::ZERO,
             has_awaited_fsync: false,
+            disputed_at: None,
             attempts: None,
         }
     }
@@ -188,6 +195,17 @@ impl Reader {
         match succeeded {
             true => self.continue_search(ctx, writer, search, tag),
             false => complete(ctx, tag, ReadOutcome::Searched(Err(ReadError::Unavailable))),
+        }
+    }
+
+    /// Repeats a search shortly, or fails it if the primary has disputed the active segment for too long.
+    pub(super) fn retry_search(&mut self, ctx: &mut Context, writer: &Writer, tag: ReadTag) {
+        let search = self.searches.waiting.get_mut(&tag).expect("a search waits for its watermark");
+        let since = *search.disputed_at.get_or_insert(ctx.rt.now);
+        if ctx.rt.now.since(since) < WATERMARK_WAIT {
+            ctx.rt.after(DISPUTE_RETRY_AFTER, ReadTimer::RetrySearch(tag));
+        } else {
+            self.resume_search(ctx, writer, tag, false);
         }
     }
 

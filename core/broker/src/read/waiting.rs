@@ -113,11 +113,13 @@ impl Reader {
         ctx: &mut Context,
         writer: &Writer,
         range: RangeId,
-        Release { waiters, succeeded, wakes_polls }: Release,
+        Release { waiters, succeeded, is_disputed, wakes_polls }: Release,
     ) {
         let refresh = if succeeded { Refresh::Answered } else { Refresh::Inconclusive };
         for waiter in waiters {
             match waiter {
+                WatermarkWaiter::Read(tag) if is_disputed => self.ranges.answer(ctx, tag, Answer::Disputed),
+                WatermarkWaiter::Search(tag) if is_disputed => self.retry_search(ctx, writer, tag),
                 WatermarkWaiter::Read(tag) => self.ranges.answer(ctx, tag, Answer::Watermark { succeeded }),
                 WatermarkWaiter::Search(tag) => self.resume_search(ctx, writer, tag, succeeded),
                 WatermarkWaiter::Refresh(tag) => complete(ctx, tag, ReadOutcome::Refreshed(refresh)),

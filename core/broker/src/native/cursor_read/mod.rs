@@ -343,6 +343,12 @@ impl CursorRead {
 
     /// Waits for new records. This must directly follow a `collect` that found none.
     pub(crate) fn wait(&mut self, deps: &mut Deps<'_>, deadline: Option<Instant>) {
+        // The final pass has no recheck, so it may have missed a range's retry while it waited for another range.
+        if self.caller.final_deadline().is_some() {
+            for &(seq, _) in &self.unavailable {
+                deps.reader.retry_later(deps.ctx, RangeId { topic: self.topic, seq });
+            }
+        }
         let keys = self.keys.get_or_insert_with(|| self.positions.iter().map(|at| at.span).collect());
         deps.reader.wait(deps.ctx, self.name.clone(), Some(keys.clone()), deadline, self.caller.tag);
     }

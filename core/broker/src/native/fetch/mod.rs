@@ -193,7 +193,10 @@ impl Fetches {
         let read = &fetch.read;
         let is_stalled = read.failed() == Some(Reason::ObjectStoreUnavailable);
         self.authorized.entry(fetch.id.connection).and_modify(|it| it.knows_stall = is_stalled);
-        if read.caller.final_deadline().is_some() || read.failed().is_some() || read.hit_filter_limit() {
+        // After a dispute, the barrier updates this node's metadata, and the final pass waits for the primary.
+        let may_recover = read.caller.was_disputed && read.failed() == Some(Reason::Unavailable);
+        let has_failed = read.failed().is_some() && !may_recover;
+        if read.caller.final_deadline().is_some() || has_failed || read.hit_filter_limit() {
             return self.reply(deps, *fetch);
         }
         let ranges = read.positions().iter().map(|position| position.range);

@@ -9,6 +9,8 @@
 //! - Each range has at most one query and one poll in flight. A poll is sent only when a reader reaches the
 //!   end, so a range without readers causes no traffic.
 //! - An unavailable range is retried shortly and is never treated as fully read.
+//! - A primary *disputes* a segment if it does not serve it as the active one. Either node's metadata lags, or
+//!   a seal is in progress. That is part of every roll and planned move, so no request fails for it at once.
 
 pub(crate) mod locate;
 pub(crate) mod publisher;
@@ -105,6 +107,8 @@ pub(super) enum WatermarkWaiter {
 pub(super) struct Release {
     pub(super) waiters: Vec<WatermarkWaiter>,
     pub(super) succeeded: bool,
+    /// Whether the request failed because the primary disputes the segment.
+    pub(super) is_disputed: bool,
     pub(super) wakes_polls: bool,
 }
 
@@ -230,11 +234,12 @@ impl Watermarks {
             watermark.poll = None;
             Vec::new()
         };
+        let is_disputed = matches!(
+            reply,
+            Some(Message::WatermarkReply(WatermarkReply::NotPrimary { .. } | WatermarkReply::Sealed))
+        );
         // This node can apply a registration before the primary does, and no event says when that has followed.
-        if before.is_none()
-            && let Some(Message::WatermarkReply(WatermarkReply::NotPrimary { .. } | WatermarkReply::Sealed)) =
-                reply
-        {
+        if before.is_none() && is_disputed {
             self.unavailable.entry(segment.range).or_insert(ctx.rt.now.plus(watermark.retry_after));
             watermark.retry_after = RETRY_AFTER.min(2 * watermark.retry_after);
         }
@@ -244,6 +249,7 @@ impl Watermarks {
         Some(Release {
             waiters,
             succeeded: end.is_some(),
+            is_disputed,
             wakes_polls: end.is_some() && (is_poll || advanced),
         })
     }
@@ -260,7 +266,7 @@ impl Watermarks {
         let removed = if outdated { self.ranges.remove(&range) } else { None };
         let waiters = removed.map(|watermark| watermark.waiters).unwrap_or_default();
         // Even without an active segment: one batch of entries may both register and seal it.
-        Release { waiters, succeeded: true, wakes_polls: true }
+        Release { waiters, succeeded: true, is_disputed: false, wakes_polls: true }
     }
 
     pub(super) fn is_querying(&self, range: RangeId) -> bool {

@@ -160,6 +160,7 @@ struct Target {
 pub(super) enum Answer {
     Admitted,
     Watermark { succeeded: bool },
+    Disputed,
     Barrier { confirmed: bool },
     Stored(SegmentId, Result<Arc<Vec<Batch>>, StoreFailure>),
     Decoded(Box<Batches>),
@@ -236,6 +237,10 @@ impl RangeReader {
             }
             Answer::Watermark { succeeded: false } => return Poll::Ready(Err(ReadError::Unavailable)),
             Answer::Watermark { succeeded: true } => {}
+            Answer::Disputed => {
+                caller.was_disputed = true;
+                return Poll::Ready(Err(ReadError::Unavailable));
+            }
             Answer::Barrier { confirmed } => caller.bounds_barrier = Some(confirmed),
             Answer::Decoded(batches) => {
                 // Retention or a swap may have removed the segment meanwhile.

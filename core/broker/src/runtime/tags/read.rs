@@ -129,6 +129,8 @@ pub(crate) enum ReadTimer {
     LongPoll(ReadTag),
     /// Fails a search that waits for the local primary's fsync.
     Search(ReadTag),
+    /// Repeats a search whose primary has disputed the active segment.
+    RetrySearch(ReadTag),
     /// Checks that the node is not cut off from the topics that reads wait on.
     IdleCheck,
     /// Checks the reads that wait for memory or for their quota.

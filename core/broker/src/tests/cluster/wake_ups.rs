@@ -84,6 +84,24 @@ impl Fixture {
         self.cluster.deliver_all();
     }
 
+    /// Answers a held watermark query in place of the primary.
+    fn answer_watermark_query(&mut self, index: usize, reply: WatermarkReply) {
+        let (from, Action::SendRequest { to, rpc, .. }) = self.cluster.held.remove(index) else { panic!() };
+        let message = Message::WatermarkReply(reply);
+        self.cluster.in_flight.push_back((from, to, PeerEvent::Response { rpc, message }));
+        self.cluster.deliver_all();
+    }
+
+    /// A fetch from the current end that does not wait for new records.
+    fn fetch_at_end(&mut self) -> Request {
+        let cursor = fetch_page(&mut self.cluster, self.node, &fetch("t")).cursor;
+        Request::Fetch(Fetch { cursor: Some(cursor), ..fetch("t") })
+    }
+
+    fn hold_watermark_queries(&mut self) {
+        self.cluster.hold(|_, _, message| matches!(message, Message::Watermark(it) if it.wait_ms == 0));
+    }
+
     /// What the reader has received a second later.
     fn received(&mut self) -> Vec<String> {
         self.cluster.advance(SECOND);
@@ -228,6 +246,74 @@ fn primary_does_not_answer_for_a_sealed_segment_with_the_next_ones_watermark() {
     assert_eq!(fixture.cluster.nodes[node].reply(fixture.reader), None);
     fixture.cluster.release();
     assert_eq!(fixture.received(), ["new"]);
+}
+
+#[test]
+fn fetch_without_a_wait_catches_up_with_a_seal_that_the_primary_reports() {
+    let mut fixture = Fixture::new(Kind::LongPoll);
+    let node = fixture.node;
+    let request = fixture.fetch_at_end();
+    fixture.cluster.hold(move |_, to, message| to == node && carries_entries(message));
+    fixture.seal(LOW);
+    fixture.produce(LOW);
+    fixture.reader = fixture.cluster.nodes[node].send(request);
+    fixture.cluster.advance(SECOND / 10);
+    assert_eq!(fixture.cluster.nodes[node].reply(fixture.reader), None);
+    fixture.cluster.release();
+    assert_eq!(fixture.received(), ["new"]);
+}
+
+/// The backoff of one range ends while the fetch waits for the other one's watermark.
+#[test]
+fn final_pass_retries_a_disputed_range_whose_wake_up_it_has_missed() {
+    for disputed in 0..2 {
+        let mut fixture = Fixture::new(Kind::LongPoll);
+        fixture.produce(HIGH);
+        let request = fixture.fetch_at_end();
+        fixture.hold_watermark_queries();
+        fixture.cluster.rpc_log.clear();
+        let id = fixture.cluster.nodes[fixture.node].send(request);
+        fixture.cluster.deliver_all();
+        while !fixture.cluster.rpc_log.iter().any(|message| matches!(message, Message::ReadIndex { .. })) {
+            assert_eq!(fixture.cluster.nodes[fixture.node].reply(id), None);
+            fixture.answer_watermark_query(0, WatermarkReply::NotPrimary { hint: None });
+        }
+        fixture.answer_watermark_query(disputed, WatermarkReply::NotPrimary { hint: None });
+        fixture.cluster.advance(SECOND * 3 / 10);
+        fixture.cluster.release();
+        let reply = fixture.cluster.await_reply(fixture.node, id);
+        assert!(matches!(reply, Reply::Fetched(_)), "{disputed}: {reply:?}");
+    }
+}
+
+#[test]
+fn fetch_and_seek_wait_a_second_for_a_primary_that_disputes_its_segment() {
+    let disputes = [WatermarkReply::Sealed, WatermarkReply::NotPrimary { hint: None }];
+    for (is_seek, dispute) in
+        [true, false].into_iter().flat_map(|it| disputes.clone().map(|reply| (it, reply)))
+    {
+        for (steps, succeeds) in [(5, true), (60, false)] {
+            let mut fixture = Fixture::new(Kind::LongPoll);
+            let request = match is_seek {
+                true => wire::Request::SeekTime { topic: name("t"), at_ms: u64::MAX }.into(),
+                false => fixture.fetch_at_end(),
+            };
+            fixture.hold_watermark_queries();
+            let id = fixture.cluster.nodes[fixture.node].send(request);
+            for _ in 0..steps {
+                fixture.cluster.advance(SECOND / 50);
+                while !fixture.cluster.held.is_empty() {
+                    fixture.answer_watermark_query(0, dispute.clone());
+                }
+            }
+            fixture.cluster.hold = None;
+            let reply = fixture.cluster.await_reply(fixture.node, id);
+            match succeeds {
+                true => assert!(!matches!(reply, Reply::Failed(_)), "seek {is_seek}, {dispute:?}: {reply:?}"),
+                false => assert_eq!(reply, failed(Reason::Unavailable), "seek {is_seek}, {dispute:?}"),
+            }
+        }
+    }
 }
 
 #[test]
