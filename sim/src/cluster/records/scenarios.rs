@@ -311,6 +311,10 @@ fn recreate_on_five_nodes(seed: u64, is_cut_off: bool, options: Options) -> Outc
                 world.request(others[0], Op::Recreate(Step::Create))?;
             }
             world.run_until(world.clock.now + 1_000_000)?;
+            // The balancer may have moved the range, which then has no open segment.
+            if !is_cut_off && world.recreated_segments().is_empty() {
+                world.produce_to_recreated()?;
+            }
         }
         let is_waiting = world.unfinished_deletion().is_some();
         ensure(is_waiting == is_cut_off, "SCENARIO", || format!("the deletion is waiting: {is_waiting}"))?;
