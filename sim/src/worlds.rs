@@ -76,6 +76,7 @@ pub const SCENARIOS: &[World] = &[
     World("kafka-split-under-assigner", records::kafka::scenarios::split_under_assigner),
     World("kafka-missed-split", records::kafka::scenarios::missed_split),
     World("kafka-overtaken-batch", records::kafka::scenarios::overtaken_batch),
+    World("kafka-batch-behind-refusal", records::kafka::scenarios::batch_behind_refusal),
     World("kafka-late-retries", records::kafka::scenarios::late_retries),
     World("kafka-missed-epoch", records::kafka::scenarios::missed_epoch),
     World("kafka-sync-at-successor", records::kafka::scenarios::sync_at_successor),

@@ -40,7 +40,8 @@ fn one_seed_of_a_scenario_reaches_its_rare_probes() {
         "a batch has waited for a range that is now retired",
         "a batch arrives after its producer's next epoch",
     ];
-    let cases: [(&str, &[&str]); 4] = [
+    let cases: [(&str, &[&str]); 5] = [
+        ("kafka-batch-behind-refusal", &["a batch is pipelined behind an abandoned one"]),
         ("kafka-lagging-follower", &["a read gives up on a lagging follower in its zone"]),
         ("kafka-late-retries", &of_retries),
         ("kafka-missed-epoch", &["a member has missed its new epoch"]),

@@ -10,6 +10,7 @@ use broker::test_hooks::TestHooks;
 use broker::{Event, Request, Volume};
 use bytes::Bytes;
 use kafka::ErrorCode;
+use kafka::batch::{self, Codec};
 use kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::{DeleteRecordsRequest, ProduceRequest};
@@ -189,6 +190,32 @@ pub fn late_retries(seed: u64, options: Options) -> Outcome {
         let expected = [ErrorCode::InvalidProducerEpoch, ErrorCode::InvalidTopicException].map(Err);
         ensure(before.is_ok() && results == expected, "KAFKA-OFFSET", || {
             format!("the retries of a batch got {results:?} instead of {expected:?}")
+        })
+    })
+}
+
+/// A producer without idempotence sends a batch to a paused node, and its next one before it has read the refusal.
+pub fn batch_behind_refusal(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_leader, follower, .. }| {
+        let id = world.start_kafka_producer(topic_leader)?;
+        world.add_batch(0, id);
+        let stored = world.kafka().producers[0].first_batch();
+        world.drain_kafka_producer(topic_leader)?;
+        // This opens the connection, which a paused node would not.
+        _ = world.retry_batch(follower, &stored)?;
+
+        let resumes_at = world.clock.now + 3 * SECOND / 2;
+        world.node(follower).paused_until = resumes_at;
+        let mut results = Vec::new();
+        for (value, sent_at) in [("first", resumes_at - SECOND), ("second", resumes_at + 10 * STEP)] {
+            world.run_until(sent_at)?;
+            let record = batch::Record::new(0, None, Some(value.as_bytes()));
+            results.push(world.echo_batch(follower, &kafka::client::batch(&[record], Codec::None, None))?);
+        }
+        world.await_responses()?;
+        let results = Vec::from_iter(results.iter().map(|result| result.get()));
+        ensure(results.iter().all(Result::is_err), "ABANDONED", || {
+            format!("a batch from before a pause and the one behind it got {results:?}")
         })
     })
 }
