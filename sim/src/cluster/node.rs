@@ -182,6 +182,7 @@ impl World {
 
     /// Ends a node's process with a power loss or a kill.
     pub(super) fn stop_process(&mut self, id: NodeId, power_loss: bool) {
+        self.save_unapplied_replica_sets(id);
         if self.node(id).crash(power_loss).is_none() {
             return;
         }

@@ -10,7 +10,8 @@
 //!
 //! INV-31: repair never reduces the number of intact, complete replicas of a sealed segment, except by
 //! dropping replicas that it has already replaced.
-//! Checked against the disks when a node first applies a replica set that drops a member.
+//! Checked against the disks when a node first applies a replica set that drops a member. A replica that the
+//! simulator damaged after the repair had verified it, or had logged the new set, counts as complete.
 //!
 //! INV-32: repair deletes a replica only if another is intact and complete, and never while it is the
 //! readers' first choice.

@@ -70,6 +70,8 @@ pub use error::MetadataError;
 pub(crate) use error::cluster_error_reason;
 #[cfg(any(test, feature = "test-hooks"))]
 pub use leader_history::LeaderDecision;
+#[cfg(any(test, feature = "test-hooks"))]
+pub(crate) use origin::Origin;
 pub(crate) use peer_service::PeerService;
 pub(crate) use proposals::Proposals;
 pub(crate) use raft_groups::{Env, RaftGroups};

@@ -2,14 +2,14 @@
 //! this.
 
 use metadata::cluster::{Cluster, Command};
-use metadata::vnode::Vnode;
+use metadata::vnode::{self, SetSegmentReplicas, Vnode};
 use raft::Group;
 use types::{FenceToken, Instant, NodeId, SegmentId, Term, TopicId, VnodeId};
 
 use crate::api::action::Actions;
 use crate::api::session::Session;
 use crate::groups;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, Origin};
 use crate::node::Node;
 use crate::runtime::tags::Proposal;
 
@@ -69,6 +69,8 @@ pub trait TestHooks {
     fn count_orphan_replicas(&self) -> usize;
     /// Whether the running job has verified this replica, and may therefore remove others.
     fn has_verified_replica(&self, segment: SegmentId, node: NodeId) -> bool;
+    /// The replica set changes that this node has in its Raft log of `group`, and has not applied yet.
+    fn unapplied_replica_sets(&self, group: VnodeId) -> Vec<SetSegmentReplicas>;
     /// Proposes a command to the cluster Raft group and ignores the result.
     fn propose(&mut self, command: &Command, actions: &mut Actions);
     /// Proposes arbitrary bytes to the cluster Raft group and ignores the result.
@@ -179,6 +181,19 @@ impl TestHooks for Node {
 
     fn has_verified_replica(&self, segment: SegmentId, node: NodeId) -> bool {
         self.maintenance.repair().has_verified_replica(segment, node)
+    }
+
+    fn unapplied_replica_sets(&self, group: VnodeId) -> Vec<SetSegmentReplicas> {
+        // The cluster Raft group numbers its commands differently.
+        let Some(replica) = self.raft_replica(group).filter(|_| group != CLUSTER) else { return Vec::new() };
+        let changes = replica.unapplied_commands().filter_map(|entry| {
+            let (_, command) = Origin::decode_entry(&entry).ok()?;
+            match vnode::Command::read(&command)? {
+                vnode::Command::SetSegmentReplicas(change) => Some(change),
+                _ => None,
+            }
+        });
+        changes.collect()
     }
 
     fn propose(&mut self, command: &Command, actions: &mut Actions) {

@@ -43,6 +43,11 @@ impl Log {
         later.find(|entry| is_match(entry)).map(|entry| entry.index).or((base > after).then_some(base))
     }
 
+    /// The retained entries beyond `after`, newest first.
+    pub(crate) fn newest_after(&self, after: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().rev().take_while(move |entry| entry.index > after)
+    }
+
     /// Appends entries, first truncating any that they overlap.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };

@@ -274,6 +274,12 @@ impl Group {
         self.members_since.max(index.map_or(RaftIndex::ZERO, RaftIndex))
     }
 
+    /// The commands in the log that are not applied yet, committed or not, newest first.
+    pub fn unapplied_commands(&self) -> impl Iterator<Item = Bytes> {
+        let entries = self.engine.store().newest_after(self.applied.index.0);
+        entries.filter_map(|entry| command_of(&entry_from_engine(entry).data))
+    }
+
     /// The last durable snapshot.
     #[must_use]
     pub fn snapshot(&self) -> SnapshotMark {

@@ -5,7 +5,7 @@
 //! it is seen repaired.
 
 use broker::test_hooks::TestHooks;
-use metadata::vnode::Segment;
+use metadata::vnode::{Segment, SetSegmentReplicas};
 use rand::RngExt;
 use storage::disk::ErrorKind;
 use storage::format::state_log;
@@ -164,6 +164,7 @@ impl World {
         let (segment, damage) = candidates[self.records.rng.random_range(0..candidates.len())];
         let mut processes = self.nodes.values().filter_map(|node| node.process.as_ref());
         if self.was_recently_verified(id, segment)
+            || self.logged_removal_relies_on(id, segment)
             || processes.any(|process| process.node.has_verified_replica(segment, id))
         {
             self.records.damaged_after_verify.insert((id, segment));
@@ -178,6 +179,43 @@ impl World {
     /// repair has timed out.
     pub(super) fn was_recently_verified(&self, id: NodeId, segment: SegmentId) -> bool {
         self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.clock.now < at + 5_000_000)
+    }
+
+    /// Whether a Raft log already holds a change that keeps this replica and drops another. Nobody can withdraw
+    /// it, and it commits whenever the vnode has a quorum again.
+    fn logged_removal_relies_on(&self, id: NodeId, segment: SegmentId) -> bool {
+        let current = self.records.history.replicas_of(segment);
+        let mut changes = self.nodes.keys().flat_map(|node| self.unapplied_replica_sets(*node));
+        changes.any(|change| {
+            change.segment == segment
+                && change.expected == current
+                && change.replicas.contains(&id)
+                && current.iter().any(|node| !change.replicas.contains(node))
+        })
+    }
+
+    /// The replica set changes that a node has logged but not applied, whether or not it is running.
+    fn unapplied_replica_sets(&self, id: NodeId) -> Vec<SetSegmentReplicas> {
+        let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
+        let mut changes = Vec::new();
+        if let Some(process) = process {
+            for group in self.groups_of(id) {
+                changes.extend(process.node.unapplied_replica_sets(group));
+            }
+        }
+        // A process that is not ready may not have loaded its logs.
+        if process.is_none_or(|process| !process.ready)
+            && let Some(at_stop) = self.records.unapplied_at_stop.get(&id)
+        {
+            changes.extend_from_slice(at_stop);
+        }
+        changes
+    }
+
+    /// Saves the unapplied replica set changes of a node that is about to stop.
+    pub(in crate::cluster) fn save_unapplied_replica_sets(&mut self, id: NodeId) {
+        let changes = self.unapplied_replica_sets(id);
+        self.records.unapplied_at_stop.insert(id, changes);
     }
 
     /// Extends the window of `was_recently_verified` after a crash, because the node's repair proposals may

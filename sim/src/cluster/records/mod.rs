@@ -158,6 +158,8 @@ pub(super) struct Records {
     pub(super) returned: Vec<broker::api::append::StoredBatch>,
     /// When verification of each replica was last requested.
     pub(super) verified_at: SortedMap<(NodeId, SegmentId), u64>,
+    /// The unapplied replica set changes that each node had in its Raft logs when it last stopped.
+    unapplied_at_stop: SortedMap<NodeId, Vec<metadata::vnode::SetSegmentReplicas>>,
     /// Replicas that had a write error, and so may be deleted and rebuilt.
     pub(super) write_failed: SortedSet<(NodeId, SegmentId)>,
     /// For each sealed segment at the last full audit: its complete replicas and the first node in its
@@ -199,6 +201,7 @@ impl Default for Records {
             damaged_after_verify: SortedSet::new(),
             returned: Vec::new(),
             verified_at: SortedMap::new(),
+            unapplied_at_stop: SortedMap::new(),
             write_failed: SortedSet::new(),
             complete: SortedMap::new(),
             has_undeletes: false,

@@ -1,13 +1,15 @@
 //! Repair warns of a replica that fails, but not of a node that restarts or a segment that is deleted.
 
+use metadata::vnode::{Command, SetSegmentReplicas};
 use peer::Message;
 use peer::message::replica::{self, ReplicaRequest};
 use types::SegmentId;
 
 use super::races::make_leader;
-use super::repair::node_index;
+use super::repair::{node_index, with_sealed_segment};
 use super::*;
 use crate::api::repair_log::{Failure, RepairLogEvent};
+use crate::runtime::tags::Proposal;
 
 /// A follower has missed a whole segment, which is now sealed. The fence that begins its repair is held.
 /// Returns the vnode leader and the follower too.
@@ -139,4 +141,25 @@ fn error_from_the_target_is_a_failure_and_is_named() {
     };
     assert_eq!((*failed, *node, *failure), (segment, id(slow), Failure::Target));
     assert!(error.as_ref().is_some_and(|error| error.contains("bad sector")), "{error:?}");
+}
+
+/// The simulator's check of INV-31 relies on this to tell damage that a repair could not have seen.
+#[test]
+fn replica_set_change_stays_in_the_log_while_the_vnode_has_no_quorum() {
+    let mut cluster = with_sealed_segment(InMemory, 3, 3);
+    cluster.advance(Duration::from_secs(15));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let unapplied = |cluster: &Cluster| cluster.nodes[leader].node.unapplied_replica_sets(FIRST_VNODE);
+    let (segment, entry) = cluster.segments(leader, "t").remove(0);
+    let replicas = entry.replicas[..2].to_vec();
+    let change = SetSegmentReplicas { segment, expected: entry.replicas, replicas };
+    let command = Command::SetSegmentReplicas(change.clone());
+
+    cluster.isolate(leader);
+    cluster.with_context(leader, |ctx| ctx.propose_as_leader(&command, Proposal::Ignore));
+    cluster.advance(Duration::from_secs(20));
+    assert_eq!(unapplied(&cluster), [change]);
+
+    cluster.reconnect(leader);
+    cluster.wait_until("the entry is applied or overwritten", |cluster| unapplied(cluster).is_empty());
 }
