@@ -46,8 +46,8 @@ pub(crate) struct Search {
     next: Offset,
     /// Whether the local primary has been waited for. Later appends must not delay the search again.
     has_awaited_fsync: bool,
-    /// When a primary first disputed the active segment.
-    disputed_at: Option<Instant>,
+    /// Until when it asks a primary again that disputes the active segment. Unless set, the first dispute decides.
+    retries_until: Option<Instant>,
     /// The failures of the current request. `None` if only the primary can answer it.
     attempts: Option<Attempts>,
 }
@@ -65,13 +65,18 @@ impl Search {
             ticket,
             next: Offset::ZERO,
             has_awaited_fsync: false,
-            disputed_at: None,
+            retries_until: None,
             attempts: None,
         }
     }
 
     pub(crate) fn upper_bound(self, is_upper_bound: bool) -> Self {
         Self { is_upper_bound, ..self }
+    }
+
+    /// For one of many searches that a request runs in turn, so that their waits for disputes do not add up.
+    pub(crate) fn of_request_since(self, started_at: Instant) -> Self {
+        Self { retries_until: Some(started_at.plus(WATERMARK_WAIT)), ..self }
     }
 }
 
@@ -201,8 +206,7 @@ impl Reader {
     /// Repeats a search shortly, or fails it if the primary has disputed the active segment for too long.
     pub(super) fn retry_search(&mut self, ctx: &mut Context, writer: &Writer, tag: ReadTag) {
         let search = self.searches.waiting.get_mut(&tag).expect("a search waits for its watermark");
-        let since = *search.disputed_at.get_or_insert(ctx.rt.now);
-        if ctx.rt.now.since(since) < WATERMARK_WAIT {
+        if ctx.rt.now < *search.retries_until.get_or_insert(ctx.rt.now.plus(WATERMARK_WAIT)) {
             ctx.rt.after(DISPUTE_RETRY_AFTER, ReadTimer::RetrySearch(tag));
         } else {
             self.resume_search(ctx, writer, tag, false);

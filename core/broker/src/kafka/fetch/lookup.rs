@@ -33,7 +33,7 @@ pub(super) struct Lookup {
     client: types::quota::Client,
     topic: TopicId,
     ticket: u64,
-    deadline: Instant,
+    started_at: Instant,
     targets: Vec<(u32, Target)>,
     /// Whether a partition ends at its last stable offset.
     is_committed: bool,
@@ -79,14 +79,13 @@ impl Lookup {
         let tails: Vec<_> = need_end.filter_map(|(it, _)| Some(live?.chain(*it)?.tail().range.seq)).collect();
         deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
         let client = session.client();
-        let deadline = deps.ctx.rt.now.plus(TIMEOUT);
         let (is_committed, fails_after_loss, change, results, searches) = Default::default();
         Self {
             id,
             client,
             topic,
             ticket,
-            deadline,
+            started_at: deps.ctx.rt.now,
             targets,
             is_committed,
             fails_after_loss,
@@ -155,7 +154,7 @@ impl Lookup {
     }
 
     fn begin(&mut self, deps: &mut Deps<'_>, cache: &mut Cache, index: usize) -> Poll<Outcome> {
-        if deps.ctx.rt.now >= self.deadline {
+        if deps.ctx.rt.now >= self.started_at.plus(TIMEOUT) {
             return Poll::Ready(Err(Error::Unavailable));
         }
         let (partition, target) = self.targets[index];
@@ -166,7 +165,8 @@ impl Lookup {
             return Poll::Ready(listed(start_of(topic, chain)));
         }
         self.searches.insert(index, Step::End(chain.tail()));
-        let search = Search::new(chain.tail().range, Search::END, self.ticket);
+        let search =
+            Search::new(chain.tail().range, Search::END, self.ticket).of_request_since(self.started_at);
         let found = ready!(deps.reader.search(deps.ctx, deps.writer, search, self.tag(index)));
         self.resume(deps, cache, index, ReadOutcome::Searched(found))
     }
@@ -180,7 +180,7 @@ impl Lookup {
     ) -> Poll<Outcome> {
         let tag = self.tag(index);
         let (partition, target) = self.targets[index];
-        if deps.ctx.rt.now >= self.deadline {
+        if deps.ctx.rt.now >= self.started_at.plus(TIMEOUT) {
             deps.reader.cancel(deps.ctx, tag);
             return Poll::Ready(Err(Error::Unavailable));
         }

@@ -317,6 +317,24 @@ fn fetch_and_seek_wait_a_second_for_a_primary_that_disputes_its_segment() {
 }
 
 #[test]
+fn lookup_of_many_partitions_does_not_wait_a_second_for_each_dispute() {
+    use crate::api::kafka::fetch::{Request as Read, Target};
+    let mut fixture = Fixture::new(Kind::LongPoll);
+    fixture.hold_watermark_queries();
+    let topic = TopicName::new(b"t").unwrap();
+    let list = Read::ListOffsets { topic, partitions: vec![(0, Target::End); 160], is_committed: false };
+    let id = fixture.cluster.nodes[fixture.node].send(list);
+    for _ in 0..200 {
+        fixture.cluster.advance(SECOND / 50);
+        while !fixture.cluster.held.is_empty() {
+            fixture.answer_watermark_query(0, WatermarkReply::Sealed);
+        }
+    }
+    let reply = fixture.cluster.nodes[fixture.node].reply(id);
+    assert!(reply.as_ref().is_some_and(|reply| !matches!(reply, Reply::Failed(_))), "{reply:?}");
+}
+
+#[test]
 fn position_at_the_end_does_not_hide_an_unavailable_one_in_the_same_range() {
     use types::cursor::{Cursor, SpanPosition};
     let mut cluster = Cluster::with_nodes(3);
