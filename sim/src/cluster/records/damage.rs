@@ -182,7 +182,7 @@ impl World {
     }
 
     /// Whether a Raft log already holds a change that keeps this replica and drops another. Nobody can withdraw
-    /// it, and it commits whenever the vnode has a quorum again.
+    /// it, and it may commit whenever the vnode has a quorum again. A deposed leader's counts too, although it cannot.
     fn logged_removal_relies_on(&self, id: NodeId, segment: SegmentId) -> bool {
         let current = self.records.history.replicas_of(segment);
         let mut changes = self.nodes.keys().flat_map(|node| self.unapplied_replica_sets(*node));
