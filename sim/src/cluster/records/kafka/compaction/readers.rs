@@ -174,8 +174,22 @@ impl World {
         })
     }
 
+    /// A node's state is checked only after its actions, but one step can both apply an expiry and reply.
+    fn observe_latest_expiries(&mut self) -> Checked {
+        let mut compaction = self.kafka().compaction.take().expect("this is the compaction world");
+        let states = self.latest_vnode_states().into_iter();
+        let expired: Result<u64, _> = states.map(|state| compaction.observe(state, self.clock.now)).sum();
+        self.kafka().compaction = Some(compaction);
+        self.summary.records_dropped += expired?;
+        Ok(())
+    }
+
     fn end_pass(&mut self, client: usize) -> Checked {
         self.summary.full_reads += 1;
+        let Compaction { log, readers, .. } = self.compaction();
+        if readers[client - WRITERS].unread.iter().any(|id| !log.removed.contains_key(id)) {
+            self.observe_latest_expiries()?;
+        }
         let Compaction { log, readers, is_done, .. } = self.compaction();
         let reader = &mut readers[client - WRITERS];
         let is_kept = |id: &u64| !log.removed.contains_key(id);
