@@ -17,6 +17,8 @@ test("under a path prefix, no request or link leaves it", async ({ page, cluster
   await expect(page.locator("h1")).toHaveText("Topics");
   await page.getByRole("searchbox").fill("prefix");
   await expect(page).toHaveURL((url) => url.href.startsWith(`${root}topics?`));
+  await page.getByRole("link", { name: "prefix.v1" }).click();
+  await expect(page).toHaveURL(`${root}topics/prefix.v1/keyspace`);
   await button(page, "Log out").click();
   await expect(page).toHaveURL(root);
   expect(urls.filter((url) => !`${url}/`.startsWith(root))).toEqual([]);

@@ -36,6 +36,18 @@ test("a topic opens on the tab that suits its kind and its visitor", async ({ pa
   await expect(page.getByRole("menu")).toContainText("Needs the operator role");
 });
 
+test("the first tab does not replace a tab that was chosen while the topic loaded", async ({ page }) => {
+  const chosen = Promise.withResolvers<void>();
+  await page.route("**/api/v1/topics/orders", (route) => chosen.promise.then(() => route.continue()));
+  await page.goto("/topics/orders/");
+  await expect(page.getByRole("link", { name: "Records", exact: true })).toBeVisible();
+  // The moment after a click: the address has changed, and the router has not rendered it yet.
+  await page.evaluate(() => history.pushState(null, "", "/topics/orders/records"));
+  chosen.resolve();
+  await expect(page.getByRole("link", { name: "Keyspace" })).toBeVisible();
+  expect(await page.evaluate(() => location.pathname)).toBe("/topics/orders/records");
+});
+
 test("a topic is sealed from its menu", async ({ page, cluster }) => {
   await cluster.api("POST", "/topics", { topic: "closing", partitions: 2 });
   await page.goto("/topics/closing/");
