@@ -127,6 +127,8 @@ test("a node that is down shows in the list, also where only sealed segments lac
   await cluster.kill(3);
   await expect(row("down.sealed")).toContainText("2 under-replicated");
   await expect(row("down.single")).toContainText("1 offline");
+  // Other tests' topics can push the row down. Its name is in the first column, so nothing scrolls sideways.
+  await row("web.clicks").getByRole("link", { name: "web.clicks" }).scrollIntoViewIfNeeded();
   await expect(row("web.clicks").getByRole("img")).toBeInViewport({ ratio: 1 });
   await button(page, "Health").click();
   await expect(page.locator("tbody tr").first()).toContainText("down.single");
