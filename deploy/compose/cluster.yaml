@@ -3,7 +3,7 @@
 name: malachi-cluster
 
 x-broker: &broker
-  image: ${IMAGE:-malachi:0.6.0}
+  image: ${IMAGE:-malachi:0.7.0}
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]

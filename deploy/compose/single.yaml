@@ -3,7 +3,7 @@ name: malachi
 
 services:
   malachi:
-    image: ${IMAGE:-malachi:0.6.0}
+    image: ${IMAGE:-malachi:0.7.0}
     # The host name is the node's name, so it must outlast the container.
     hostname: malachi
     environment:

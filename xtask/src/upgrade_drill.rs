@@ -6,7 +6,7 @@ use crate::shell::{Result, cargo, command, output, run, variable};
 use crate::{drill, target_dir};
 
 /// The last commit of the previous release.
-const PREVIOUS_RELEASE: &str = "8a90a805";
+const PREVIOUS_RELEASE: &str = "2ed8cde6";
 
 pub(crate) fn build_and_run() -> Result {
     let target = target_dir()?;

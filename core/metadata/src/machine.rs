@@ -24,8 +24,10 @@ impl Version {
     pub const SHARE_GROUPS: Self = Self(5);
     /// All rows and commands that release 0.6 adds.
     pub const RELEASE_0_6: Self = Self(6);
+    /// All rows and commands that release 0.7 adds.
+    pub const RELEASE_0_7: Self = Self(7);
     /// The highest version this build supports.
-    pub const BUILD: Self = Self::RELEASE_0_6;
+    pub const BUILD: Self = Self::RELEASE_0_7;
 }
 
 /// A command as stored in the Raft log.

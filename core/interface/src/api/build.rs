@@ -28,6 +28,7 @@ struct Milestone {
 const V0_4: Milestone = Milestone { release: "0.4.0", version: Version::FIRST, format: 4, flag: None };
 const V0_5: Milestone = Milestone { release: "0.5.0", version: Version::SHARE_GROUPS, ..V0_4 };
 const V0_6: Milestone = Milestone { release: "0.6.0", version: Version::RELEASE_0_6, ..V0_5 };
+const V0_7: Milestone = Milestone { release: "0.7.0", version: Version::RELEASE_0_7, ..V0_6 };
 const CANARY: Milestone = Milestone {
     release: concat!(env!("CARGO_PKG_VERSION"), "-canary"),
     version: Version(Version::BUILD.0 + 1),
@@ -44,11 +45,11 @@ impl Build {
     pub const CURRENT: Self = Self {
         release: env!("CARGO_PKG_VERSION"),
         version_min: V0_4.version,
-        milestones: &[V0_4, V0_5, V0_6],
+        milestones: &[V0_4, V0_5, V0_6, V0_7],
     };
     /// Stands in for the next release in the upgrade drill. No real release can open data that it has raised.
     pub const CANARY: Self =
-        Self { release: CANARY.release, milestones: &[V0_4, V0_5, V0_6, CANARY], ..Self::CURRENT };
+        Self { release: CANARY.release, milestones: &[V0_4, V0_5, V0_6, V0_7, CANARY], ..Self::CURRENT };
 
     /// The highest machine version that the build applies.
     #[must_use]

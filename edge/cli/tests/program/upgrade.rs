@@ -102,7 +102,7 @@ fn format_rises_only_when_the_operator_asks() {
     let output = fixture.run("upgrade status").unwrap();
     assert!(output.contains("upgrade finalize") && output.contains("flag enable canary"), "{output}");
     let output = fixture.run("upgrade finalize --yes").unwrap();
-    assert!(output.contains("from 6 to 7") && output.contains("flag enable canary"), "{output}");
+    assert!(output.contains("from 7 to 8") && output.contains("flag enable canary"), "{output}");
     assert!(markers_start_with(&fixture, "format=4\n"));
     fixture.run("flag enable canary --yes").unwrap();
     wait_for("the new format", || markers_start_with(&fixture, "format=5\n"));
@@ -115,11 +115,11 @@ fn format_rises_only_when_the_operator_asks() {
 #[ignore = "needs two-releases"]
 fn version_rises_only_when_the_operator_asks() {
     const COMMAND: &str = "flag enable canary-command --yes";
-    let (mut fixture, http) = with_console(Fixture::new().with(CAP, "6"));
+    let (mut fixture, http) = with_console(Fixture::new().with(CAP, "7"));
     fixture.binary = Some(canary());
     let broker = fixture.start();
-    wait_for("the cap to be registered", || status(&fixture)["nodes"][0]["version_cap"] == 6);
-    assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is capped at 6"));
+    wait_for("the cap to be registered", || status(&fixture)["nodes"][0]["version_cap"] == 7);
+    assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is capped at 7"));
     for line in [COMMAND, "flag enable canary --yes"] {
         assert!(fixture.run(line).unwrap_err().contains("upgrade_pending"));
     }
@@ -132,7 +132,7 @@ fn version_rises_only_when_the_operator_asks() {
     wait_for("the cap to be lifted", || fixture.run("upgrade check").is_ok());
     let canary = concat!(env!("CARGO_PKG_VERSION"), "-canary");
     for line in ["upgrade finalize --dry-run", "flag enable canary --dry-run"] {
-        assert!(fixture.run(line).unwrap().contains(&format!("floor: 0.6.0 before, {canary} after")));
+        assert!(fixture.run(line).unwrap().contains(&format!("floor: 0.7.0 before, {canary} after")));
     }
     assert!(fixture.run("upgrade finalize").unwrap_err().contains("requires --yes"));
     assert_eq!(status(&fixture)["rollback_free"], true);
@@ -147,7 +147,7 @@ fn second_node_of_three_cannot_be_stopped() {
     let mut brokers = start_cluster(&nodes);
     let a = &nodes[0].fixture;
     assert!(nodes.iter().all(|node| markers_start_with(&node.fixture, "format=4\n")));
-    assert_eq!(nodes[0].metric("malachi_machine_version"), Some(6));
+    assert_eq!(nodes[0].metric("malachi_machine_version"), Some(7));
     assert!(a.run("upgrade check x").unwrap_err().contains("no_such_node"));
     wait_for("b to be dispensable", || a.run("upgrade check b").is_ok());
     brokers[2].take().unwrap().kill();

@@ -168,7 +168,7 @@ fn cluster_upgrades_rolls_back_and_upgrades_again() {
         assert_eq!(cluster.call(0, produce("t", &[build.release])), produced(1));
         let status = status(&mut cluster, None);
         assert!(status.nodes.iter().all(|node| node.release == build.release));
-        assert_eq!(status.floor, "0.6.0");
+        assert_eq!(status.floor, "0.7.0");
     }
     assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
     cluster.wait_until("all groups follow", |cluster| all_run(cluster, Build::CANARY.version()));
@@ -259,7 +259,7 @@ fn flag_raises_the_format_and_the_floor() {
 fn joining_node_takes_the_format_of_the_enabled_flags() {
     let mut cluster = Cluster::with_nodes(1);
     install(&mut cluster, 0, Build::CANARY, None);
-    for (expected, floor) in [(Build::CURRENT, "0.6.0"), (Build::CANARY, Build::CANARY.release)] {
+    for (expected, floor) in [(Build::CURRENT, "0.7.0"), (Build::CANARY, Build::CANARY.release)] {
         let node = cluster.join_with(|config| config.build = Build::CANARY);
         cluster.advance(Duration::from_secs(10));
         let status = status(&mut cluster, None);
