@@ -37,6 +37,7 @@ mod routing;
 pub mod selector;
 pub mod settings;
 mod terms;
+pub mod text;
 pub mod time;
 pub mod transaction;
 mod vectored;
