@@ -1,4 +1,8 @@
-"""How fast a lost node's segments are copied, and how much the balancing of disks copies."""
+"""How fast a lost node's segments are copied, and how much the balancing of disks copies.
+
+The limit on repairs is so low that the shared disk does not matter. With one hot partition on nine nodes, the
+leader stays and gets every segment, so about two ninths of the stored bytes must be copied.
+"""
 
 import contextlib
 import time

@@ -1,7 +1,9 @@
-"""Shows a cluster that balances itself: `make bench NAME=elastic`. See docs/performance/elastic.md.
+"""Shows a cluster that balances itself: `make bench NAME=elastic`.
 
 ONLY selects among the parts, by default the timeline. BINARY names an optimized build.
 DELAY_SECONDS (10) is the balance delay, and SCALE divides the loads. It exits with 1 if a target is missed.
+
+The logs and the picture, elastic.svg, stay in target/compat/logs/elastic-benchmark.
 """
 
 # ruff: noqa: E402

@@ -1,4 +1,8 @@
-"""Takes librdkafka's default producer, which pipelines without idempotence, through 1,000 leader moves."""
+"""Takes librdkafka's default producer, which pipelines without idempotence, through 1,000 leader moves.
+
+By default librdkafka asks for Metadata every five minutes, and so seldom changes its broker during a move. A
+second producer therefore asks every 20 ms.
+"""
 
 import contextlib
 import json

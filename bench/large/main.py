@@ -1,7 +1,27 @@
-"""Shows what many nodes and many partitions cost. See docs/performance/large.md.
+"""Shows what many nodes and many partitions cost.
 
 The argument is `cluster`, `million` or `idle`, and BINARY names an optimized build. ONLY selects among the
 parts. It exits with 1 if a step fails or a target is missed.
+
+| benchmark | part    | measures                                                                   |
+|-----------|---------|----------------------------------------------------------------------------|
+| cluster   | idle    | Packets for each peer, and the busiest node's CPU time against the median  |
+|           | first   | The first listing, FindCoordinator and writes after the vnodes have moved  |
+|           | pauses  | The pause of busy partitions after a SIGSTOP of a primary, and a kill      |
+|           | zone    | The same after a zone is killed                                            |
+|           | dials   | Connection attempts a minute later, and how soon a returning node is found |
+| million   | list    | `topic list`                                                               |
+|           | replace | A node is killed, until it has no replicas and leads nothing               |
+|           | add     | A node joins, until the cluster is balanced                                |
+|           | pause   | A node is stopped for 2 s                                                  |
+|           | restart | All nodes are killed and started again                                     |
+| idle      | cpu     | CPU time once the nodes have stopped writing                               |
+|           | disk    | Disk space for each replica of one record, without the journal             |
+|           | pause   | The pause of busy partitions after one kill. Repeat a close result         |
+
+A step fails if one of its waits exceeds WAIT_SECONDS (180). KEEP=1 leaves the nodes' data, whose deletion can take
+minutes. The balance and replacement delays are shortened. Packets come from the kernel's counters in a network
+namespace, so they include bare TCP acknowledgements. The logs stay in target/compat/logs/large-benchmark.
 """
 
 # ruff: noqa: E402

@@ -1,4 +1,4 @@
-//! Benchmarks that run real broker processes. Each has a module, and its results in `docs/performance`.
+//! Benchmarks that run real broker processes. Each has a module.
 //!
 //! `broker` and `cluster` start the processes, `probe` reports their resource usage, and `loadtest` runs
 //! `malachi loadtest`. Written records are read back, and a benchmark fails if any are missing.

@@ -1,4 +1,4 @@
-//! Runs the loads in `docs/performance/speed.md` and compares each with this machine's limit:
+//! Runs loads over the native protocol, and compares each with this machine's limit:
 //! `make bench NAME=speed`.
 //!
 //! Each load gets a new broker, and its baseline is measured right next to it. Runs are short and repeated,

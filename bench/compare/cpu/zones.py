@@ -1,4 +1,4 @@
-"""Measures the bytes that consumers cause between three zones, for docs/performance/speed.md.
+"""Measures the bytes that consumers cause between three zones.
 
 Each zone has one kcat consumer. The same load without consumers shows what replication sends, and all other
 TCP payload between two zones counts against them. BINARY names a build of Malachi. It needs Linux's `ss`.

@@ -55,7 +55,7 @@ fn voter_and_non_voter_are_unready_until_the_quorum_returns() {
     wait_ready(&[a, b, &d]);
 }
 
-/// Follows "Replace a node's disk" in `docs/operators/cluster.md`, and waits for nothing but `/ready`.
+/// Follows "Replace a dead node" in `docs/operators/cluster.md`, and waits for nothing but `/ready`.
 #[test]
 fn every_disk_is_replaced_in_turn_under_the_same_name() {
     let nodes = ["a", "b", "c"].map(Node::new);

@@ -1,4 +1,4 @@
-//! The soak: five nodes run every feature at once, with a fault every minute. See `docs/internals/soak.md`.
+//! The soak: five nodes run every feature at once, with a fault every minute. See `docs/internals/drills.md`.
 
 mod balance;
 mod checker;
