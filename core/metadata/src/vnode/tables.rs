@@ -51,10 +51,13 @@ macro_rules! tables {
                 self.positions.put_floor_section(out);
                 self.positions.put_share_section(out);
                 self.positions.put_mark_section(out);
-                $(if <$table>::SECTION > Positions::MARK_SECTION {
+                $(if (Positions::MARK_SECTION..Positions::SHARE_EXTENSION_SECTION).contains(&<$table>::SECTION) {
                     put_table(out, &self.$name);
                 })*
                 self.positions.put_share_extension_section(out);
+                $(if <$table>::SECTION > Positions::SHARE_EXTENSION_SECTION {
+                    put_table(out, &self.$name);
+                })*
             }
 
             pub(super) fn decode(sections: &Sections) -> Result<Self, Error> {
