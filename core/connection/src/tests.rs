@@ -392,6 +392,30 @@ fn older_client_gets_neither_the_types_of_groups_nor_the_details_of_a_share_grou
 }
 
 #[test]
+fn only_a_client_that_asks_learns_what_a_reset_skips() {
+    let reset = |is_new: bool| Payload::GroupReset {
+        lag_before: 1,
+        lag_after: 1,
+        effect: is_new.then(wire::response::ResetEffect::default),
+    };
+    for (features, is_new) in [(wire::features::RESET_EFFECT, true), (0, false)] {
+        let mut client = Client::new();
+        client.send(&Request::Hello { client: None, features, software: String::new() });
+        client.response(ApiKey::Hello);
+        client.send(&Request::ResetGroup(wire::request::ResetGroup {
+            topic: None,
+            group: None,
+            cursor: None,
+            source_group: None,
+            force: false,
+            dry_run: true,
+        }));
+        client.reply(Reply::Ok(reset(true)));
+        assert_eq!(client.response(ApiKey::ResetGroup), (ID, Response::Ok(reset(is_new))));
+    }
+}
+
+#[test]
 fn older_client_gets_no_layout_in_which_it_would_miss_a_key() {
     let topic = types::TopicId(1);
     let keyspace = types::Keyspace::FIXED;

@@ -389,7 +389,14 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
             .prop_map(ok(ApiKey::NewProducer)),
         routes().prop_map(Payload::Routes).prop_map(ok(ApiKey::Routes)),
         any::<[u64; 2]>()
-            .prop_map(|[lag_before, lag_after]| Payload::GroupReset { lag_before, lag_after })
+            .prop_map(|[lag_before, lag_after]| {
+                let effect = wire::response::ResetEffect { skipped: lag_before, repeated: 1, is_exact: true };
+                Payload::GroupReset {
+                    lag_before,
+                    lag_after,
+                    effect: (lag_before < lag_after).then_some(effect),
+                }
+            })
             .prop_map(ok(ApiKey::ResetGroup)),
         any::<u32>().prop_map(Payload::Stored).prop_map(ok(ApiKey::ProduceIdempotent)),
         any::<u64>().prop_map(Payload::Merged).prop_map(ok(ApiKey::MergeRanges)),

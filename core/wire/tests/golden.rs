@@ -655,8 +655,11 @@ fn group_reset_delete_and_lag() {
         dry_run: true,
     };
     check_request("H56", 26, Request::ResetGroup(reset));
-    let payload = Payload::GroupReset { lag_before: 9, lag_after: 2 };
+    let payload = Payload::GroupReset { lag_before: 9, lag_after: 2, effect: None };
     check_response("H57", 26, ApiKey::ResetGroup, Response::Ok(payload));
+    let effect = Some(wire::response::ResetEffect { skipped: 8, repeated: 1, is_exact: true });
+    let payload = Payload::GroupReset { lag_before: 9, lag_after: 2, effect };
+    check_response("RE1", 26, ApiKey::ResetGroup, Response::Ok(payload));
     check_request("H58", 27, Request::DeleteGroup { topic: s("orders"), group: s("workers"), force: true });
     let lag = Request::GroupLag { topic: s("orders"), group: s("workers"), from_range: 2, max: 100 };
     check_request("H61", 28, lag);

@@ -51,9 +51,9 @@ pub use event::{Consumed, Event, ProducerEvent, Records};
 pub use producer::Progress;
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    BufferOptions, BufferedProducer, Client, Credentials, GroupReset, ImportedOffset, Options, Producer,
-    Receipt, ResetTarget, RetryFilter, Scanner, Selection, Start, StreamConsumer, StreamConsumerBuilder,
-    TokenSource, TopicImport, Transport,
+    BufferOptions, BufferedProducer, Client, Credentials, GroupMoved, GroupReset, ImportedOffset, Options,
+    Producer, Receipt, ResetTarget, RetryFilter, Scanner, Selection, Start, StreamConsumer,
+    StreamConsumerBuilder, TokenSource, TopicImport, Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
@@ -71,9 +71,9 @@ pub use wire::response::{
     GroupState, GroupType, Headroom, HeadroomCause, Hello, ImportInfo, KafkaGroup, KafkaMember, KeyOrder,
     LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged, NodeHealth,
     NodeLoadInfo, NodeState, Page, Preview, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo,
-    RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth, ReplicaInfo, Resharding, RingPage,
-    RingStep, SegmentInfo, SegmentPage, ShareDetails, ShareGroup, TopicInfo, TopicMeasure, TopicState,
-    TopicSummaries, TopicSummary, UnreadableRecord, UpgradeBlocker, UpgradeStatus, UserDetails,
+    RangeLag, RangeState, Rebalancing, RecordLock, ReplicaHealth, ReplicaInfo, ResetEffect, Resharding,
+    RingPage, RingStep, SegmentInfo, SegmentPage, ShareDetails, ShareGroup, TopicInfo, TopicMeasure,
+    TopicState, TopicSummaries, TopicSummary, UnreadableRecord, UpgradeBlocker, UpgradeStatus, UserDetails,
     UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove, WrongPort,
 };
 pub use wire::transactions::{Transaction, TransactionList, Withheld, WithheldPartition};

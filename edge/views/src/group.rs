@@ -422,7 +422,50 @@ pub struct GroupReset {
     pub group: String,
     pub lag_before: u64,
     pub lag_after: u64,
+    /// Null if a node of release 0.6 has answered.
+    #[schema(required)]
+    pub effect: Option<ResetEffect>,
     pub dry_run: bool,
+}
+
+/// What a reset does to a consumer group. One reset can do both, because each partition or key moves by itself.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+pub struct ResetEffect {
+    /// Records that the group had not committed, and will not get.
+    pub skipped: u64,
+    /// Records that the group had committed, and will get again.
+    pub repeated: u64,
+    /// If false, both are estimates, as in a compacted topic.
+    pub exact: bool,
+}
+
+impl ResetEffect {
+    /// Of the resets of several topics together. `None` if that of any is unknown.
+    pub fn total(resets: &[GroupReset]) -> Option<Self> {
+        let mut total = Self { skipped: 0, repeated: 0, exact: true };
+        for reset in resets {
+            let effect = reset.effect?;
+            total.skipped = total.skipped.saturating_add(effect.skipped);
+            total.repeated = total.repeated.saturating_add(effect.repeated);
+            total.exact &= effect.exact;
+        }
+        Some(total)
+    }
+}
+
+impl From<response::ResetEffect> for ResetEffect {
+    fn from(effect: response::ResetEffect) -> Self {
+        Self { skipped: effect.skipped, repeated: effect.repeated, exact: effect.is_exact }
+    }
+}
+
+impl std::fmt::Display for ResetEffect {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let count = |records: u64| {
+            if self.exact || records == 0 { records.to_string() } else { format!("about {records}") }
+        };
+        write!(f, "skips {} unread record(s) and repeats {}", count(self.skipped), count(self.repeated))
+    }
 }
 
 /// The result of deleting a group.

@@ -60,7 +60,8 @@ pub(super) struct Committer {
 #[derive(Debug)]
 pub(super) enum Origin {
     Client,
-    Reset { lag_before: u64, lag_after: u64 },
+    /// Has the reply that it gets once the positions are stored.
+    Reset(Box<Payload>),
     Peer(NodeId, CallId, TopicId),
     KafkaCoordinator(NodeId, CallId, GroupKey),
     Stream(StreamCommit),
@@ -317,9 +318,7 @@ impl Committer {
             }
             (_, Err(error)) => ctx.reply(id, Err(retriable_if_stale(error.reason()))),
             (Origin::Client, Ok(())) => ctx.reply(id, Reply::DONE),
-            (Origin::Reset { lag_before, lag_after }, Ok(())) => {
-                ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }))
-            }
+            (Origin::Reset(outcome), Ok(())) => ctx.reply(id, Reply::Ok(*outcome)),
         }
     }
 }
@@ -367,7 +366,7 @@ fn propose_positions(
         });
     }
     let Cursor { member, mut positions, reset_epoch, .. } = cursor;
-    let is_reset = member.is_none() && matches!(origin, Origin::Reset { .. } | Origin::Peer(..));
+    let is_reset = member.is_none() && matches!(origin, Origin::Reset(_) | Origin::Peer(..));
     if member.is_none() && !is_reset && members.local.fetchers.contains(&id.connection) {
         members.local.attach_unnamed(key.clone(), id.connection);
     }

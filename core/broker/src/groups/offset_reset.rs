@@ -24,7 +24,7 @@ use super::admission::check_group_names;
 use super::bounds_check::Held;
 use super::commit::{Error, Origin, new_commit};
 use super::kafka::{add_members, query_kafka_group, serves_kafka};
-use super::lag::{ShareBasis, estimate_lag};
+use super::lag::{ShareBasis, estimate_lag, reset_effect};
 use super::members::positions_of;
 use super::position_queries::Resume;
 use super::skip::Task;
@@ -294,9 +294,11 @@ impl Groups {
                 let after = positions::resolve_in(topic, &positions, before, &[topic.full_span()]);
                 let [lag_before, lag_after] = [before, after.as_slice()]
                     .map(|at| estimate_lag(deps.ctx, deps.writer, deps.reader, topic, at, None).0);
-                let origin = (id, Origin::Reset { lag_before, lag_after });
+                let effect = Some(reset_effect(deps.ctx, deps.writer, deps.reader, topic, before, &after));
+                let outcome = Payload::GroupReset { lag_before, lag_after, effect };
+                let origin = (id, Origin::Reset(Box::new(outcome.clone())));
                 if dry_run {
-                    deps.ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }));
+                    deps.ctx.reply(id, Reply::Ok(outcome));
                 } else if creates {
                     self.commits.create(deps.ctx, origin, &key, positions);
                 } else {

@@ -90,6 +90,18 @@ pub(crate) fn ahead_of(positions: &[SpanPosition], others: &[SpanPosition]) -> V
     coalesce(ahead)
 }
 
+/// The earlier position of each key. Both must be sorted, and cover the same keys.
+pub(crate) fn earlier_of(positions: &[SpanPosition], others: &[SpanPosition]) -> Vec<SpanPosition> {
+    let mut earlier = Vec::new();
+    for own in positions {
+        for other in resolve(others, &[], &[own.span]) {
+            let is_earlier = (own.range, own.next) < (other.range, other.next);
+            earlier.push(if is_earlier { SpanPosition { span: other.span, ..*own } } else { other });
+        }
+    }
+    coalesce(earlier)
+}
+
 /// Appends the parts of `known` that lie in `span`, and calls `missing` for each uncovered block.
 fn cover(
     known: &[SpanPosition],
@@ -258,6 +270,15 @@ mod tests {
         let others = [position(0, 0, 4, 6), position(2, 4, 8, 0), position(0, 8, 12, 3)];
         assert_eq!(ahead_of(&own, &others), [position(0, 8, 16, 4)]);
         assert_eq!(ahead_of(&own, &own), []);
+    }
+
+    #[test]
+    fn earlier_of_decides_for_each_key() {
+        let own = [position(0, 0, 16, 4)];
+        let others = [position(0, 0, 4, 6), position(2, 4, 8, 0), position(0, 8, 16, 3)];
+        let earlier = [position(0, 0, 8, 4), position(0, 8, 16, 3)];
+        assert_eq!(earlier_of(&own, &others), earlier);
+        assert_eq!(earlier_of(&others, &own), earlier);
     }
 
     prop_compose! {

@@ -150,6 +150,14 @@ fn commit_after_a_split_and_merge_keeps_its_position() {
     assert_eq!(broker.fetch_page(as_member("m")).values, ["4", "5"]);
 }
 
+/// The reply to a reset in a topic with one range.
+fn moved(lag_before: u64, lag_after: u64) -> Reply {
+    let skipped = lag_before.saturating_sub(lag_after);
+    let repeated = lag_after.saturating_sub(lag_before);
+    let effect = Some(wire::response::ResetEffect { skipped, repeated, is_exact: true });
+    Reply::Ok(Payload::GroupReset { lag_before, lag_after, effect })
+}
+
 #[test]
 fn group_resets_to_start_end_or_another_group() {
     let mut broker = broker_with_six_records();
@@ -157,27 +165,18 @@ fn group_resets_to_start_end_or_another_group() {
     let end = broker.cursor_at(u64::MAX);
     assert_eq!(broker.reset_group(reset_to(Some(end.clone()), None)), failed(Reason::NoSuchGroup));
     let create = || Request::Wire(wire::Request::CreateGroup(reset_to(Some(start.clone()), None)));
-    assert_eq!(broker.call(create()), Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 6 }));
+    assert_eq!(broker.call(create()), moved(6, 6));
     assert_eq!(broker.call(create()), failed(Reason::AlreadyExists));
     let dry = ResetGroup { dry_run: true, ..reset_to(Some(end.clone()), None) };
-    assert_eq!(broker.reset_group(dry), Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 0 }));
+    assert_eq!(broker.reset_group(dry), moved(6, 0));
     assert_eq!(broker.lag(), 6, "nothing has changed");
-    assert_eq!(
-        broker.reset_group(reset_to(Some(end), None)),
-        Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 0 })
-    );
+    assert_eq!(broker.reset_group(reset_to(Some(end), None)), moved(6, 0));
     assert_eq!((broker.lag(), broker.group_cause()), (0, "caught_up".to_owned()));
     let two = broker.fetch_page(Fetch { group: name("like"), max: 2, ..fetch("t") });
     assert_eq!(broker.call(commit("t", "like", &two.cursor)), Reply::DONE);
-    assert_eq!(
-        broker.reset_group(reset_to(None, name("like"))),
-        Reply::Ok(Payload::GroupReset { lag_before: 0, lag_after: 4 })
-    );
+    assert_eq!(broker.reset_group(reset_to(None, name("like"))), moved(0, 4));
     assert_eq!(broker.fetch_page(Fetch { group: name("g"), ..fetch("t") }).values, ["2", "3", "4", "5"]);
-    assert_eq!(
-        broker.reset_group(reset_to(Some(start), None)),
-        Reply::Ok(Payload::GroupReset { lag_before: 4, lag_after: 6 })
-    );
+    assert_eq!(broker.reset_group(reset_to(Some(start), None)), moved(4, 6));
     assert_eq!(broker.reset_group(reset_to(None, name("nobody"))), failed(Reason::NoSuchGroup));
     assert_eq!(broker.reset_group(reset_to(None, None)), failed(Reason::InvalidCursor));
 }
@@ -198,7 +197,7 @@ fn active_group_is_reset_only_by_force_and_never_deleted() {
     assert_eq!(broker.call(delete()), failed(Reason::GroupActive));
 
     let forced = ResetGroup { force: true, ..reset_to(Some(end), None) };
-    assert_eq!(broker.reset_group(forced), Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 0 }));
+    assert_eq!(broker.reset_group(forced), moved(6, 0));
     assert_eq!(
         broker.fetch_page(as_member("m")).values,
         [""; 0],

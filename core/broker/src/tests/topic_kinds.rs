@@ -81,7 +81,8 @@ fn cursors_and_groups_cover_added_partitions() {
     let topic = name("t");
     let group = name("g");
     let reset = ResetGroup { topic, group, cursor: start, source_group: None, force: true, dry_run: false };
-    assert_eq!(broker.call(R::ResetGroup(reset)), Payload::GroupReset { lag_before: 1, lag_after: 2 }.into());
+    let reply = broker.call(R::ResetGroup(reset));
+    assert!(matches!(reply, Reply::Ok(Payload::GroupReset { lag_before: 1, lag_after: 2, .. })), "{reply:?}");
 }
 
 #[test]
@@ -186,7 +187,8 @@ fn cursor_from_before_the_first_growth_means_partition_0() {
         dry_run: false,
     };
     assert_eq!(broker.call(commit("t", "reset", cursor.as_ref().unwrap())), Reply::DONE);
-    assert_eq!(broker.call(R::ResetGroup(reset)), Payload::GroupReset { lag_before: 3, lag_after: 3 }.into());
+    let reply = broker.call(R::ResetGroup(reset));
+    assert!(matches!(reply, Reply::Ok(Payload::GroupReset { lag_before: 3, lag_after: 3, .. })), "{reply:?}");
     assert_eq!(broker.fetch_page(Fetch { cursor, ..fetch("t") }).values, ["new"; 3]);
     for group in ["early", "late", "reset"] {
         assert_eq!(

@@ -84,6 +84,9 @@ impl<H: Host> Connection<H> {
             Reply::Ok(Payload::ShareGroup(Some(group))) if !self.has_feature(features::SHARE_DETAILS) => {
                 group.details = None;
             }
+            Reply::Ok(Payload::GroupReset { effect, .. }) if !self.has_feature(features::RESET_EFFECT) => {
+                *effect = None;
+            }
             Reply::Subscribed => {
                 self.streams.insert(number, slot.correlation_id, slot.operation == ApiKey::Subscribe);
                 self.host.on_streaming(true);

@@ -18,6 +18,17 @@ pub struct GroupNames {
     pub more: bool,
 }
 
+/// What a reset does to a consumer group. One reset can do both, because each partition or key moves by itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub struct ResetEffect {
+    /// Records that the group had not committed, and will not get.
+    pub skipped: u64,
+    /// Records that the group had committed, and will get again.
+    pub repeated: u64,
+    /// If false, both are estimates.
+    pub is_exact: bool,
+}
+
 /// One page of consumer groups, with a row for each of their topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupRows {

@@ -38,6 +38,7 @@ pub use cluster::{
 pub use groups::{
     GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, GroupRows, GroupState, GroupType, KafkaGroup,
     KafkaMember, LagOffsets, MemberClient, MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
+    ResetEffect,
 };
 pub use headroom::{Headroom, HeadroomCause};
 pub use hello::Hello;
@@ -122,6 +123,9 @@ pub enum Payload {
         lag_before: u64,
         /// Upper bound on the lag after the reset, in records.
         lag_after: u64,
+        /// `None` without [`RESET_EFFECT`](crate::features::RESET_EFFECT), and from a broker of release 0.6.
+        #[codec(trailing, with = crate::formats::Present)]
+        effect: Option<ResetEffect>,
     },
     /// Checksummed, uncompressed batches.
     Batches(BatchPage),

@@ -4,9 +4,9 @@
 //! once, and says how far it came if it fails.
 
 use bytes::Bytes;
-use client::{Client, Error, GroupReset, Reason, ResetTarget};
+use client::{Client, Error, GroupMoved, GroupReset, Reason, ResetTarget};
 use serde_json::json;
-use views::group::{GroupDeleted, name_of};
+use views::group::{GroupDeleted, ResetEffect, name_of};
 
 use super::consent::Consent;
 use super::group::{Change, GroupArgs};
@@ -60,7 +60,7 @@ pub(crate) struct Reset {
     /// Reset even if the group has native members; they continue from the new position
     #[arg(long)]
     force: bool,
-    /// Show the resulting lag without changing the position
+    /// Show how many records the group would skip and repeat, without changing the position
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -171,6 +171,8 @@ impl Reset {
         if let Some(partition) = self.partition {
             super::partitions::check_position(client, topic, partition, self.to_offset).await?;
         }
+        // A reset counts from the high watermarks that the node knows. A measurement refreshes them.
+        client.group_lag(topic, &self.target.name()).await?;
         Ok(Destination { topic: topic.to_owned(), resolved })
     }
 
@@ -183,12 +185,11 @@ impl Reset {
         let to = self.to_offset.map_or(self.position.target(resolved), ResetTarget::Offset);
         let request = GroupReset { to, force: self.force, dry_run };
         let name = self.target.name();
-        let (lag_before, lag_after) = match self.partition {
-            Some(partition) => client.reset_partition(topic, &name, partition, request).await?,
-            None => client.reset_group(topic, &name, request).await?,
-        };
+        let GroupMoved { lag_before, lag_after, effect } =
+            client.move_group(topic, &name, self.partition, request).await?;
         let group = self.target.group().to_owned();
-        Ok(views::group::GroupReset { topic: topic.clone(), group, lag_before, lag_after, dry_run })
+        let effect = effect.map(ResetEffect::from);
+        Ok(views::group::GroupReset { topic: topic.clone(), group, lag_before, lag_after, effect, dry_run })
     }
 
     fn confirm(&self, previews: &[views::group::GroupReset]) -> anyhow::Result<()> {
@@ -206,9 +207,15 @@ impl Reset {
                 print::note(&self.describe(preview));
             }
         }
+        let effect = match ResetEffect::total(previews) {
+            Some(effect) => format!("The reset {effect}."),
+            None => {
+                "A broker of release 0.6 cannot tell how many records the reset skips and repeats.".to_owned()
+            }
+        };
         self.consent.confirm_permanent(&format!(
-            "The lag of group {group:?}{place} will go from {before} to {after}, and its present position will be \
-             forgotten."
+            "{effect} The lag of group {group:?}{place} will go from {before} to {after}, and its present position \
+             will be forgotten."
         ))
     }
 
@@ -217,10 +224,13 @@ impl Reset {
     }
 
     fn describe(&self, result: &views::group::GroupReset) -> String {
-        let views::group::GroupReset { topic, group, lag_before, lag_after, dry_run } = result;
+        let views::group::GroupReset { topic, group, lag_before, lag_after, effect, dry_run } = result;
         let verb = if *dry_run { "would reset" } else { "reset" };
         let part = self.partition.map(|partition| format!("partition {partition} of ")).unwrap_or_default();
-        format!("{verb} group {group:?} on {part}topic {topic:?}: lag {lag_before} before, {lag_after} after")
+        let effect = effect.map(|effect| format!("; {effect}")).unwrap_or_default();
+        format!(
+            "{verb} group {group:?} on {part}topic {topic:?}: lag {lag_before} before, {lag_after} after{effect}"
+        )
     }
 }
 
@@ -230,6 +240,7 @@ pub(super) async fn delete(Change { consent, target }: Change) -> anyhow::Result
     let name = target.name();
     let topics = target.topics(&client).await?;
     target.require_clear_target(&client, consent, &topics).await?;
+    let mut unread = 0_u64;
     if !consent.is_given() || topics.len() > 1 {
         for topic in &topics {
             // Report a misspelt name before asking, and running consumers before the first deletion.
@@ -238,10 +249,12 @@ pub(super) async fn delete(Change { consent, target }: Change) -> anyhow::Result
             if topics.len() > 1 && !info.members.is_empty() {
                 return Err(unchanged(&target, topic, Error::Refused(Reason::GroupActive).into()));
             }
+            unread = unread.saturating_add(info.lag);
         }
     }
     consent.confirm_permanent(&format!(
-        "Group {group:?} will lose its committed position on {}.",
+        "Group {group:?} will lose its committed position on {}. By default, its next Kafka consumer starts at the \
+         end and skips {unread} unread record(s), and a native one starts at the earliest record.",
         list(&topics)
     ))?;
     let mut results = Vec::new();

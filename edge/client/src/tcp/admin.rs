@@ -7,7 +7,7 @@ use types::TopicId;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, GroupRow, KafkaGroup, NextRecord, NextRecords,
-    RangeInfo, ShareGroup, TopicInfo, TopicMeasure, TopicSummaries, TopicSummary, UserDetails,
+    RangeInfo, ResetEffect, ShareGroup, TopicInfo, TopicMeasure, TopicSummaries, TopicSummary, UserDetails,
     UserDetailsPage, UserPage, UserV2,
 };
 use wire::trash::TrashPage;
@@ -21,6 +21,17 @@ use crate::topic_setup::{self, Requester, SetupError, TopicSettings};
 
 /// Items requested per page when fetching a complete list.
 pub(super) const PAGE_SIZE: u32 = 1000;
+
+/// The result of [`Client::move_group`], or of its dry run. It covers all partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupMoved {
+    /// Upper bound on the lag before the reset, in records.
+    pub lag_before: u64,
+    /// Upper bound on the lag after it.
+    pub lag_after: u64,
+    /// `None` if the broker is of release 0.6.
+    pub effect: Option<ResetEffect>,
+}
 
 /// Parameters of [`Client::reset_group`].
 #[derive(Clone, Copy, Debug)]
@@ -396,7 +407,8 @@ impl Client {
         group: &[u8],
         reset: GroupReset<'_>,
     ) -> Result<(u64, u64), Error> {
-        self.position_group(Request::ResetGroup(reset.into_request(topic, group))).await
+        let moved = self.move_group(topic, group, None, reset).await?;
+        Ok((moved.lag_before, moved.lag_after))
     }
 
     /// Like [`reset_group`](Self::reset_group), for one partition of a fixed topic. The lags cover all partitions.
@@ -407,23 +419,39 @@ impl Client {
         partition: u32,
         reset: GroupReset<'_>,
     ) -> Result<(u64, u64), Error> {
+        let moved = self.move_group(topic, group, Some(partition), reset).await?;
+        Ok((moved.lag_before, moved.lag_after))
+    }
+
+    /// Resets a consumer group in one partition or in the whole topic, and says how many records it skips and repeats.
+    pub async fn move_group(
+        &self,
+        topic: &str,
+        group: &[u8],
+        partition: Option<u32>,
+        reset: GroupReset<'_>,
+    ) -> Result<GroupMoved, Error> {
         let offset = if let ResetTarget::Offset(offset) = reset.to { Some(offset) } else { None };
-        let reset = Box::new(reset.into_request(topic, group));
-        self.position_group(Request::ResetPartition { reset, partition, offset }).await
+        let reset = reset.into_request(topic, group);
+        let request = match partition {
+            Some(partition) => Request::ResetPartition { reset: Box::new(reset), partition, offset },
+            None => Request::ResetGroup(reset),
+        };
+        self.position_group(request).await
     }
 
     /// Creates a consumer group at a position, before its consumers start. Returns its lag in records. Fails
     /// with `already_exists` if the group has a position or members.
     pub async fn create_group(&self, topic: &str, group: &[u8], to: ResetTarget<'_>) -> Result<u64, Error> {
         let request = GroupReset { to, force: false, dry_run: false }.into_request(topic, group);
-        Ok(self.position_group(Request::CreateGroup(request)).await?.1)
+        Ok(self.position_group(Request::CreateGroup(request)).await?.lag_after)
     }
 
-    async fn position_group(&self, request: Request) -> Result<(u64, u64), Error> {
-        let Payload::GroupReset { lag_before, lag_after } = self.call(request).await? else {
+    async fn position_group(&self, request: Request) -> Result<GroupMoved, Error> {
+        let Payload::GroupReset { lag_before, lag_after, effect } = self.call(request).await? else {
             return Err(unexpected_payload());
         };
-        Ok((lag_before, lag_after))
+        Ok(GroupMoved { lag_before, lag_after, effect })
     }
 
     /// Returns the next uncommitted record of each range in which a consumer group lags.

@@ -28,7 +28,7 @@ mod tls;
 mod transactions;
 mod transport;
 
-pub use admin::{GroupReset, ResetTarget};
+pub use admin::{GroupMoved, GroupReset, ResetTarget};
 pub use buffered_producer::{BufferOptions, BufferedProducer, Receipt};
 pub use client::Client;
 pub use credentials::{Credentials, TokenSource};

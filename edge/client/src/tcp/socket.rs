@@ -284,6 +284,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::MEMBER_PROGRESS
         | features::READER_NOTICES
         | features::RECORD_IDS
+        | features::RESET_EFFECT
         | features::THROTTLE_NOTICES
         | features::LARGE_BATCHES
         | features::OFFSETS_EXPIRY

@@ -138,7 +138,7 @@ struct ResetGroup {
     /// Reset even if the group has native members, which then follow. A dry run needs this too.
     #[serde(default)]
     force: bool,
-    /// Report the resulting lag without changing the position.
+    /// Report the records that it would skip and repeat, without changing the position.
     #[serde(default)]
     dry_run: bool,
 }
@@ -148,7 +148,7 @@ struct ResetGroup {
     post, path = "/api/v1/topics/{topic}/groups/{group}/reset", tag = "groups",
     params(GroupPath),
     request_body = ResetGroup,
-    responses((status = 200, description = "The lag before and after", body = GroupReset)),
+    responses((status = 200, description = "The records that it skips and repeats", body = GroupReset)),
 )]
 async fn reset_group(
     mut caller: Caller,
@@ -230,8 +230,9 @@ async fn set_position(
     let result = caller.request(request).await;
     let names: Vec<&[u8]> = source_group.as_deref().into_iter().chain([&name[..]]).collect();
     match name_missing(caller, &topic, &names, result).await? {
-        Payload::GroupReset { lag_before, lag_after } => {
-            Ok(Json(GroupReset { topic, group, lag_before, lag_after, dry_run }))
+        Payload::GroupReset { lag_before, lag_after, effect } => {
+            let effect = effect.map(Into::into);
+            Ok(Json(GroupReset { topic, group, lag_before, lag_after, effect, dry_run }))
         }
         _ => Err(ApiError::unexpected_reply()),
     }

@@ -31,13 +31,13 @@ use types::collections::{SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{Offset, RangeId, TopicId, WallTime, limits};
 use wire::Reason;
-use wire::response::{GroupLag, GroupProgress};
+use wire::response::{GroupLag, GroupProgress, ResetEffect};
 
 use super::members::positions_of;
 use super::{Deps, Groups};
 use crate::api::overview::LagSample;
 use crate::context::Context;
-use crate::native::positions::overlapping;
+use crate::native::positions::{self, overlapping};
 use crate::read::Reader;
 use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use crate::write::Writer;
@@ -182,6 +182,31 @@ pub(super) fn estimate_lag(
     share: Option<&ShareBasis>,
 ) -> (u64, bool) {
     total_of(topic, &backlog_of(ctx, writer, reader, topic, positions, share))
+}
+
+/// The records that a group skips and repeats when it moves from `before` to `after`, according to local state.
+///
+/// Both are counted from the earlier of each key's two positions, so that no partition offsets another.
+pub(super) fn reset_effect(
+    ctx: &Context,
+    writer: &Writer,
+    reader: &Reader,
+    topic: Live<'_>,
+    before: &[SpanPosition],
+    after: &[SpanPosition],
+) -> ResetEffect {
+    let before = positions::complete(topic, before);
+    let earlier = positions::earlier_of(&before, after);
+    let [before, after, earlier] =
+        [&before[..], after, &earlier[..]].map(|at| backlog_of(ctx, writer, reader, topic, at, None));
+    let unread = |backlog: &[backlog::RangeBacklog]| -> u64 {
+        backlog.iter().map(|range| range.estimate() + range.withheld_offsets()).sum()
+    };
+    ResetEffect {
+        skipped: unread(&earlier).saturating_sub(unread(&after)),
+        repeated: unread(&earlier).saturating_sub(unread(&before)),
+        is_exact: [&before, &after, &earlier].iter().all(|backlog| total_of(topic, backlog).1),
+    }
 }
 
 fn total_of(topic: Live<'_>, backlog: &[backlog::RangeBacklog]) -> (u64, bool) {

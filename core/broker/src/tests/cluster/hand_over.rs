@@ -243,7 +243,10 @@ fn reset_reports_the_lag_in_ranges_that_its_node_has_not_read() {
         let cursor = Some(cursor);
         let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: true };
         let reply = cluster.call(other, wire::Request::ResetGroup(reset));
-        assert_eq!(reply, Reply::Ok(Payload::GroupReset { lag_before: 30, lag_after: 30 }));
+        assert!(
+            matches!(reply, Reply::Ok(Payload::GroupReset { lag_before: 30, lag_after: 30, .. })),
+            "{reply:?}"
+        );
     });
 }
 

@@ -307,7 +307,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         Request::CreateGroup(reset) | Request::ResetGroup(reset) => {
             let result =
                 if reset.dry_run { Ok(()) } else { commit_to(reset.topic, reset.group, reset.cursor, state) };
-            let lags = Payload::GroupReset { lag_before: 0, lag_after: 0 };
+            let lags = Payload::GroupReset { lag_before: 0, lag_after: 0, effect: None };
             result.map_or_else(Response::Error, |()| Response::Ok(lags))
         }
         Request::ClusterTime => {
