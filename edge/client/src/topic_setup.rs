@@ -10,9 +10,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use types::Keyspace;
 use types::limits::{ACTIVE_RANGES_PER_TOPIC_MAX, LIST_ITEMS_MAX};
-use types::settings::{
-    self, CLEANUP_POLICY, OFF, REPLICAS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
-};
+use types::settings::{self, CLEANUP_POLICY, OFF, REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES, Settings};
 pub use wire::request::{ConfigScope, SettingChanges};
 use wire::request::{Depth, PreviewRetention, RetentionChange};
 use wire::response::{RangeState, TopicKind, TopicState, TopicSummary};
@@ -149,14 +147,6 @@ impl TopicSettings {
             ]
         });
         SettingChanges(given.chain(named).chain(policy).chain(tier).collect())
-    }
-
-    /// Whether these settings ask for compaction, in either way.
-    #[must_use]
-    pub fn compacts(&self) -> bool {
-        let policy =
-            self.named.iter().find(|(name, _)| name == CLEANUP_POLICY).and_then(|(_, it)| it.as_ref());
-        self.compact == Some(true) || policy.is_some_and(|it| it.contains("compact"))
     }
 
     /// A named setting that is also given in another way, or named again.
@@ -433,7 +423,7 @@ async fn active_ranges<R: Requester>(
     }
 }
 
-/// A change that may lower retention limits.
+/// A change that may make retention or compaction delete records.
 #[derive(Clone, Copy, Debug)]
 pub enum Change<'a> {
     /// Alters the named topic.
@@ -442,26 +432,60 @@ pub enum Change<'a> {
     Bind(&'a str, Option<&'a str>),
     /// Defines the named policy from this JSON.
     Define(&'a str, &'a str),
+    /// Deletes the named policy by force, which leaves its topics on an undefined one.
+    Undefine(&'a str),
     /// Changes settings of the cluster, a policy or a topic.
     Configure(&'a ConfigScope, &'a SettingChanges),
     /// Opens the named topic, whose limits do not apply while it is imported.
     FinishImport(&'a str),
 }
 
-/// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
+/// What deletes the records of a [`Loss`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// They are beyond a lowered limit.
+    Retention,
+    /// Later ones have their keys. The count is an upper bound, and the size is unknown.
+    Compaction,
+    /// They are tombstones beyond a lowered `delete.retention.ms`. Count and size are unknown.
+    Tombstones,
+}
+
+impl Cause {
+    /// Continues the words "After this change,".
+    #[must_use]
+    pub fn effect(self) -> &'static str {
+        match self {
+            Self::Retention => {
+                "retention permanently deletes these records, even if a group has not read them"
+            }
+            Self::Compaction => {
+                "compaction permanently deletes all but the last record of each key, even if a group has not read them"
+            }
+            Self::Tombstones => {
+                "compaction permanently deletes older tombstones, so a reader that has not seen one keeps its key"
+            }
+        }
+    }
+}
+
+/// The records of one topic that a change lets go for one cause. An active segment counts as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
     /// The topic's name, followed by its id if it is in the trash.
     pub topic: String,
+    /// What deletes them.
+    pub cause: Cause,
     /// Number of records.
     pub records: u64,
     /// Their size in one replica.
     pub bytes: u64,
-    /// A primary did not report its active segment, or the topic becomes subject to the size limit of nodes.
+    /// A primary did not report its active segment, the topic becomes subject to the size limit of nodes, or the
+    /// cause has no count.
     pub may_be_more: bool,
 }
 
-/// Lists the topics that would lose records to a change, without making it.
+/// Lists the topics that would lose records to a change, sorted by cause, without making it.
 pub async fn preview<R: Requester>(
     broker: &mut R,
     change: Change<'_>,
@@ -470,8 +494,7 @@ pub async fn preview<R: Requester>(
     let (topics, change) = match change {
         Change::Alter(topic, settings) => {
             settings.check::<R::Error>(32)?;
-            let limits = [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES, CLEANUP_POLICY];
-            if !settings.changes().0.iter().any(|(name, _)| limits.iter().any(|limit| name == limit)) {
+            if settings.changes().0.is_empty() {
                 return Ok(Vec::new());
             }
             (vec![topic.to_owned()], RetentionChange::Alter(settings.changes()))
@@ -483,9 +506,13 @@ pub async fn preview<R: Requester>(
             let request = Request::PreviewPolicy { name: text(name), json: json.clone() };
             (lowered_topics(broker, request, &mut losses).await?, RetentionChange::Define(json))
         }
+        Change::Undefine(name) => {
+            let Some(json) = stand_in_for_undefined_policy(broker).await? else { return Ok(losses) };
+            let request = Request::PreviewPolicy { name: text(name), json };
+            (lowered_topics(broker, request, &mut losses).await?, RetentionChange::Undefine)
+        }
         Change::Configure(ConfigScope::Topic(topic), changes) => {
-            let topic = String::from_utf8_lossy(topic.as_deref().unwrap_or_default()).into_owned();
-            (vec![topic], RetentionChange::Alter(changes.clone()))
+            (vec![lossy(topic.as_deref().unwrap_or_default())], RetentionChange::Alter(changes.clone()))
         }
         Change::Configure(ConfigScope::Broker(_) | ConfigScope::Group(_), _) => return Ok(losses),
         Change::Configure(scope, changes) => {
@@ -494,15 +521,59 @@ pub async fn preview<R: Requester>(
             (topics, RetentionChange::Configure(scope.clone(), changes.clone()))
         }
     };
-    let is_listed = matches!(change, RetentionChange::Define(_) | RetentionChange::Configure(..));
+    let is_listed = matches!(
+        change,
+        RetentionChange::Define(_) | RetentionChange::Undefine | RetentionChange::Configure(..)
+    );
     for topic in topics {
-        match loss_of(broker, topic, &change).await {
+        match losses_of(broker, topic, &change).await {
             Err(error) if is_listed && R::is_refusal(&error, Reason::NoSuchTopic) => {}
-            loss => losses.push(loss?),
+            found => losses.extend(found?),
         }
     }
     losses.retain(|loss| loss.records > 0 || loss.may_be_more);
+    losses.sort_by_key(|loss| loss.cause);
     Ok(losses)
+}
+
+/// Returns a sentence for each setting of a topic that a change sets to no effect, or leaves without one.
+pub async fn ignored<R: Requester>(broker: &mut R, change: Change<'_>) -> Result<Vec<String>, R::Error> {
+    let (topic, changes) = match change {
+        Change::Alter(topic, settings) => (text(topic), settings.changes()),
+        Change::Configure(ConfigScope::Topic(topic), changes) => (topic.clone(), changes.clone()),
+        _ => return Ok(Vec::new()),
+    };
+    if changes.0.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Payload::Setup(setup) = broker.send(Request::DescribeSetup { topic }).await? else {
+        return Err(R::refusal(Reason::InternalError));
+    };
+    let mut before = Settings::default();
+    before.merge(setup.settings.into_iter().map(|(name, value)| (name, Some(value))));
+    let mut after = before.clone();
+    after.merge(changes.0.iter().map(|(name, value)| (lossy(name), value.as_deref().map(lossy))));
+    let is_new = |name: &&str| {
+        before.why_ignored(name).is_none() || changes.0.iter().any(|(changed, _)| changed == name.as_bytes())
+    };
+    let names = after.iter().map(|(name, _)| name).filter(is_new);
+    Ok(names.filter_map(|name| after.why_ignored(name)).collect())
+}
+
+/// A definition with the one limit of a topic whose policy is undefined. `None` if such a topic keeps all records.
+async fn stand_in_for_undefined_policy<R: Requester>(broker: &mut R) -> Result<Option<Bytes>, R::Error> {
+    let config = read_json(broker, Request::DescribeConfig { scope: ConfigScope::Cluster }).await?;
+    let mut all = config["settings"].as_array().into_iter().flatten();
+    let limit = all.find(|setting| setting["name"] == settings::UNDEFINED_POLICY_RETENTION_MS);
+    let age_ms = limit.and_then(|setting| setting["value"].as_str()?.parse::<u64>().ok());
+    Ok(age_ms.map(|age_ms| {
+        let limits = serde_json::json!({
+            "retention.max_age_ms": age_ms,
+            "retention.max_bytes": null,
+            "retention.max_topic_bytes": null,
+        });
+        limits.to_string().into()
+    }))
 }
 
 /// Returns the topics whose limits a change lowers. Adds the losses of trashed ones, which have no name to ask by.
@@ -518,26 +589,49 @@ async fn lowered_topics<R: Requester>(
     Ok(strings(&lowered["topics"]))
 }
 
-async fn loss_of<R: Requester>(
+async fn losses_of<R: Requester>(
     broker: &mut R,
     topic: String,
     change: &RetentionChange,
-) -> Result<Loss, R::Error> {
+) -> Result<[Loss; 3], R::Error> {
     let request = |active| {
         Request::PreviewRetention(PreviewRetention { topic: text(&topic), change: change.clone(), active })
     };
     let mut loss = read_json(broker, request(Vec::new())).await?;
-    if loss["may_be_more"] == true {
+    if loss["may_be_more"] == true || loss["compaction"]["may_be_more"] == true {
         let active = active_segments(broker, &topic).await?;
         loss = read_json(broker, request(active)).await?;
     }
-    parse_loss::<R>(topic, &loss)
+    let compaction = &loss["compaction"];
+    // A node of release 0.6 does not look at compaction, which must not pass for the answer that nothing goes.
+    if compaction.is_null() && names_compaction(change) {
+        return Err(R::refusal(Reason::Unsupported));
+    }
+    let superseded = Loss {
+        topic: topic.clone(),
+        cause: Cause::Compaction,
+        records: compaction["records"].as_u64().unwrap_or(0),
+        bytes: 0,
+        may_be_more: compaction["may_be_more"] == true,
+    };
+    let may_be_more = compaction["tombstones"] == true;
+    let tombstones = Loss { cause: Cause::Tombstones, records: 0, may_be_more, ..superseded.clone() };
+    Ok([parse_loss::<R>(topic, &loss)?, superseded, tombstones])
+}
+
+fn names_compaction(change: &RetentionChange) -> bool {
+    let (RetentionChange::Alter(changes) | RetentionChange::Configure(_, changes)) = change else {
+        return false;
+    };
+    let is_named = |setting: &str| changes.0.iter().any(|(name, _)| name == setting);
+    is_named(CLEANUP_POLICY) || settings::OF_COMPACTION.into_iter().any(is_named)
 }
 
 fn parse_loss<R: Requester>(topic: String, loss: &Value) -> Result<Loss, R::Error> {
     let number = |key: &str| loss[key].as_u64().ok_or_else(|| R::refusal(Reason::InternalError));
     Ok(Loss {
         topic,
+        cause: Cause::Retention,
         records: number("records")?,
         bytes: number("bytes")?,
         may_be_more: loss["may_be_more"] == true,
@@ -578,6 +672,10 @@ async fn read_json<R: Requester>(broker: &mut R, request: Request) -> Result<Val
 
 fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn text(text: &str) -> Str {

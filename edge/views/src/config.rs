@@ -1,10 +1,9 @@
 //! The settings in effect for the cluster, a broker, a policy, a topic or a group.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::settings::{self, Changes, Definition};
+use types::settings::{self, Changes, Definition, Scope};
 use utoipa::ToSchema;
 
 use crate::quantity;
@@ -38,8 +37,11 @@ pub struct ConfigValue {
     /// The value that is not in effect: the environment's under a live one, or the topic's own under its policy.
     #[schema(required)]
     pub overridden: Option<String>,
-    /// False for a setting that tunes Kafka's internals, and is only stored.
+    /// False for a setting that tunes Kafka's internals, and for a topic's own value that its cleanup policy ignores.
     pub has_effect: bool,
+    /// One sentence, for a topic's own value that has no effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why_ignored: Option<String>,
 }
 
 /// Where a value comes from. Each source overrides those before it. `cluster` is a live value.
@@ -71,77 +73,107 @@ pub fn plain_value(definition: &Definition, text: &str) -> String {
     plain.unwrap_or_else(|| text.to_owned())
 }
 
-/// A setting of the cluster whose change in one direction does harm that no preview of retention shows.
+/// A change of a setting that does harm which no preview of a topic's records shows.
 #[derive(Debug)]
 pub struct Risk {
+    scope: Scope,
     pub name: &'static str,
-    /// How the new value compares with the old one.
-    direction: Ordering,
+    trigger: Trigger,
     pub effect: &'static str,
 }
 
-const RISKS: [Risk; 8] = [
+/// How the new value differs from the old one.
+#[derive(Clone, Copy, Debug)]
+enum Trigger {
+    Lowered,
+    Raised,
+    Cleared,
+}
+
+const RISKS: [Risk; 9] = [
     Risk {
+        scope: Scope::Cluster,
         name: "producer.id.expiration.ms",
-        direction: Ordering::Less,
+        trigger: Trigger::Lowered,
         effect: "a Kafka producer's late retry can be stored twice",
     },
     Risk {
+        scope: Scope::Cluster,
         name: "trash.retention.ms",
-        direction: Ordering::Less,
+        trigger: Trigger::Lowered,
         effect: "older topics in the trash are permanently deleted",
     },
     Risk {
+        scope: Scope::Cluster,
         name: "tier.kept.period.ms",
-        direction: Ordering::Less,
+        trigger: Trigger::Lowered,
         effect: "older backups are permanently deleted",
     },
     Risk {
+        scope: Scope::Cluster,
         name: "tier.kept.spacing.ms",
-        direction: Ordering::Greater,
+        trigger: Trigger::Raised,
         effect: "some of the kept backups are permanently deleted",
     },
     Risk {
+        scope: Scope::Cluster,
         name: "kafka.group.retention.ms",
-        direction: Ordering::Less,
+        trigger: Trigger::Lowered,
         effect: "the offsets of empty Kafka groups are deleted sooner",
     },
     Risk {
+        scope: Scope::Cluster,
         name: "kafka.transactional.id.retention.ms",
-        direction: Ordering::Less,
+        trigger: Trigger::Lowered,
         effect: "unused transactional ids are deleted sooner",
     },
-    Risk { name: "replication.factor", direction: Ordering::Less, effect: "new records have fewer replicas" },
     Risk {
+        scope: Scope::Cluster,
+        name: "replication.factor",
+        trigger: Trigger::Lowered,
+        effect: "the topics that inherit it have fewer replicas, also of their existing records",
+    },
+    Risk {
+        scope: Scope::Cluster,
         name: "vnode.replication.factor",
-        direction: Ordering::Less,
+        trigger: Trigger::Lowered,
         effect: "the metadata of topics has fewer replicas",
+    },
+    Risk {
+        scope: Scope::Group,
+        name: settings::DEAD_LETTER_TOPIC,
+        trigger: Trigger::Cleared,
+        effect: "the group's dead records are discarded, also those that wait to be written",
     },
 ];
 
-/// Whether it is worth reading the cluster's settings for [`LiveConfig::risks_of`].
-pub fn may_have_risks(changes: &Changes) -> bool {
-    RISKS.iter().any(|risk| changes.contains_key(risk.name))
+/// Whether it is worth reading the settings of `scope` for [`LiveConfig::risks_of`].
+pub fn may_have_risks(scope: Scope, changes: &Changes) -> bool {
+    RISKS.iter().any(|risk| risk.scope == scope && changes.contains_key(risk.name))
 }
 
 impl LiveConfig {
-    /// The harm of making these changes to the cluster's settings.
-    pub fn risks_of(&self, changes: &Changes) -> Vec<Risk> {
-        RISKS
-            .into_iter()
-            .filter(|risk| self.direction_of(risk.name, changes) == Some(risk.direction))
-            .collect()
+    /// The harm of making `changes` to these settings, which are those of `scope`.
+    pub fn risks_of(&self, scope: Scope, changes: &Changes) -> Vec<Risk> {
+        // The only value that is no such number turns the limit off.
+        let amount = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
+        let is_triggered = |risk: &Risk| {
+            self.old_and_new(risk.name, changes).is_some_and(|(old, new)| match risk.trigger {
+                Trigger::Lowered => amount(new) < amount(old),
+                Trigger::Raised => amount(new) > amount(old),
+                Trigger::Cleared => new.is_empty() && !old.is_empty(),
+            })
+        };
+        RISKS.into_iter().filter(|risk| risk.scope == scope && is_triggered(risk)).collect()
     }
 
-    fn direction_of(&self, name: &str, changes: &Changes) -> Option<Ordering> {
+    fn old_and_new<'a>(&'a self, name: &str, changes: &'a Changes) -> Option<(&'a str, &'a str)> {
         let current = self.settings.iter().find(|setting| setting.name == name)?;
         let new = match changes.get(name)? {
             Some(value) => value.as_str(),
-            None if current.source != ConfigSource::Cluster => return None,
+            None if !matches!(current.source, ConfigSource::Cluster | ConfigSource::Group) => return None,
             None => current.overridden.as_deref().unwrap_or(settings::definition(name)?.default),
         };
-        // The only value that is no such number turns the limit off.
-        let amount = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
-        Some(amount(new).cmp(&amount(&current.value)))
+        Some((&current.value, new))
     }
 }

@@ -96,6 +96,21 @@ pub struct DeletedValue {
     pub offset: Option<String>,
 }
 
+/// What a tombstone does to the earlier values of its key. `is_compacted` is `None` if the user may not know that.
+pub fn tombstone_effect(is_compacted: Option<bool>) -> &'static str {
+    match is_compacted {
+        Some(true) => {
+            "The key's values stay readable until compaction removes them, for which only max.compaction.lag.ms \
+             sets a deadline."
+        }
+        Some(false) => {
+            "The topic is not compacted, so a tombstone removes nothing. Consumers get it, and the key's values stay \
+             readable until retention deletes them, if it ever does."
+        }
+        None => "The key's values stay readable, unless the topic is compacted and compaction removes them.",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -211,9 +211,20 @@ pub struct TopicSetup {
     pub mirror: Option<Mirror>,
     /// The topic's own settings, by Kafka's names.
     pub settings: BTreeMap<String, String>,
-    /// Those of `settings` that tune Kafka's internals, and are only stored.
+    /// Those of `settings` that tune Kafka's internals, or that the cleanup policy ignores.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub settings_without_effect: Vec<String>,
+    /// For each of those, one sentence that says why.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ignored: Vec<String>,
+}
+
+impl TopicSetup {
+    /// Whether the cleanup policy has `compact`.
+    pub fn is_compacted(&self) -> bool {
+        let policy = self.settings.get(types::settings::CLEANUP_POLICY);
+        policy.is_some_and(|list| types::settings::items(list).any(|item| item == "compact"))
+    }
 }
 
 /// How far an imported topic is behind its source.
@@ -266,8 +277,10 @@ impl From<wire::response::Attribution> for Attribution {
 impl From<wire::response::TopicSetup> for TopicSetup {
     fn from(setup: wire::response::TopicSetup) -> Self {
         let settings: BTreeMap<String, String> = setup.settings.into_iter().collect();
-        let lacks_effect =
-            |name: &&String| types::settings::definition(name).is_some_and(|row| !row.has_effect);
+        let mut own = types::settings::Settings::default();
+        own.merge(settings.clone().into_iter().map(|(name, value)| (name, Some(value))));
+        let (settings_without_effect, ignored) =
+            settings.keys().filter_map(|name| Some((name.clone(), own.why_ignored(name)?))).unzip();
         let import = setup.import.filter(|import| !import.is_finished);
         Self {
             kind: setup.kind.into(),
@@ -276,7 +289,8 @@ impl From<wire::response::TopicSetup> for TopicSetup {
             fixed_by: setup.fixed_by.map(Into::into),
             mirror: import.as_ref().map(Mirror::from),
             importing_from: import.map(|import| import.source),
-            settings_without_effect: settings.keys().filter(lacks_effect).cloned().collect(),
+            settings_without_effect,
+            ignored,
             settings,
         }
     }

@@ -1,4 +1,4 @@
-//! Admin requests that predict what a change of limits would delete.
+//! Admin requests that predict what a change of settings would make retention or compaction delete.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use metadata::vnode::{Export, Topic, Vnode};
 use serde_json::{Value, json};
 use types::TopicId;
 use types::collections::{SortedMap, SortedSet};
-use types::settings::{ALL, Binding, Defaults, Layers, Scope, is_retention_limit};
+use types::settings::{ALL, Binding, CLEANUP_POLICY, Defaults, Layers, Scope, Settings, is_retention_limit};
 use wire::request::{PreviewRetention, RetentionChange};
 use wire::{Payload, Reason};
 
@@ -16,7 +16,7 @@ use super::{Outcome, policies, ready};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
-use crate::maintenance::preview_loss;
+use crate::maintenance::{Hastened, preview_compaction, preview_loss};
 use crate::metadata::Catalog;
 use crate::metadata::retention_rules::{Bounds, bounds};
 
@@ -25,59 +25,97 @@ const PREVIEW_AHEAD_MIN: Duration = Duration::from_secs(60);
 /// After an import, consumers also need time to start and to catch up.
 const IMPORT_AHEAD_MIN: Duration = Duration::from_secs(600);
 
+/// What a change lets go of one topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Tightened {
+    /// Only the limits that it lowers.
+    pub(super) bounds: Bounds,
+    compaction: Hastened,
+}
+
+impl Tightened {
+    fn between(before: &Layers<'_>, after: &Layers<'_>) -> Self {
+        Self {
+            bounds: Bounds::of(&after.resolve()).below(Bounds::of(&before.resolve())),
+            compaction: Hastened::between(before, after),
+        }
+    }
+
+    fn of_bounds(bounds: Bounds) -> Self {
+        Self { bounds, compaction: Hastened::default() }
+    }
+
+    pub(super) fn is_harmless(self) -> bool {
+        self == Self::of_bounds(Bounds::NONE)
+    }
+}
+
 /// `export` comes from a member of the vnode if this node lacks the topic's positions.
 pub(super) fn of_topic(ctx: &mut Context, request: PreviewRetention, export: Option<Bytes>) -> Outcome {
     let meta = &ctx.meta;
-    let (topic, mut row) = settings::row_of(meta, &request.topic)?;
-    let before = bounds(meta, &row);
+    let (topic, row) = settings::row_of(meta, &request.topic)?;
+    let before = meta.layers(&row);
+    let mut changed = row.clone();
     let ahead_min =
         if request.change == RetentionChange::FinishImport { IMPORT_AHEAD_MIN } else { PREVIEW_AHEAD_MIN };
-    let lowered = match request.change {
-        RetentionChange::FinishImport => before,
+    let tightened = match request.change {
+        RetentionChange::FinishImport => Tightened::of_bounds(bounds(meta, &row)),
         RetentionChange::Alter(changes) => {
-            settings::change_row(meta, &mut row, &settings::parse(Scope::Topic, &changes)?)?;
-            bounds(meta, &row).below(before)
+            settings::change_row(meta, &mut changed, &settings::parse(Scope::Topic, &changes)?)?;
+            Tightened::between(&before, &meta.layers(&changed))
         }
         RetentionChange::Bind(name) => {
-            row.policy = name.map(|name| policies::bindable_policy(meta, &name)).transpose()?;
-            bounds(meta, &row).below(before)
+            changed.policy = name.map(|name| policies::bindable_policy(meta, &name)).transpose()?;
+            Tightened::between(&before, &meta.layers(&changed))
         }
         RetentionChange::Define(json) => {
             let policy = policies::parse(&json)?;
-            Bounds::of(&Layers { policy: Binding::Defined(&policy), ..meta.layers(&row) }.resolve())
-                .below(before)
+            Tightened::between(&before, &Layers { policy: Binding::Defined(&policy), ..before })
+        }
+        RetentionChange::Undefine => {
+            Tightened::between(&before, &Layers { policy: Binding::Undefined, ..before })
         }
         RetentionChange::Configure(scope, changes) => {
             let changes = settings::parse(scope.kind(), &changes)?;
-            lowered_by(meta, &row, &Shared::after(meta, &scope, changes)?)
+            tightened_by(meta, &row, &Shared::after(meta, &scope, changes)?)
         }
     };
     let exported =
         export.map(Export::decode).transpose().map_err(|_| Reason::Unavailable)?.map(Export::into_vnode);
     let state = exported.as_ref().unwrap_or(ctx.meta.state_for(topic));
     let active = request.active.into_iter().map(|(range, end, bytes)| (range, (end, bytes))).collect();
-    let loss =
-        preview_loss(ctx, state, topic, lowered, &active, ctx.rt.config.retention.interval.max(ahead_min));
-    let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
+    let ahead = ctx.rt.config.retention.interval.max(ahead_min);
+    let loss = preview_loss(ctx, state, topic, tightened.bounds, &active, ahead);
+    let compacted = preview_compaction(ctx, state, topic, tightened.compaction, &active, ahead);
+    let json = json!({
+        "records": loss.records,
+        "bytes": loss.bytes,
+        "may_be_more": loss.may_be_more,
+        "compaction": {
+            "records": compacted.superseded.records,
+            "may_be_more": compacted.superseded.may_be_more,
+            "tombstones": compacted.expires_tombstones,
+        },
+    });
     ready(Payload::Policies(json.to_string().into()))
 }
 
-/// The limits of a topic that `new` lowers.
-pub(super) fn lowered_by(meta: &Catalog, topic: &Topic, new: &Shared) -> Bounds {
-    let after = match new {
+/// What `new` lets go of a topic.
+pub(super) fn tightened_by(meta: &Catalog, topic: &Topic, new: &Shared) -> Tightened {
+    let before = meta.layers(topic);
+    match new {
         Shared::Cluster(live) => {
             let defaults = Defaults { live: live.clone(), ..meta.defaults().clone() };
-            topic.layers(meta.cluster(), &defaults).resolve()
+            Tightened::between(&before, &topic.layers(meta.cluster(), &defaults))
         }
         Shared::Policy(name, policy) if topic.policy.as_ref() == Some(name) => {
-            Layers { policy: Binding::Defined(policy), ..meta.layers(topic) }.resolve()
+            Tightened::between(&before, &Layers { policy: Binding::Defined(policy), ..before })
         }
-        Shared::Policy(..) => return Bounds::NONE,
-    };
-    Bounds::of(&after).below(bounds(meta, topic))
+        Shared::Policy(..) => Tightened::of_bounds(Bounds::NONE),
+    }
 }
 
-/// Whether `new` could lower the limits of any topic, whatever that topic's own settings.
+/// Whether `new` could let records of any topic go, whatever that topic's own settings.
 pub(super) fn may_lower(meta: &Catalog, new: &Shared) -> bool {
     let mut names = ALL.iter().map(|definition| definition.name).filter(|name| is_retention_limit(name));
     match new {
@@ -85,7 +123,13 @@ pub(super) fn may_lower(meta: &Catalog, new: &Shared) -> bool {
             let after = Defaults { live: live.clone(), ..meta.defaults().clone() };
             let limit =
                 |defaults: &Defaults, name: &str| defaults.get(name).value.parse().unwrap_or(u64::MAX);
-            names.any(|name| limit(&after, name) < limit(meta.defaults(), name))
+            let compacted = Settings::default().with(CLEANUP_POLICY, "compact");
+            let hastened = Hastened::between(
+                &meta.defaults().layers(Binding::None, &compacted),
+                &after.layers(Binding::None, &compacted),
+            );
+            hastened != Hastened::default()
+                || names.any(|name| limit(&after, name) < limit(meta.defaults(), name))
         }
         Shared::Policy(policy, new) => {
             let Some(old) = meta.cluster().policy(policy.as_str()) else { return true };

@@ -307,12 +307,14 @@ pub(crate) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
             Source::Cluster => meta.defaults().environment.get(name),
             _ => layers.own.get(name).filter(|_| layers.is_defeated(name)),
         };
+        let why_ignored = layers.own.why_ignored(name).filter(|_| source == Source::Topic);
         json!({
             "name": name,
             "value": value,
             "source": source.as_str(),
             "overridden": overridden,
-            "has_effect": definition.has_effect,
+            "has_effect": definition.has_effect && why_ignored.is_none(),
+            "why_ignored": why_ignored,
         })
     };
     let entries = Vec::from_iter(meta.report(scope.kind(), layers).into_iter().map(entry));

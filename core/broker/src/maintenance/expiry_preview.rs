@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::metadata::retention_rules::{Bounds, Limits};
 
 /// The end offset and the bytes of active segments, by range number.
-type ActiveSizes = SortedMap<u64, (u64, u64)>;
+pub(crate) type ActiveSizes = SortedMap<u64, (u64, u64)>;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Loss {

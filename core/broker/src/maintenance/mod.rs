@@ -7,6 +7,7 @@ mod auto_split;
 mod byte_budgets;
 mod closer;
 pub(crate) mod compaction;
+mod compaction_preview;
 mod consumed;
 mod expiry_preview;
 #[cfg(test)]
@@ -35,6 +36,7 @@ use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
 
 pub(crate) use auto_split::{SplitStatus, auto_split_status};
+pub(crate) use compaction_preview::{Hastened, preview_compaction};
 pub(crate) use expiry_preview::{preview_expiry, preview_loss};
 pub(crate) use orphan_gc::check_stale_metadata;
 pub(crate) use repair::witness::ask_if_witness;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{
-    BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, DEAD_LETTER_USER, DELETE_ON_DISABLE, MAX_SKEW, MIN_DOMAINS, PREFER,
-    READ_RETENTION_MS, REMOTE_STORAGE, REPLICAS, REQUIRE, STRICT_DOMAINS, Scope, UNREAD_RETENTION_MS, check,
+    BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, DEAD_LETTER_USER, DELETE_ON_DISABLE, MAX_SKEW, MIN_DOMAINS,
+    OF_COMPACTION, PREFER, READ_RETENTION_MS, REMOTE_STORAGE, REPLICAS, REQUIRE, RETENTION_BYTES,
+    RETENTION_MS, RETENTION_TOPIC_BYTES, STRICT_DOMAINS, Scope, UNREAD_RETENTION_MS, check, definition,
     is_true, items,
 };
 use crate::codec::Codec;
@@ -119,6 +120,25 @@ impl Settings {
     #[must_use]
     pub fn expires_records(&self) -> bool {
         self.get(CLEANUP_POLICY).is_none_or(|list| items(list).any(|item| item == "delete"))
+    }
+
+    /// A sentence that says why the topic's own value of `name` has no effect, if it has one that has none.
+    #[must_use]
+    pub fn why_ignored(&self, name: &str) -> Option<String> {
+        let value = self.get(name)?;
+        let cause = match name {
+            RETENTION_MS | RETENTION_BYTES | RETENTION_TOPIC_BYTES
+                if !self.expires_records() && self.number(name).is_some() =>
+            {
+                "cleanup.policy does not include delete"
+            }
+            _ if OF_COMPACTION.contains(&name) && !self.is_compacted() => {
+                "cleanup.policy does not include compact"
+            }
+            _ if !definition(name)?.has_effect => "it tunes Kafka's internals",
+            _ => return None,
+        };
+        Some(format!("{name}={value} has no effect, because {cause}"))
     }
 
     /// Whether these are Kafka's settings for removing a topic's remote records. We bring them back first.

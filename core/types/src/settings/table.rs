@@ -46,6 +46,9 @@ pub const COMPACTION_LAG_MS_MIN: &str = "min.compaction.lag.ms";
 pub const COMPACTION_LAG_MS_MAX: &str = "max.compaction.lag.ms";
 /// The share of a range's bytes that must be uncompacted before a pass starts.
 pub const DIRTY_RATIO_MIN: &str = "min.cleanable.dirty.ratio";
+/// The settings that only a compacted topic uses.
+pub const OF_COMPACTION: [&str; 4] =
+    [COMPACTION_LAG_MS_MIN, COMPACTION_LAG_MS_MAX, DELETE_RETENTION_MS, DIRTY_RATIO_MIN];
 /// Size of a Kafka producer's batch, as compressed.
 pub const MESSAGE_BYTES: &str = "max.message.bytes";
 /// The timestamps that Kafka consumers see. Each stored batch keeps the type that it was appended under.

@@ -73,7 +73,7 @@ impl Reason {
     }
 }
 
-/// A change that may lower a topic's retention limits.
+/// A change that may lower a topic's retention limits, or make compaction remove its records sooner.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum RetentionChange {
@@ -87,6 +87,8 @@ pub enum RetentionChange {
     Configure(ConfigScope, SettingChanges) = 3,
     /// Ends an import, during which no limit applies.
     FinishImport = 4,
+    /// Removes the definition of the topic's policy, as a forced `delete_policy` does.
+    Undefine = 5,
 }
 
 /// Asks which of a topic's records are beyond the limits only after a change.

@@ -10,11 +10,12 @@ use std::os::unix::ffi::OsStringExt;
 use bytes::Bytes;
 use client::{Batch, Client, Record, Selection};
 use serde_json::json;
-use views::partition::{DeletedValue, Place};
+use views::partition::{DeletedValue, Place, tombstone_effect};
+use views::topic::TopicSetup;
 
 use super::consent::Consent;
 use super::partitions::Kind;
-use super::topic::{TopicArgs, counts_offsets};
+use super::topic::TopicArgs;
 use crate::connect;
 use crate::print::{self, Progress};
 
@@ -38,9 +39,12 @@ pub(super) async fn run(Args { target, key, dry_run, consent }: Args) -> anyhow:
     let mut client = target.connect.open(connect::ADMIN).await?;
     let unstable = client::partitions::unstable(&mut client, topic).await?;
     let values = Box::pin(last_values(&client, topic, key.clone())).await?;
-    if !dry_run && !values.is_empty() {
-        consent
-            .confirm_permanent("A tombstone will delete the key, and compaction will erase its values.")?;
+    let compacted =
+        client.describe_setup(topic).await.ok().map(|setup| TopicSetup::from(setup).is_compacted());
+    let effect = tombstone_effect(compacted);
+    let asks = !dry_run && !values.is_empty() && !consent.is_given();
+    if asks {
+        consent.confirm_permanent(&format!("This writes {} tombstone(s). {effect}", values.len()))?;
     }
     let verb = if dry_run { "would write" } else { "wrote" };
     for value in &values {
@@ -56,14 +60,18 @@ pub(super) async fn run(Args { target, key, dry_run, consent }: Args) -> anyhow:
         }
     }
     if target.json {
-        return Ok(print::json(
-            &json!({ "deleted": values, "unstable_partitions": unstable, "dry_run": dry_run }),
-        )?);
+        return Ok(print::json(&json!({
+            "deleted": values,
+            "unstable_partitions": unstable,
+            "compacted": compacted,
+            "effect": effect,
+            "dry_run": dry_run,
+        }))?);
     }
     if values.is_empty() {
         print::line(&"found no value with that key")?;
-    } else if client.describe_setup(topic).await.is_ok_and(|setup| !counts_offsets(&setup.into())) {
-        print::note(&"note: the topic is not compacted, so the values stay until retention deletes them");
+    } else if !asks {
+        print::note(&effect);
     }
     if !unstable.is_empty() {
         print::note(&format_args!(

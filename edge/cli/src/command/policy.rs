@@ -126,9 +126,12 @@ pub(crate) struct Define {
 pub(crate) struct Delete {
     /// Policy name
     name: String,
-    /// Delete even if topics are bound to it; their expiry and backups stop, and placement uses the defaults
+    /// Delete even if topics are bound to it; their backups stop, their records expire only by
+    /// retention.undefined.policy.ms, and placement uses the defaults
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -316,7 +319,13 @@ async fn define(args: Define) -> anyhow::Result<()> {
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
+    if args.force {
+        args.consent.obtain(&client, Change::Undefine(&args.name)).await?;
+    }
     client.delete_policy(&args.name, args.force).await?;
+    if args.force {
+        print::note(&"note: a topic that is still bound to it is not backed up until you unbind it");
+    }
     Ok(print::line(&format_args!("Policy \"{}\" deleted", args.name))?)
 }
 

@@ -107,7 +107,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     let setup = TopicSetup::from(client.describe_setup(&args.topic).await?);
     let is_fixed = setup.kind == TopicKind::Fixed;
     let unit = if is_fixed { "PARTITION" } else { "RANGE" };
-    let counted = if super::topic::counts_offsets(&setup) { "OFFSETS" } else { "RECORDS" };
+    let counted = if setup.is_compacted() { "OFFSETS" } else { "RECORDS" };
     let headings = [unit, "STATE", "KEY START", "KEY END", "PARENTS", "SEGMENTS", counted, "SIZE"];
     let mut table = Table::new(&headings);
     for range in &ranges {

@@ -51,8 +51,8 @@ pub(crate) enum Command {
     Create(Create),
     /// Change a topic's ranges, partitions, kind, pin, retention or other settings
     ///
-    /// Settings that you omit stay as they are. If a lower limit deletes existing records, the command shows
-    /// how many and asks first. It also asks before it adds partitions or first splits the topic, which cannot be
+    /// Settings that you omit stay as they are. If the change lets retention or compaction delete existing records, the
+    /// command shows how many and asks first. It also asks before it adds partitions or first splits the topic, which cannot be
     /// undone. A setting that a bound policy would override is refused.
     #[command(aliases = ["edit", "update"])]
     Alter(Alter),
@@ -350,7 +350,8 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let setup = client.describe_setup(&args.topic).await?;
     topic.set_tiers(setup.remote);
     let setup = TopicSetup::from(setup);
-    let counted = if counts_offsets(&setup) { "offsets" } else { "records" };
+    // The count of a range includes the records that compaction has removed.
+    let counted = if setup.is_compacted() { "offsets" } else { "records" };
     // A user who may not read the policy would only be denied again.
     let inherited_bytes =
         if policy.is_some() { inherited_retention_bytes(&client, &args.topic).await } else { None };
@@ -401,7 +402,10 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     field("groups", topic.groups.to_string());
     if let Some(TopicPolicy { policy, settings, .. }) = policy {
         let off = || "off".to_owned();
-        field("retention", settings.max_age_ms.value.map_or_else(off, units::duration_cell));
+        // This limit replaces the general one.
+        let age = Some(&settings.unread_max_age_ms).filter(|unread| unread.value.is_some());
+        let age = age.unwrap_or(&settings.max_age_ms);
+        field("retention", age.value.map_or_else(off, units::duration_cell));
         field("retention_size", settings.max_topic_bytes.value.map_or_else(off, units::size_cell));
         field("replicas", settings.replication_factor.value.unwrap_or(1).to_string());
         if topic.remote_bytes.is_some() {
@@ -409,7 +413,7 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
             field("local_max_age", settings.local_max_age_ms.value.map_or_else(off, units::duration_cell));
             field("local_max_bytes", settings.local_max_bytes.value.map_or_else(off, units::size_cell));
         }
-        field("retention_from", source_cell(settings.max_age_ms.from, policy.as_deref()));
+        field("retention_from", source_cell(age.from, policy.as_deref()));
         field("retention_size_from", source_cell(settings.max_topic_bytes.from, policy.as_deref()));
         field("replicas_from", source_cell(settings.replication_factor.from, policy.as_deref()));
         field("policy", policy.unwrap_or_else(|| "-".to_owned()));
@@ -424,12 +428,6 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     Ok(table.print("")?)
 }
 
-/// Whether the count of a range includes records that compaction has removed.
-pub(super) fn counts_offsets(setup: &TopicSetup) -> bool {
-    let policy = setup.settings.get(types::settings::CLEANUP_POLICY);
-    policy.is_some_and(|it| it.contains("compact"))
-}
-
 /// Reads the topic's settings and prints their warnings. `None` if this user cannot read them.
 pub(super) async fn policy(client: &Client, topic: &str) -> Option<TopicPolicy> {
     let policy = TopicPolicy::parse(&client.topic_policy(topic).await.ok()?).ok()?;
@@ -437,6 +435,15 @@ pub(super) async fn policy(client: &Client, topic: &str) -> Option<TopicPolicy> 
         print::note(&format_args!("warning: {}", print::printable(warning)));
     }
     Some(policy)
+}
+
+/// Prints a warning for each of the topic's settings that has no effect.
+async fn warn_of_ignored(client: &Client, topic: &str) {
+    // The change has succeeded, even if the settings cannot be read back.
+    let Ok(setup) = client.describe_setup(topic).await else { return };
+    for text in TopicSetup::from(setup).ignored {
+        print::note(&format_args!("warning: {}", print::printable(&text)));
+    }
 }
 
 /// Prints a note if the active ranges get different shares of the keys.
@@ -506,6 +513,9 @@ async fn create(args: Create) -> anyhow::Result<()> {
     } else if settings.replicas.is_some() {
         policy(&client, &args.topic).await;
     }
+    if created && has_settings {
+        warn_of_ignored(&client, &args.topic).await;
+    }
     if created && settings.ranges.is_some() {
         note_uneven_ranges(&client, &args.topic).await;
     }
@@ -572,7 +582,8 @@ async fn confirm_layout(
     match settings.partitions {
         Some(total) if total > setup.partitions => consent.confirm_permanent(&format!(
             "\"{topic}\" will grow from {} to {total} partitions. Keys will move to other partitions, and lose their \
-             order with their earlier records.",
+             order with their earlier records. Kafka consumers with auto.offset.reset=latest may skip the first records \
+             of the new partitions.",
             setup.partitions
         )),
         Some(_) => Ok(()),

@@ -141,7 +141,10 @@ async fn share_group_is_never_restored_without_its_dead_letter_topic_or_its_orde
     refused(&target, &format!("{restore} --dry-run"), &["would discard its dead records"]);
     ok(&target, "config set --group jobs errors.deadletterqueue.topic.name=dead");
     refused(&target, &restore, &["would lose its key order"]);
-    ok(&target, "config unset --group jobs share.delivery.count.limit errors.deadletterqueue.topic.name");
+    ok(
+        &target,
+        "config unset --group jobs share.delivery.count.limit errors.deadletterqueue.topic.name --yes",
+    );
 
     refused(&unfinalized, "config set --group jobs malachi.key.order=true", &["upgrade_pending"]);
     for line in [&restore, &format!("restore {dir}")] {

@@ -223,7 +223,7 @@ fn real_dead_letters_return_once_to_their_partitions() {
     ok(fixture, "group create jobs plain");
     refused(&scene.fixture, "group replay plain", &["wrong_group_kind", "not a share group"]);
     refused(&scene.fixture, "group replay absent", &["no_such_group"]);
-    ok(fixture, "config unset --group h errors.deadletterqueue.topic.name");
+    ok(fixture, "config unset --group h errors.deadletterqueue.topic.name --yes");
     refused(&scene.fixture, "group replay h", &["has no dead-letter topic"]);
 }
 

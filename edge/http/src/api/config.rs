@@ -100,7 +100,7 @@ async fn configure(
     })
 }
 
-/// Predict what a change of settings would make retention delete
+/// Predict what a change of settings would delete or leave without effect
 #[utoipa::path(post, path = "/api/v1/config/preview", tag = "cluster", params(Target),
     request_body = ConfigChanges,
     responses((status = 200, description = "Nothing has changed", body = RetentionPreview)))]
@@ -112,10 +112,10 @@ async fn preview_configure(
     let scope = target.scope()?;
     let changes = body.checked(scope.kind())?;
     let mut risks = Vec::new();
-    if scope == ConfigScope::Cluster && may_have_risks(&changes) {
-        let json = ask!(caller, Request::DescribeConfig { scope: ConfigScope::Cluster }, Policies)?;
+    if may_have_risks(scope.kind(), &changes) {
+        let json = ask!(caller, Request::DescribeConfig { scope: scope.clone() }, Policies)?;
         let current: LiveConfig = serde_json::from_slice(&json).map_err(|_| ApiError::unexpected_reply())?;
-        risks.extend(current.risks_of(&changes).into_iter().map(|risk| risk.effect.to_owned()));
+        risks.extend(current.risks_of(scope.kind(), &changes).into_iter().map(|risk| risk.effect.to_owned()));
     }
     let settings = SettingChanges::from(changes);
     let Json(mut preview) = policies::preview(caller, Change::Configure(&scope, &settings)).await?;

@@ -1,6 +1,6 @@
 //! Storage policies and their bindings to topics.
 
-use client::topic_setup::{self, Change};
+use client::topic_setup::{self, Cause, Change};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -93,7 +93,8 @@ pub(crate) async fn define_policy(
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DeleteOptions {
-    /// Delete the policy even if topics are bound to it. Their records stop expiring.
+    /// Delete the policy even if topics are bound to it. Their records then expire only by
+    /// `retention.undefined.policy.ms`.
     #[serde(default)]
     force: bool,
 }
@@ -173,20 +174,40 @@ fn checked(settings: &serde_json::Value) -> Result<String, ApiError> {
 /// The topics that would lose records to a change.
 #[derive(Serialize, ToSchema)]
 pub(super) struct RetentionPreview {
+    /// Sorted by cause. A topic can have an entry for each.
     topics: Vec<RetentionLoss>,
-    /// Other harm that a change of the cluster's settings does, such as deleting backups. Absent if there is none.
+    /// Other harm that a change of the cluster's or a group's settings does, such as deleting backups. Absent if there
+    /// is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) risks: Option<Vec<String>>,
+    /// One sentence for each setting of the topic that would have no effect. Absent if there is none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ignored: Vec<String>,
 }
 
-/// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
+/// The records of one topic that a change lets go for one cause. An active segment counts as a whole.
 #[derive(Serialize, ToSchema)]
 struct RetentionLoss {
     topic: String,
+    cause: LossCause,
+    /// The cause in words, which continue "After this change,".
+    effect: String,
+    /// For `compaction` an upper bound, and for `tombstones` 0.
     records: u64,
+    /// 0 unless the cause is `retention`.
     bytes: u64,
-    /// A primary did not report its active segment, or the topic becomes subject to the size limit of nodes.
+    /// A primary did not report its active segment, the topic becomes subject to the size limit of nodes, or the cause
+    /// has no count.
     may_be_more: bool,
+}
+
+/// The records are beyond a lowered limit, superseded by later ones with their keys, or tombstones that expire sooner.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum LossCause {
+    Retention,
+    Compaction,
+    Tombstones,
 }
 
 pub(super) async fn preview(
@@ -194,13 +215,20 @@ pub(super) async fn preview(
     change: Change<'_>,
 ) -> Result<Json<RetentionPreview>, ApiError> {
     let losses = topic_setup::preview(&mut caller, change).await?;
-    let view = |topic_setup::Loss { topic, records, bytes, may_be_more }| RetentionLoss {
+    let ignored = topic_setup::ignored(&mut caller, change).await?;
+    let view = |topic_setup::Loss { topic, cause, records, bytes, may_be_more }| RetentionLoss {
         topic,
+        cause: match cause {
+            Cause::Retention => LossCause::Retention,
+            Cause::Compaction => LossCause::Compaction,
+            Cause::Tombstones => LossCause::Tombstones,
+        },
+        effect: cause.effect().to_owned(),
         records,
         bytes,
         may_be_more,
     };
-    Ok(Json(RetentionPreview { topics: losses.into_iter().map(view).collect(), risks: None }))
+    Ok(Json(RetentionPreview { topics: losses.into_iter().map(view).collect(), risks: None, ignored }))
 }
 
 /// Predict what defining a policy would delete

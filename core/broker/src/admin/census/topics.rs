@@ -170,7 +170,7 @@ impl Question for Lowered {
         let rows = |last| topics_after(state, "", last);
         let has_live = progress.trash.is_some()
             || progress.live.step(budget, rows, |_, (id, topic)| {
-                if preview::lowered_by(&ctx.meta, topic, &self.new) != Bounds::NONE
+                if !preview::tightened_by(&ctx.meta, topic, &self.new).is_harmless()
                     && inspect::summary(state, id, topic).segments > 0
                 {
                     found.live.insert(text(topic.name.as_str()));
@@ -180,7 +180,7 @@ impl Question for Lowered {
         let rows = |last| trash::rows_after(state, last);
         has_live
             && progress.trash.get_or_insert_default().step(budget, rows, |(_, id), topic| {
-                let lowered = preview::lowered_by(&ctx.meta, topic, &self.new);
+                let lowered = preview::tightened_by(&ctx.meta, topic, &self.new).bounds;
                 if lowered == Bounds::NONE {
                     return Visit::Cost(1);
                 }

@@ -25,8 +25,8 @@ pub(crate) enum Command {
     },
     /// Change settings of the cluster, a topic or a policy without a restart
     ///
-    /// A value of the cluster overrides the nodes' environment until you unset it. If a lower limit deletes
-    /// existing records, the command shows how many and asks first.
+    /// A value of the cluster overrides the nodes' environment until you unset it. If the change lets retention
+    /// or compaction delete existing records, the command shows how many and asks first.
     Set {
         /// Such as retention.ms=7d, retention.topic.bytes=10GiB, retention.ms=off or log.level=debug
         #[arg(value_name = "NAME=VALUE", required = true, allow_negative_numbers = true)]
@@ -172,9 +172,7 @@ async fn change(target: &Target, consent: Consent, edits: Vec<Edit<'_>>) -> anyh
     let settings = SettingChanges(pairs.collect());
     let client = target.connect.open(connect::ADMIN).await?;
     consent.obtain(&client, Change::Configure(&scope, &settings)).await?;
-    if scope == ConfigScope::Cluster {
-        confirm_risks(&client, consent, &changes).await?;
-    }
+    confirm_risks(&client, consent, &scope, &changes).await?;
     client.configure(scope.clone(), settings).await.map_err(|error| explained(&scope, error))?;
     let names = Vec::from_iter(changes.keys().map(String::as_str));
     show(&client, target, &names)
@@ -193,11 +191,16 @@ fn explained(scope: &ConfigScope, error: client::Error) -> anyhow::Error {
     failure::error(Code { next_step, ..reason.into() }, cause)
 }
 
-async fn confirm_risks(client: &Client, consent: Consent, changes: &Changes) -> anyhow::Result<()> {
-    if !may_have_risks(changes) {
+async fn confirm_risks(
+    client: &Client,
+    consent: Consent,
+    scope: &ConfigScope,
+    changes: &Changes,
+) -> anyhow::Result<()> {
+    if !may_have_risks(scope.kind(), changes) {
         return Ok(());
     }
-    for Risk { name, effect, .. } in read(client, ConfigScope::Cluster).await?.risks_of(changes) {
+    for Risk { name, effect, .. } in read(client, scope.clone()).await?.risks_of(scope.kind(), changes) {
         print::note(&format_args!("After this change, {effect}."));
         consent.confirm(&format!("This change of {name} is risky."))?;
     }
@@ -237,7 +240,7 @@ async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Resul
     }
     let policy = print::printable(config.policy.as_deref().unwrap_or_default());
     let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
-    for ConfigValue { name, value, source, overridden, has_effect } in config.settings {
+    for ConfigValue { name, value, source, overridden, has_effect, .. } in config.settings {
         if !has_effect && source == ConfigSource::Default && names.is_empty() {
             continue;
         }

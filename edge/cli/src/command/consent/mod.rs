@@ -1,17 +1,15 @@
 //! Asks before a command does what cannot be undone, unless it has `--yes`. This is the only prompt of that kind.
 //!
-//! Also shows what a change of retention limits would delete.
+//! Also shows what a change of settings would delete, or leave without effect.
 
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
 use std::io::IsTerminal;
 
-use client::topic_setup::{self, Change, ConfigScope, Loss, SetupError};
-use client::{Client, Error, Reason};
-use types::settings::CLEANUP_POLICY;
+use client::topic_setup::{self, Cause, Change, ConfigScope, Loss, SettingChanges, SetupError};
+use client::{Client, Error, Reason, Request};
 use views::config::{ConfigSource, LiveConfig};
-use views::topic::TopicSetup;
 
 use crate::failure::{self, Code};
 use crate::print::{self, Progress};
@@ -75,54 +73,25 @@ impl Consent {
         Ok(())
     }
 
-    /// Asks if the change deletes existing records.
+    /// Asks if the change deletes existing records. Warns of the settings that it leaves without effect.
     pub(super) async fn obtain(self, client: &Client, change: Change<'_>) -> anyhow::Result<()> {
-        use Reason::{InvalidPolicy, NoSuchPolicy, NoSuchTopic, PermissionDenied, UpgradePending};
         let progress = Progress::of("checking what the change would delete");
         let preview = Box::pin(topic_setup::preview(&mut client.clone(), change)).await;
         drop(progress);
-        if matches!(preview, Err(SetupError::Failed(Error::Refused(Reason::PolicyViolation)))) {
-            if let Some(text) = describe_policy(client, change).await {
-                print::note(&print::printable(&text));
-            }
-            // The change itself is refused next.
-            return Ok(());
-        }
-        let compacts = starts_compaction(client, change).await;
-        if compacts {
-            print::note(
-                &"After this change, compaction permanently deletes all but the last record of each key.",
-            );
-        }
+        // The change itself fails too in the first three cases, and the audit log records that attempt.
         match preview {
-            Ok(losses) if losses.is_empty() && !compacts => return Ok(()),
-            Ok(losses) if losses.is_empty() => {}
-            Ok(losses) => {
-                print::note(&"After this change, retention permanently deletes:");
-                for Loss { topic, records, bytes, may_be_more } in losses {
-                    let more = if may_be_more { ", and perhaps more that cannot be measured" } else { "" };
-                    let topic = print::printable(&topic);
-                    print::note(&format_args!(
-                        "  topic \"{topic}\": {records} records, {}{more}",
-                        types::readable::size(bytes)
-                    ));
+            Err(SetupError::Invalid(_)) => return Ok(()),
+            Err(SetupError::Failed(Error::Refused(Reason::PolicyViolation))) => {
+                if let Some(text) = describe_policy(client, change).await {
+                    print::note(&print::printable(&text));
                 }
+                return Ok(());
             }
-            // The change itself fails alike, and the audit log records that attempt.
-            Err(
-                SetupError::Invalid(_)
-                | SetupError::Failed(Error::Refused(
-                    Reason::InvalidSetting
-                    | Reason::InvalidReplicationFactor
-                    | Reason::TooFewNodes
-                    | Reason::TopicAssigned
-                    | InvalidPolicy
-                    | NoSuchPolicy
-                    | NoSuchTopic
-                    | PermissionDenied
-                    | UpgradePending,
-                )),
-            ) => return Ok(()),
+            Err(SetupError::Failed(Error::Refused(reason)))
+                if is_refused_too(client, change, reason).await =>
+            {
+                return Ok(());
+            }
             Err(SetupError::Failed(error) | SetupError::Incomplete(error)) => {
                 let problem = "cannot tell which records this change deletes";
                 if !self.yes {
@@ -130,8 +99,62 @@ impl Consent {
                 }
                 print::note(&format_args!("warning: {problem}: {error}"));
             }
+            Ok(losses) => {
+                // A change must not fail for want of a warning.
+                for text in topic_setup::ignored(&mut client.clone(), change).await.unwrap_or_default() {
+                    print::note(&format_args!("warning: {}", print::printable(&text)));
+                }
+                if losses.is_empty() {
+                    return Ok(());
+                }
+                print_losses(&losses);
+            }
         }
         self.confirm_permanent("Records will be deleted.")
+    }
+}
+
+/// Whether the `reason` for which the broker has refused a preview also stops the change.
+async fn is_refused_too(client: &Client, change: Change<'_>, reason: Reason) -> bool {
+    let lists_topics = match change {
+        Change::Configure(scope, _) => !matches!(scope, ConfigScope::Topic(_)),
+        Change::Define(..) | Change::Undefine(_) => true,
+        Change::Alter(..) | Change::Bind(..) | Change::FinishImport(_) => false,
+    };
+    match reason {
+        // A user may change the settings that a topic inherits without being allowed to see that topic.
+        Reason::PermissionDenied if lists_topics => {
+            let settings = SettingChanges::default();
+            let dry_run = Request::Configure { scope: ConfigScope::Cluster, settings, dry_run: true };
+            client.call(dry_run).await.is_err_and(|error| error.reason() == Some(reason))
+        }
+        Reason::InvalidPolicy
+        | Reason::InvalidReplicationFactor
+        | Reason::InvalidSetting
+        | Reason::InvalidTopicSetting
+        | Reason::NoSuchPolicy
+        | Reason::NoSuchTopic
+        | Reason::PermissionDenied
+        | Reason::TooFewNodes
+        | Reason::TopicAssigned
+        | Reason::UpgradePending => true,
+        _ => false,
+    }
+}
+
+/// `losses` are sorted by cause.
+fn print_losses(losses: &[Loss]) {
+    for group in losses.chunk_by(|a, b| a.cause == b.cause) {
+        print::note(&format_args!("After this change, {}:", group[0].cause.effect()));
+        for Loss { topic, cause, records, bytes, may_be_more } in group {
+            let more = if *may_be_more { ", and perhaps more that cannot be measured" } else { "" };
+            let amount = match cause {
+                Cause::Retention => format!(": {records} records, {}{more}", types::readable::size(*bytes)),
+                Cause::Compaction => format!(": up to {records} records{more}"),
+                Cause::Tombstones => String::new(),
+            };
+            print::note(&format_args!("  topic \"{}\"{amount}", print::printable(topic)));
+        }
     }
 }
 
@@ -140,7 +163,7 @@ async fn describe_policy(client: &Client, change: Change<'_>) -> Option<String> 
     let scope = match change {
         Change::Alter(topic, _) => ConfigScope::Topic(Some(topic.to_owned().into())),
         Change::Configure(scope, _) => scope.clone(),
-        Change::Bind(..) | Change::Define(..) | Change::FinishImport(_) => return None,
+        Change::Bind(..) | Change::Define(..) | Change::Undefine(_) | Change::FinishImport(_) => return None,
     };
     let json = client.describe_config(scope).await.ok()?;
     let config: LiveConfig = serde_json::from_slice(&json).ok()?;
@@ -156,25 +179,4 @@ async fn describe_policy(client: &Client, change: Change<'_>) -> Option<String> 
         }
     }
     Some(format!("The topic's policy {policy} sets {}.", imposed.join(", ")))
-}
-
-/// Whether the change may compact existing records for the first time.
-async fn starts_compaction(client: &Client, change: Change<'_>) -> bool {
-    let compacts = |value: &[u8]| String::from_utf8_lossy(value).contains("compact");
-    let topic = match change {
-        Change::Alter(topic, settings) if settings.compacts() => topic,
-        Change::Configure(ConfigScope::Topic(Some(topic)), changes)
-            if changes
-                .0
-                .iter()
-                .any(|(name, value)| name == CLEANUP_POLICY && value.as_deref().is_some_and(compacts)) =>
-        {
-            str::from_utf8(topic).unwrap_or_default()
-        }
-        _ => return false,
-    };
-    let is_compacted =
-        |setup: TopicSetup| setup.settings.get(CLEANUP_POLICY).is_some_and(|it| it.contains("compact"));
-    !client.describe_setup(topic).await.map(TopicSetup::from).is_ok_and(is_compacted)
-        && !client.describe_topic(topic, 0, 1).await.is_ok_and(|it| it.summary.segments == 0)
 }

@@ -13,7 +13,7 @@ const ASKS: &str = "
     data: rebuild-meta recover
     group: delete replay reset skip split
     import: force-finish kafka
-    policy: bind define unbind
+    policy: bind define delete unbind
     profile: delete
     range: split
     tier: disable drop-manifest recall take-over
@@ -40,7 +40,7 @@ const NEVER_ASKS: &str = "
     node: describe list
     group: create describe evict list
     import: acls
-    policy: delete get list
+    policy: get list
     profile: create list set show use
     quota: list set unset
     range: list merge

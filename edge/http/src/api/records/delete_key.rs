@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use types::Offset;
 use types::record::Record;
 use utoipa::ToSchema;
-use views::partition::DeletedValue;
-use wire::ApiKey;
+use views::partition::{DeletedValue, tombstone_effect};
+use views::topic::TopicSetup;
+use wire::{ApiKey, Payload};
 
 use super::query::{Read, RecordOrder, RecordQuery};
 use super::topic::Topic;
@@ -39,6 +40,11 @@ pub(super) struct KeyDeleted {
     /// Repeat the request with this as `after`. Null once the search is complete.
     #[schema(required)]
     next: Option<String>,
+    /// Whether the topic is compacted. Null if the caller may not read its settings.
+    #[schema(required)]
+    compacted: Option<bool>,
+    /// What a tombstone does to the key's values in this topic, in words.
+    effect: String,
 }
 
 /// Delete a key wherever it is stored
@@ -79,6 +85,12 @@ async fn search(topic: &mut Topic, name: &str, body: DeleteKey) -> Result<KeyDel
         Some(_) => Vec::new(),
         None => client::partitions::unstable(&mut topic.caller, name).await?,
     };
+    let describe = wire::Request::DescribeSetup { topic: views::wire_name(name) };
+    let compacted = match topic.caller.request(describe).await {
+        Ok(Payload::Setup(setup)) => Some(TopicSetup::from(*setup).is_compacted()),
+        _ => None,
+    };
+    let effect = tombstone_effect(compacted).to_owned();
     let read = Read::try_from(RecordQuery {
         order: Some(RecordOrder::Newest),
         key: body.key,
@@ -100,7 +112,7 @@ async fn search(topic: &mut Topic, name: &str, body: DeleteKey) -> Result<KeyDel
         }
     }
     if !page.more || decided.contains(&None) {
-        return Ok(KeyDeleted { deleted, unstable_partitions, next: None });
+        return Ok(KeyDeleted { deleted, unstable_partitions, next: None, compacted, effect });
     }
     let (mut cursor, _) =
         frontier::decode(page.cursor.as_bytes(), true).map_err(|_| ApiError::unexpected_reply())?;
@@ -112,7 +124,7 @@ async fn search(topic: &mut Topic, name: &str, body: DeleteKey) -> Result<KeyDel
     // Without the cursor's times, the next request must visit every range before it can go on.
     let next =
         if decided.is_empty() { page.cursor } else { String::from_utf8_lossy(&cursor.encode()).into_owned() };
-    Ok(KeyDeleted { deleted, unstable_partitions, next: Some(next) })
+    Ok(KeyDeleted { deleted, unstable_partitions, next: Some(next), compacted, effect })
 }
 
 async fn write_tombstone(
