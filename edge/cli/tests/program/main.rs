@@ -108,6 +108,8 @@ mod peer_auth;
 #[cfg(feature = "server")]
 mod policies;
 #[cfg(feature = "server")]
+mod previews;
+#[cfg(feature = "server")]
 mod process;
 #[cfg(feature = "server")]
 mod processes;
