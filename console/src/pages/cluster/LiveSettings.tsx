@@ -115,8 +115,13 @@ export function SettingsTable(target: Target) {
       cell: ({ row: { original: setting } }) => (
         <>
           <Text ff="monospace" fz={13} maw={300}>
-            {withUnit(setting.name, setting.value)}
+            {setting.why_ignored ? "–" : withUnit(setting.name, setting.value)}
           </Text>
+          {setting.why_ignored && (
+            <Text size="xs" c="dimmed" maw={300}>
+              {setting.why_ignored}
+            </Text>
+          )}
           {setting.overridden !== null && (
             <Text size="xs" c="dimmed">
               Overrides {withUnit(setting.name, setting.overridden)}
@@ -244,9 +249,6 @@ function Editor({
           onChange={(event) => setValue(event.target.value)}
           data-autofocus
         />
-      )}
-      {!resets && name === "cleanup.policy" && value.includes("compact") && (
-        <Notice tone="warn">Compaction permanently deletes all but the last record of each key.</Notice>
       )}
     </ConfirmRetention>
   );

@@ -170,16 +170,21 @@ export function ResetGroup({ path, group, onClose }: Props) {
   );
 }
 
-function Preview({ lag_before, lag_after }: Schema<"GroupReset">) {
-  const records = plural(Math.abs(lag_after - lag_before), "record");
+function Preview({ lag_before, lag_after, effect }: Schema<"GroupReset">) {
+  const count = (records: number) =>
+    `${effect?.exact || !records ? "" : "about "}${plural(records, "record")}`;
   return (
     <Notice
-      tone={lag_after < lag_before ? "warn" : "info"}
-      title={`Preview: the lag goes from ${formatCount(lag_before)} to ${formatCount(lag_after)}`}
+      tone={effect?.skipped === 0 ? "info" : "warn"}
+      title={
+        effect
+          ? `Preview: the group skips ${count(effect.skipped)} and repeats ${count(effect.repeated)}`
+          : "This node cannot tell how many records the group skips"
+      }
     >
-      {lag_after < lag_before && `The group skips about ${records} that it has not committed. `}
-      {lag_after > lag_before && `The group receives about ${records} again. `}
-      Its current position is not kept.
+      {!!effect?.skipped && "It has not committed the skipped records, and will not receive them. "}
+      Its current position is not kept, and the lag goes from {formatCount(lag_before)} to{" "}
+      {formatCount(lag_after)}.
     </Notice>
   );
 }
@@ -202,9 +207,10 @@ export function DeleteGroup({ path, group, onClose }: Props) {
       onConfirm={remove.mutate}
       onClose={onClose}
     >
-      The group’s position in {group.topic} is lost, so its next consumer starts{" "}
-      {group.kafka ? "where its auto.offset.reset says" : "from the earliest record"}. If the topic’s policy
-      keeps unread records longer, it no longer waits for this group.
+      The group’s position in {group.topic} is lost. By default, its next Kafka consumer starts at the end and
+      skips {plural(group.lag, "unread record")}
+      {!group.share && ", and a native one starts at the earliest record"}. If the topic’s policy keeps unread
+      records longer, it no longer waits for this group.
       {blocked && (
         <Notice tone="warn" title="Stop its consumers first">
           They would create the group again.

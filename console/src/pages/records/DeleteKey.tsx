@@ -4,22 +4,36 @@ import { useMutation, useQuery } from "@tanstack/react-query";
 import { api, unwrap, type Schema } from "@/api/client";
 import { Confirm, Loaded, Notice } from "@/components";
 import { plural } from "@/lib/format";
-import { topicQuery } from "../topics/topicQuery";
 import { jsonOf, keyOf, printable, type LogRecord } from "./content";
 
 /** Repeats the request until the broker has searched the whole topic. */
-async function deleteKey(topic: string, request: Schema<"DeleteKey">, signal?: AbortSignal) {
-  const all: Schema<"KeyDeleted"> = { deleted: [], unstable_partitions: [], next: null };
-  do {
-    const body: Schema<"DeleteKey"> = { ...request, after: all.next };
-    const page = await unwrap(
-      api.POST("/api/v1/topics/{topic}/records/delete-key", { params: { path: { topic } }, body, signal }),
+export async function deleteKey(topic: string, request: Schema<"DeleteKey">, signal?: AbortSignal) {
+  const search = (after: string | null) =>
+    unwrap(
+      api.POST("/api/v1/topics/{topic}/records/delete-key", {
+        params: { path: { topic } },
+        body: { ...request, after },
+        signal,
+      }),
     );
+  const all = await search(null);
+  while (all.next) {
+    const page = await search(all.next);
     all.deleted.push(...page.deleted);
-    all.unstable_partitions.push(...page.unstable_partitions);
     all.next = page.next;
-  } while (all.next);
+  }
   return all;
+}
+
+export function warnThatKeyMayRemain(message: string) {
+  notifications.show({ title: "The key may remain", message, color: "yellow", autoClose: false });
+}
+
+export function warnOfOpenTransactions({ unstable_partitions }: Schema<"KeyDeleted">) {
+  if (unstable_partitions.length === 0) return;
+  warnThatKeyMayRemain(
+    `The search stopped at an open transaction in partition ${unstable_partitions.join(", ")}. Delete the key again once it ends.`,
+  );
 }
 
 interface Props {
@@ -32,7 +46,6 @@ interface Props {
 export function DeleteKey({ topic, record, onDeleted, onClose }: Props) {
   const { key, key_base64 } = record;
   const shown = jsonOf(record.key_decoded) ?? keyOf(record);
-  const { data: setup } = useQuery(topicQuery(topic));
   const preview = useQuery({
     queryKey: ["delete-key", topic, key, key_base64],
     queryFn: ({ signal }) => deleteKey(topic, { key, key_base64, dry_run: true }, signal),
@@ -41,16 +54,13 @@ export function DeleteKey({ topic, record, onDeleted, onClose }: Props) {
   });
   const remove = useMutation({
     mutationFn: () => deleteKey(topic, { key, key_base64 }),
-    onSuccess({ deleted, unstable_partitions }) {
+    onSuccess(result) {
       notifications.show({
-        message: `Wrote ${plural(deleted.length, "tombstone")}`,
+        message: `Wrote ${plural(result.deleted.length, "tombstone")}`,
         withCloseButton: false,
         withBorder: true,
       });
-      if (unstable_partitions.length > 0) {
-        const message = `The search stopped at an open transaction in partition ${unstable_partitions.join(", ")}. Delete the key again once it ends.`;
-        notifications.show({ title: "The key may remain", message, color: "yellow", autoClose: false });
-      }
+      warnOfOpenTransactions(result);
       onDeleted();
     },
   });
@@ -81,11 +91,7 @@ export function DeleteKey({ topic, record, onDeleted, onClose }: Props) {
           )
         }
       </Loaded>
-      {setup && !setup.settings["cleanup.policy"]?.includes("compact") && (
-        <Notice tone="warn" title="The topic is not compacted">
-          Consumers get the tombstone, but the values stay until retention deletes them.
-        </Notice>
-      )}
+      {preview.data && <Notice tone={preview.data.compacted ? "info" : "warn"}>{preview.data.effect}</Notice>}
     </Confirm>
   );
 }

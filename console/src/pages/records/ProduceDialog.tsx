@@ -1,15 +1,17 @@
 import { Anchor, Button, Checkbox, CloseButton, Group, Textarea, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { notifications } from "@mantine/notifications";
-import { useMutation } from "@tanstack/react-query";
+import { useMutation, useQuery } from "@tanstack/react-query";
 import { Plus } from "lucide-react";
 import { useState } from "react";
-import { api, unwrap } from "@/api/client";
-import { Confirm } from "@/components";
+import { api, unwrap, type Schema } from "@/api/client";
+import { Confirm, Notice } from "@/components";
 import { PREFIX } from "@/lib/deployment";
 import { recordPath } from "@/lib/url";
 import { PartitionInput } from "../topics/PartitionInput";
+import { isCompacted, topicQuery } from "../topics/topicQuery";
 import { formatJson } from "./content";
+import { deleteKey, warnOfOpenTransactions, warnThatKeyMayRemain } from "./DeleteKey";
 import classes from "./records.module.css";
 
 const LINK_SHOWN_MS = 15_000;
@@ -18,6 +20,19 @@ interface Props {
   topic: string;
   onStored: () => void;
   onClose: () => void;
+}
+
+/** Completes the broker's search for the key of a stored tombstone. Returns the other partitions that got one. */
+async function finishSearch(topic: string, key: string, { partitions, complete }: Schema<"TombstoneCopies">) {
+  if (complete) return partitions;
+  try {
+    const rest = await deleteKey(topic, { key });
+    warnOfOpenTransactions(rest);
+    return [...partitions, ...rest.deleted.flatMap(({ partition }) => partition ?? [])];
+  } catch (error) {
+    warnThatKeyMayRemain(`The other partitions could not be searched for it. ${(error as Error).message}`);
+    return partitions;
+  }
 }
 
 export function ProduceDialog({ topic, onStored, onClose }: Props) {
@@ -32,28 +47,35 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
   });
   const { key, value, isBase64, tombstone, headers } = form.values;
   const [partition, setPartition] = useState<number>();
+  const { data: setup } = useQuery(topicQuery(topic));
   const produce = useMutation({
-    mutationFn() {
+    async mutationFn() {
       const record = {
         key: key || undefined,
         ...(tombstone ? { tombstone } : isBase64 ? { value_base64: value.replace(/\s/g, "") } : { value }),
         headers: headers.map(({ name, value }) => [name, value]),
       };
-      return unwrap(
+      const { ids, tombstone_copies } = await unwrap(
         api.POST("/api/v1/topics/{topic}/records", {
           params: { path: { topic } },
           body: { records: [record], partition },
         }),
       );
+      return { ids, others: tombstone_copies ? await finishSearch(topic, key, tombstone_copies) : [] };
     },
-    onSuccess({ ids }) {
+    onSuccess({ ids, others }) {
       // Notifications are outside the router, where a `Link` cannot be.
       const link = ids?.[0] && (
         <Anchor inherit underline="always" href={PREFIX + recordPath(topic, ids[0])}>
           Open {ids[0]}
         </Anchor>
       );
-      const message = <>The record is stored. {link}</>;
+      const copies = others.length > 0 && `, also in partition ${others.join(", ")}, where its key was`;
+      const message = (
+        <>
+          The record is stored{copies}. {link}
+        </>
+      );
       notifications.show({ message, autoClose: LINK_SHOWN_MS, withCloseButton: false, withBorder: true });
       onStored();
     },
@@ -79,7 +101,7 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
       />
       <PartitionInput
         topic={topic}
-        placeholder="Where the key hashes to"
+        placeholder={tombstone ? "Every partition that holds the key" : "Where Java’s hash puts the key"}
         value={partition}
         onChange={setPartition}
       />
@@ -109,6 +131,9 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
           Add header
         </Button>
       </Group>
+      {tombstone && setup && !isCompacted(setup) && (
+        <Notice tone="warn">The topic is not compacted, so a tombstone removes nothing.</Notice>
+      )}
       {headers.map((_, index) => (
         <Group key={index} gap="xs">
           <TextInput

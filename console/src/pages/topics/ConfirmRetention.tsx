@@ -10,31 +10,43 @@ interface Props extends ComponentProps<typeof Confirm> {
   preview: () => Promise<Schema<"RetentionPreview">>;
 }
 
-/** Confirms a change of limits. If it would delete records, the first submit only shows them. */
+function amountOf({ cause, records, bytes, may_be_more }: Schema<"RetentionLoss">): string {
+  const more = may_be_more ? ", and perhaps more that cannot be measured" : "";
+  return {
+    retention: `: ${plural(records, "record")}, ${formatBytes(bytes)}${more}`,
+    compaction: `: up to ${plural(records, "record")}${more}`,
+    tombstones: "",
+  }[cause];
+}
+
+/** Confirms a change of settings. If it would delete records or have no effect, the first submit only says so. */
 export function ConfirmRetention({ change, preview, mutation, onConfirm, children, ...props }: Props) {
   const values = JSON.stringify([change]);
   const check = useMutation<Schema<"RetentionPreview">, Error, string>({ mutationFn: preview });
   const current = check.variables === values ? check : undefined;
   const losses = current?.data?.topics ?? [];
   const risks = current?.data?.risks ?? [];
+  const ignored = current?.data?.ignored ?? [];
   const isUnknown = current?.error instanceof ApiError && current.error.status >= 500;
+  const word = losses.length || isUnknown ? "delete" : risks.length ? "apply" : undefined;
   const warning = losses.length
     ? "Apply and delete records"
-    : isUnknown || risks.length
+    : word || ignored.length
       ? "Apply anyway"
       : undefined;
   function submit() {
     if (warning) onConfirm();
     else
       check.mutate(values, {
-        onSuccess: (found) => !found.topics.length && !found.risks?.length && onConfirm(),
+        onSuccess: (found) =>
+          !found.topics.length && !found.risks?.length && !found.ignored?.length && onConfirm(),
       });
   }
   return (
     <Confirm
       {...props}
       confirmLabel={warning ?? props.confirmLabel}
-      typeToConfirm={warning && (losses.length || isUnknown ? "delete" : "apply")}
+      typeToConfirm={word}
       mutation={{
         ...mutation,
         isPending: mutation.isPending || check.isPending,
@@ -45,19 +57,24 @@ export function ConfirmRetention({ change, preview, mutation, onConfirm, childre
       <fieldset disabled={check.isPending} style={{ display: "contents" }}>
         {children}
       </fieldset>
-      {losses.length > 0 && (
-        <Notice tone="warn">
-          After this change, retention permanently deletes these records, even if a group has not read them:
+      {[...Map.groupBy(losses, (loss) => loss.effect)].map(([effect, group]) => (
+        <Notice key={effect} tone="warn">
+          After this change, {effect}:
           <ul>
-            {losses.map(({ topic, records, bytes, may_be_more }) => (
-              <li key={topic}>
-                <b>{topic}</b>: {plural(records, "record")}, {formatBytes(bytes)}
-                {may_be_more && ", and perhaps more that cannot be measured"}
+            {group.map((loss) => (
+              <li key={loss.topic}>
+                <b>{loss.topic}</b>
+                {amountOf(loss)}
               </li>
             ))}
           </ul>
         </Notice>
-      )}
+      ))}
+      {ignored.map((text) => (
+        <Notice key={text} tone="warn">
+          {text}.
+        </Notice>
+      ))}
       {risks.map((risk) => (
         <Notice key={risk} tone="warn">
           After this change, {risk}.

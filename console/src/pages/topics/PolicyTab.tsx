@@ -19,6 +19,7 @@ import { ConfirmRetention } from "./ConfirmRetention";
 import { LimitsEditor } from "./LimitsEditor";
 import { PolicyEditor } from "./PolicyEditor";
 import { describeOverrides, SETTINGS, type Setting } from "./policySettings";
+import { topicQuery } from "./topicQuery";
 
 type Policy = Schema<"Policy">;
 type Dialog = { kind: "bind" | "edit" | "limits"; policy?: Policy } | { kind: "delete"; policy: Policy };
@@ -42,7 +43,6 @@ function settingColumns({ settings }: Schema<"TopicPolicy">): Column<Setting>[] 
   ];
 }
 
-/** The retention in effect for a topic, and the policies that it can use. */
 function Warnings({ warnings = [] }: { warnings?: string[] }) {
   return warnings.map((warning) => (
     <Text key={warning} component="div" size="sm">
@@ -51,6 +51,7 @@ function Warnings({ warnings = [] }: { warnings?: string[] }) {
   ));
 }
 
+/** The retention in effect for a topic, and the policies that it can use. */
 export function PolicyTab() {
   const { topic = "" } = useParams();
   const [dialog, setDialog] = useState<Dialog>();
@@ -62,6 +63,7 @@ export function PolicyTab() {
     queryKey: ["topic-policy", topic],
     queryFn: ({ signal }) => unwrap(api.GET("/api/v1/topics/{topic}/policy", { params, signal })),
   });
+  const { data: setup } = useQuery(topicQuery(topic));
   const policies = useQuery({
     queryKey: ["policies", query],
     queryFn: ({ signal }) => unwrap(api.GET("/api/v1/policies", { params: { query }, signal })),
@@ -126,6 +128,7 @@ export function PolicyTab() {
     <>
       <Warnings {...effective.data} />
       <Warnings warnings={effective.data?.overridden} />
+      <Warnings warnings={setup?.ignored} />
       <Panel
         flush
         title="Retention in effect"

@@ -14,7 +14,7 @@ import { MirrorBadge, MirrorStatus } from "./MirrorStatus";
 import { ChangePartitioning, describeKind } from "./partitioning";
 import { State } from "./State";
 import { TopicMenu, type Closure } from "./TopicMenu";
-import { topicQuery } from "./topicQuery";
+import { isCompacted, topicQuery } from "./topicQuery";
 import { trashQuery } from "./TrashPage";
 
 const COMMON_TABS = {
@@ -112,7 +112,7 @@ function describe(topic: Schema<"TopicDescription">, factor?: number): string {
   const sentences = [
     describeKind(topic),
     factor && `Replication factor ${factor}.`,
-    topic.settings["cleanup.policy"]?.includes("compact") && "Compacted.",
+    isCompacted(topic) && "Compacted.",
   ];
   return sentences.filter(Boolean).join(" ");
 }

@@ -242,7 +242,7 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
       />
       <TextInput
         label="Retention"
-        description="Such as 12h or 7d. Needs the admin role"
+        description={`Such as 12h or 7d.${compact ? " It deletes a key’s last record too." : ""} Needs the admin role`}
         placeholder={compact ? "Unlimited" : "The cluster’s default"}
         value={retention}
         onChange={(event) => setRetention(event.target.value)}

@@ -36,7 +36,7 @@ const CHANGES = {
     label: "Add partitions",
     confirm: "Add",
     effect:
-      "Producers then send most keys to other partitions, which breaks their order. The topic is fixed for good, and partitions cannot be removed.",
+      "Producers then send most keys to other partitions, which breaks their order. Kafka consumers with auto.offset.reset=latest may skip the first records of the new partitions. The topic is fixed for good, and partitions cannot be removed.",
   },
   elastic: {
     label: "Make elastic",

@@ -1,5 +1,5 @@
 import { queryOptions } from "@tanstack/react-query";
-import { api, unwrap } from "@/api/client";
+import { api, unwrap, type Schema } from "@/api/client";
 
 /** A topic's state, kind and settings. The topic's page polls it for all its tabs. */
 export function topicQuery(topic: string) {
@@ -8,4 +8,8 @@ export function topicQuery(topic: string) {
     queryFn: ({ signal }) =>
       unwrap(api.GET("/api/v1/topics/{topic}", { params: { path: { topic } }, signal })),
   });
+}
+
+export function isCompacted({ settings }: Schema<"TopicDescription">): boolean {
+  return !!settings["cleanup.policy"]?.includes("compact");
 }
