@@ -25,7 +25,6 @@ pub(crate) fn build_and_run() -> Result {
     let environment = [("DRILL_OLD_BINARY", old.as_str()), ("DRILL_NEW_BINARY", &new)];
     drill::run_test("upgrade::format_rises_only_when_the_operator_asks", &environment)?;
     drill::run_test("upgrade::version_rises_only_when_the_operator_asks", &environment)?;
-    drill::run_test("drills::ranges_stay_in_place_until_an_upgrade_is_finalized", &environment)?;
     drill::under("an_upgrade", &environment)
 }
 

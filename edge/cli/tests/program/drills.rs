@@ -24,12 +24,6 @@ fn nothing_acknowledged_is_lost_under_an_upgrade() {
 }
 
 #[test]
-#[ignore = "needs netns"]
-fn ranges_stay_in_place_until_an_upgrade_is_finalized() {
-    upgrade::placement::run(DrillConfig::from_env());
-}
-
-#[test]
 #[ignore = "needs netns, tmpfs"]
 fn nothing_acknowledged_is_lost_under_storage_faults() {
     storage::run(DrillConfig::from_env());

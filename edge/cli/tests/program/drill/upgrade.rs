@@ -1,11 +1,9 @@
 //! The upgrade drill: from the previous release to this build, back and forward again, with native and Kafka clients.
-//! It then finalizes, which must split the vnode under that load and end the way back. It repeats that from this build
-//! to the canary, which also raises the format. [`placement`] follows the ranges through the same steps.
+//! It then finalizes, which must end the way back. It repeats that from this build to the canary, which also raises
+//! the format.
 //!
 //! `make drill-upgrade` builds the other binaries. The `canary` feature adds a machine version, a
 //! command, a cluster flag and an on-disk format.
-
-pub(crate) mod placement;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
@@ -22,8 +20,9 @@ use crate::process::{Fixture, wait_for};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
 const CAP: &str = "MALACHI_RA_MACHINE_VERSION";
-/// The name that both releases know.
-const DELAY: &str = "MALACHI_PRIMARY_BALANCE_DELAY_MS";
+const DELAY: &str = "MALACHI_BALANCE_DELAY_MS";
+/// A vnode for each node, and the cluster's own.
+const RAFT_GROUPS: usize = 4;
 const CANARY_RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "-canary");
 const CANARY_COMMAND: &str = "flag enable canary-command --yes";
 const CANARY_FLAG: &str = "flag enable canary";
@@ -32,11 +31,14 @@ pub(crate) fn run(config: DrillConfig) {
     let new = std::env::var("DRILL_NEW_BINARY").expect("run `make drill-upgrade`");
     let mut order = [0, 1, 2];
     Random::new(config.seed).shuffle(&mut order);
-    let old = old_binary();
+    let old = std::env::var("DRILL_OLD_BINARY").expect("run `make drill-upgrade`");
     let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| {
         fixture.binary = Some(old.clone());
         fixture.env.push((DELAY.to_owned(), "5s".to_owned()));
         with_kafka_port(fixture);
+    });
+    wait_for("a vnode for each node", || {
+        rig.nodes.iter().all(|node| node.metric("malachi_raft_groups") == Some(RAFT_GROUPS as u64))
     });
     let load = rig.load();
     let mut kafka = KafkaClients::start(&rig);
@@ -46,10 +48,6 @@ pub(crate) fn run(config: DrillConfig) {
     drop(kafka);
     upgrade_to_canary(&mut rig, &load, order, &new);
     rig.finish(load, "Upgrade", config);
-}
-
-fn old_binary() -> String {
-    std::env::var("DRILL_OLD_BINARY").expect("run `make drill-upgrade`")
 }
 
 fn upgrade_from_previous(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, order: [usize; 3], old: &str) {
@@ -66,7 +64,7 @@ fn upgrade_from_previous(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, o
         kafka.check("pause");
         assert_eq!(status(rig)["machine_version"], version);
         assert_eq!(formats(rig), original_formats);
-        assert_eq!(metadata::assert_equal(&rig.nodes), 2, "the vnode has split too early");
+        assert_eq!(metadata::assert_equal(&rig.nodes), RAFT_GROUPS);
     }
 }
 
@@ -76,10 +74,7 @@ fn finalize_current(rig: &mut Rig, load: &Load, kafka: &mut KafkaClients, index:
     kafka.check("progress");
     raise_version(rig, index);
     assert_eq!(status(rig)["rollback_free"], false);
-    wait_for("a vnode for each node", || {
-        rig.nodes.iter().all(|node| node.metric("malachi_raft_groups") == Some(4))
-    });
-    rig.await_recovery(load, "finalized, and split the vnode".to_owned(), Duration::ZERO, Duration::ZERO);
+    rig.await_recovery(load, "finalized".to_owned(), Duration::ZERO, Duration::ZERO);
     kafka.check("progress");
 
     let began = Instant::now();
@@ -153,7 +148,7 @@ fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize) {
 }
 
 /// Returns the output of `upgrade finalize`.
-fn raise_version<const N: usize>(rig: &Rig<N>, via: usize) -> String {
+fn raise_version(rig: &Rig, via: usize) -> String {
     let version = status(rig)["machine_version"].as_u64();
     let original_formats = formats(rig);
     wait_for("nothing to block the upgrade", || rig.cli(via, "upgrade check").is_ok());
@@ -204,16 +199,16 @@ fn roll(rig: &mut Rig, load: &Load, nodes: &[usize], binary: &str) {
     }
 }
 
-fn status<const N: usize>(rig: &Rig<N>) -> Value {
+fn status(rig: &Rig) -> Value {
     serde_json::from_str(&rig.cli(0, "upgrade status --json").unwrap()).unwrap()
 }
 
-fn markers<const N: usize>(rig: &Rig<N>) -> Vec<String> {
+fn markers(rig: &Rig) -> Vec<String> {
     let dirs = rig.nodes.iter().flat_map(|node| [node.fixture.log_dir(), node.fixture.raft_dir()]);
     dirs.map(|dir| std::fs::read_to_string(dir.join("malachi.format")).unwrap()).collect()
 }
 
-fn formats<const N: usize>(rig: &Rig<N>) -> Vec<String> {
+fn formats(rig: &Rig) -> Vec<String> {
     markers(rig).iter().map(|marker| marker.lines().next().unwrap().to_owned()).collect()
 }
 
