@@ -90,7 +90,6 @@ def kafka_settings(node: int, ports: list[list[int]], auto_create: bool, super_u
         {logins}.scram-sha-256.sasl.jaas.config={security}.scram.ScramLoginModule required;
         {logins}.scram-sha-512.sasl.jaas.config={security}.scram.ScramLoginModule required;
         advertised.listeners=PLAINTEXT://127.0.0.1:{port},SASL_PLAINTEXT://127.0.0.1:{sasl}
-        log.message.timestamp.after.max.ms={2**63 - 1}
         offsets.topic.replication.factor=1
         transaction.state.log.replication.factor=1
         transaction.state.log.min.isr=1

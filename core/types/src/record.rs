@@ -110,6 +110,7 @@ pub struct Span<'a> {
     pub key: Option<&'a [u8]>,
     /// Length of the value.
     pub value_bytes: usize,
+    pub timestamp: u64,
 }
 
 /// Iterates over concatenated records, checking every length. Stops after yielding the first error.
@@ -137,13 +138,13 @@ impl<'a> RecordScanner<'a> {
         let mut at = start;
         let key = self.opt_blob(&mut at)?;
         let value = self.blob(&mut at)?;
-        self.fixed::<8>(&mut at)?;
+        let timestamp = u64::from_be_bytes(*self.fixed::<8>(&mut at)?);
         let headers = u32::from_be_bytes(*self.fixed::<4>(&mut at)?);
         for _ in 0..headers {
             self.opt_blob(&mut at)?.ok_or(Error::Invalid("a null header name"))?;
             self.opt_blob(&mut at)?.ok_or(Error::Invalid("a null header value"))?;
         }
-        Ok(Span { start, end: at, key, value_bytes: value.len() })
+        Ok(Span { start, end: at, key, value_bytes: value.len(), timestamp })
     }
 
     #[inline]

@@ -184,6 +184,10 @@ reasons! {
         "List the settings with `malachi config get`. Keep `placement.min.domains` within `replication.factor`, \
          `group.session.timeout.ms` within `group.hand.over.timeout.ms`, and `consumer.*` between \
          `group.consumer.min.*` and `group.consumer.max.*`. No maximum size may be below `retention.bytes`.",
+    /// A record's timestamp lies further in the future than its topic allows, which is an hour by default.
+    InvalidTimestamp = "invalid_timestamp", Retry::Never, Effect::None, closes: false =>
+        "Give timestamps in milliseconds, and check the producer's clock. The topic's config \
+         `message.timestamp.after.max.ms` sets the limit.",
     /// The topic name is invalid.
     InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 249 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",

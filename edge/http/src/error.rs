@@ -215,9 +215,12 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups | R::WrongGroupKind => {
             ("group", StatusCode::CONFLICT)
         }
-        R::InvalidBatch | R::InvalidCursor | R::InvalidRecordId | R::KeyRequired | R::PositionBeyondEnd => {
-            ("records", StatusCode::BAD_REQUEST)
-        }
+        R::InvalidBatch
+        | R::InvalidCursor
+        | R::InvalidRecordId
+        | R::InvalidTimestamp
+        | R::KeyRequired
+        | R::PositionBeyondEnd => ("records", StatusCode::BAD_REQUEST),
         R::NoSuchRecord => ("records", StatusCode::NOT_FOUND),
         R::DataLoss | R::RecordExpired | R::NoSuchStream | R::StreamClosed => ("records", StatusCode::GONE),
         R::OutOfOrder | R::OutOfWindow | R::ProducerFenced | R::ProducerForgotten => {

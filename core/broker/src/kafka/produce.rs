@@ -20,9 +20,7 @@ use peer::message::primary::TransactionStep;
 use peer::message::transaction::Answer;
 use types::collections::SortedMap;
 use types::settings::TopicConfig;
-use types::{
-    Instant, NodeId, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, TopicName, WallTime, limits,
-};
+use types::{Instant, NodeId, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, TopicName, limits};
 use wire::Reason;
 
 use super::Deps;
@@ -41,7 +39,7 @@ use crate::probe::probe;
 use crate::runtime::abandonment::Receipt;
 use crate::runtime::tags::write::{HeldBatchCall, SwitchRpc};
 use crate::runtime::tags::{Barrier, Scope, Timer};
-use crate::runtime::{CallResult, InternalEvent};
+use crate::runtime::{CallResult, InternalEvent, Runtime};
 use crate::write::{Origin, answer_of, ask_coordinator};
 
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -150,7 +148,7 @@ impl Produces {
         let Some((topic, row)) = deps.ctx.meta.topic_by_name(name).filter(|_| !batches.is_empty()) else {
             return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchPartition); batches.len()]));
         };
-        let rules = Rules::of(row, &deps.ctx.meta.config_of(row), deps.ctx.rt.wall);
+        let rules = Rules::of(row, &deps.ctx.meta.config_of(row), &deps.ctx.rt);
         let slot_of = |batch: &KafkaBatch| Slot {
             receipt: batch.arrival.map(|arrival| Receipt::of_client(id.connection, arrival)),
             segment: None,
@@ -421,20 +419,18 @@ struct Rules {
 }
 
 impl Rules {
-    fn of(topic: &Topic, config: &TopicConfig, now: WallTime) -> Self {
+    fn of(topic: &Topic, config: &TopicConfig, rt: &Runtime) -> Self {
         let settings = &topic.settings;
-        let now = now.0.cast_signed();
-        let limit = |ms: Option<i64>| ms.filter(|ms| *ms < i64::MAX && !config.uses_append_time);
+        let now = rt.wall.0.cast_signed();
+        let before_ms =
+            config.timestamp_before_ms_max.filter(|ms| *ms < i64::MAX && !config.uses_append_time);
         Self {
             life: topic.life,
             partitions: topic.partition_count(),
             bytes_max: config.message_bytes_max,
             record_bytes_max: config.record_bytes_max,
             needs_keys: settings.is_compacted(),
-            timestamps: [
-                limit(config.timestamp_before_ms_max).map_or(i64::MIN, |ms| now.saturating_sub(ms)),
-                limit(config.timestamp_after_ms_max).map_or(i64::MAX, |ms| now.saturating_add(ms)),
-            ],
+            timestamps: [before_ms.map_or(i64::MIN, |ms| now.saturating_sub(ms)), rt.timestamp_max(config)],
         }
     }
 

@@ -18,7 +18,7 @@ use crate::api::session::Session;
 use crate::api::trace::{Requester, TraceEvent};
 use crate::context::Context;
 use crate::metadata::{Catalog, nodes, retriable_if_stale};
-use crate::payload::{KeyLayout, Records, may_have_keys};
+use crate::payload::{KeyLayout, Partitioned, Records, may_have_keys};
 use crate::probe::probe;
 use crate::runtime::abandonment::Receipt;
 use crate::write::{Origin, Writer};
@@ -84,12 +84,7 @@ fn submit(
     if !can_route(&live, routing) {
         return Err(Reason::NoSuchPartition);
     }
-    if live.settings.is_compacted() {
-        let scan = || records.decode().is_ok_and(|decoded| decoded.has_null_key());
-        if partitioned.as_ref().map_or_else(scan, |it| it.has_null_key) {
-            return Err(Reason::KeyRequired);
-        }
-    }
+    check_records(ctx, &live, &records, partitioned.as_deref())?;
     let receipt = arrival.map(|arrival| Receipt::of_client(id.connection, arrival));
     let origin = Origin { requester: Requester::Client(id), receipt };
     if wants_ids && count > 0 {
@@ -104,6 +99,31 @@ fn submit(
         let sub_batches =
             writer.partition(live.vnode(), topic, records, routing, partitioned).map_err(Cause::reason)?;
         writer.append_all(ctx, sub_batches, origin);
+    }
+    Ok(())
+}
+
+/// Refuses a request that has a record which its topic does not take.
+fn check_records(
+    ctx: &Context,
+    topic: &Topic,
+    records: &Records,
+    partitioned: Option<&Partitioned>,
+) -> Result<(), Reason> {
+    let needs_keys = topic.settings.is_compacted();
+    // Kafka's applications take a timestamp for milliseconds. In other topics, its meaning is the producer's own.
+    let bounds_time = topic.is_fixed() || topic.pin.is_some();
+    if !needs_keys && !bounds_time {
+        return Ok(());
+    }
+    let scan = || records.decode().map(|decoded| decoded.extremes()).unwrap_or_default();
+    let extremes = partitioned.map_or_else(scan, |partitioned| partitioned.extremes);
+    if needs_keys && extremes.has_null_key {
+        return Err(Reason::KeyRequired);
+    }
+    let newest = i64::try_from(extremes.timestamp_max).unwrap_or(i64::MAX);
+    if bounds_time && newest > ctx.rt.timestamp_max(&ctx.meta.config_of(topic)) {
+        return Err(Reason::InvalidTimestamp);
     }
     Ok(())
 }

@@ -155,6 +155,17 @@ impl Runtime {
             && self.clock.as_ref().is_some_and(|clock| clock.was_confirmed)
     }
 
+    /// The highest timestamp that a topic takes from a producer now.
+    ///
+    /// The cluster time follows a jump of the clocks only after a while, as when a laptop wakes up. Producers follow
+    /// at once, so the local clock counts too.
+    pub(crate) fn timestamp_max(&self, topic: &types::settings::TopicConfig) -> i64 {
+        let local_lead_ms = self.clock.as_ref().map_or(0, |clock| clock.skew_ms.max(0));
+        let now = self.wall.0.cast_signed().saturating_add(local_lead_ms);
+        let after_ms = topic.timestamp_after_ms_max.filter(|_| !topic.uses_append_time);
+        after_ms.map_or(i64::MAX, |ms| now.saturating_add(ms))
+    }
+
     /// Reports that `table` has no room for an entry of `user`. The caller answers the request.
     pub(crate) fn refuse_entry(&mut self, table: Table, user: &str) {
         if let Some(suppressed) = self.refusals[table as usize].count(self.now) {

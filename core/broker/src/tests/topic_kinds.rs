@@ -38,6 +38,31 @@ fn fixed(partitions: u32) -> TestBroker {
     broker
 }
 
+#[test]
+fn native_timestamp_far_ahead_is_refused_where_kafka_applications_read() {
+    const HOUR_MS: u64 = 3_600_000;
+    let write = |broker: &mut TestBroker, ahead_ms: u64| {
+        let mut records = BytesMut::new();
+        for timestamp in [0, broker.wall.0 + ahead_ms, broker.wall.0] {
+            Record { key: None, value: "v".into(), timestamp, headers: Vec::new() }.encode(&mut records);
+        }
+        broker.call(Request::Produce(Produce::new(name("t"), records.freeze(), 3)))
+    };
+    let mut broker = fixed(2);
+    assert_eq!(write(&mut broker, HOUR_MS), produced(3));
+    assert_eq!(write(&mut broker, 2 * HOUR_MS), failed(Reason::InvalidTimestamp));
+    // The machine has slept, and the cluster time has yet to follow its clock.
+    let skew_ms = 8 * HOUR_MS.cast_signed();
+    broker.step(Event::Clock(crate::cluster_clock::ClockStatus { skew_ms, ..Default::default() }));
+    assert_eq!(write(&mut broker, 8 * HOUR_MS), produced(3));
+
+    let mut elastic = TestBroker::new_on(InMemory, |_| {});
+    assert_eq!(elastic.call(create("t")), Reply::DONE);
+    assert_eq!(write(&mut elastic, 2 * HOUR_MS), produced(3));
+    assert_eq!(elastic.call(pin(true)), Reply::DONE);
+    assert_eq!(write(&mut elastic, 2 * HOUR_MS), failed(Reason::InvalidTimestamp));
+}
+
 fn append_to(broker: &mut TestBroker, partition: u32, value: &str) -> Reply {
     let records = [batch::Record::new(0, None, Some(value.as_bytes()))];
     let sent = ::kafka::client::batch(&records, batch::Codec::None, None);

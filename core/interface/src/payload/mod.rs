@@ -174,6 +174,13 @@ pub struct Record<'a> {
     at: Range<usize>,
 }
 
+/// What a topic's settings can object to in a native request.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extremes {
+    pub has_null_key: bool,
+    pub timestamp_max: u64,
+}
+
 impl Decoded {
     /// Does not copy uncompressed records.
     fn new(encoding: Encoding, records: &Bytes, first: Offset, count: u32) -> Result<Self, MalformedBatch> {
@@ -237,8 +244,13 @@ impl Decoded {
         self.offsets.get(index).unwrap_or_else(|| self.first.plus(index.into()))
     }
 
-    pub fn has_null_key(&self) -> bool {
-        RecordScanner::new(&self.bytes).flatten().any(|record| record.key.is_none())
+    pub fn extremes(&self) -> Extremes {
+        let mut extremes = Extremes::default();
+        for record in RecordScanner::new(&self.bytes).flatten() {
+            extremes.has_null_key |= record.key.is_none();
+            extremes.timestamp_max = extremes.timestamp_max.max(record.timestamp);
+        }
+        extremes
     }
 
     fn sample(&self, layout: KeyLayout, index: usize) -> KeySample {

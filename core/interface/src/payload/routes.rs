@@ -151,7 +151,7 @@ impl Routes {
             topic,
             routes: self.clone(),
             sub_batches,
-            has_null_key: decoded.has_null_key(),
+            extremes: decoded.extremes(),
             layout,
             spans,
         })
@@ -164,7 +164,7 @@ pub struct Partitioned {
     pub topic: TopicId,
     pub routes: Routes,
     pub sub_batches: Vec<SubBatch>,
-    pub has_null_key: bool,
+    pub extremes: super::Extremes,
     layout: KeyLayout,
     /// The key span that each sub-batch was made for.
     spans: Vec<KeySpan>,

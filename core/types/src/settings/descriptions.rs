@@ -123,7 +123,9 @@ impl Definition {
                 "The fetch sessions that a broker keeps. 0 turns them off."
             }
             "max.message.bytes" => "The largest batch of a Kafka producer, as compressed.",
-            "message.timestamp.after.max.ms" => "How far a Kafka record's timestamp may lie in the future.",
+            "message.timestamp.after.max.ms" => {
+                "How far a record's timestamp may lie in the future. Native and HTTP writes obey it in fixed and pinned topics."
+            }
             "message.timestamp.before.max.ms" => "How far a Kafka record's timestamp may lie in the past.",
             "message.timestamp.type" => {
                 "The timestamps that Kafka consumers see. A change applies to new records."

@@ -338,7 +338,7 @@ table! {
         .for_brokers(),
     broker(FETCH_SESSIONS, NATURAL, "1000").for_brokers(),
     kafka(MESSAGE_BYTES, Kind::Int(0, i32::MAX), "1048588").broker_name("message.max.bytes").for_brokers(),
-    kafka(TIMESTAMP_AFTER_MS, Kind::Long(0), NEVER)
+    kafka(TIMESTAMP_AFTER_MS, Kind::Long(0), "3600000")
         .broker_name("log.message.timestamp.after.max.ms")
         .for_brokers(),
     kafka(TIMESTAMP_BEFORE_MS, Kind::Long(0), NEVER)

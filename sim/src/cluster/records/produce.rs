@@ -19,6 +19,7 @@ use super::model::value_of;
 use super::{RequestKind, bytes};
 use crate::cluster::model::Outcome;
 use crate::cluster::world::World;
+use crate::driver::WALL_MS;
 use crate::invariants::{Violation, delivery};
 
 /// A client that writes to one topic.
@@ -104,7 +105,9 @@ pub(super) fn sample(rng: &mut SmallRng, id: (u64, u32), key: Option<Bytes>) -> 
     let value = value_of(id, [0, 0, 20, 100, 500][rng.random_range(0..5)]);
     let header = || Header { name: Bytes::from_static(b"h"), value: Bytes::from_static(b"v") };
     let headers = if rng.random_bool(0.1) { vec![header()] } else { Vec::new() };
-    Record { key, value, timestamp: rng.random(), headers }
+    // In the past, however wrong a node's clock is, because a fixed topic refuses a timestamp that is far ahead.
+    let timestamp = rng.random::<u64>() % (WALL_MS / 2);
+    Record { key, value, timestamp, headers }
 }
 
 impl World {

@@ -197,8 +197,11 @@ fn records_that_break_a_setting_are_named() {
     let request = request([("t", 0, kafka::client::batch(&records, Codec::Lz4, None))]);
     let before = ("message.timestamp.before.max.ms", "0");
     let after = ("message.timestamp.after.max.ms", "0");
+    let never = ("message.timestamp.after.max.ms", "9223372036854775807");
     for (settings, expected, named) in [
-        (&[("cleanup.policy", "compact")][..], Err(ErrorCode::InvalidRecord), &[1, 2][..]),
+        (&[("cleanup.policy", "compact"), never][..], Err(ErrorCode::InvalidRecord), &[1, 2][..]),
+        (&[], Err(ErrorCode::InvalidTimestamp), &[2]),
+        (&[never], Ok(0), &[]),
         (&[after], Err(ErrorCode::InvalidTimestamp), &[2]),
         (&[after, before], Err(ErrorCode::InvalidTimestamp), &[0, 2]),
         (&[after, ("message.timestamp.type", "LogAppendTime")], Ok(0), &[]),
@@ -207,7 +210,8 @@ fn records_that_break_a_setting_are_named() {
         let client = broker.connect("producer");
         let response = broker.call(client, 11, request.clone());
         let entry = &response.responses[0].partition_responses[0];
-        assert_eq!((offsets(&response), entry.log_append_time_ms > 0), (vec![expected], expected.is_ok()));
+        assert_eq!(offsets(&response), [expected]);
+        assert_eq!(entry.log_append_time_ms > 0, settings.iter().any(|(_, value)| *value == "LogAppendTime"));
         assert_eq!(Vec::from_iter(entry.record_errors.iter().map(|it| it.batch_index)), named);
         assert!(entry.record_errors.iter().all(|error| error.batch_index_error_message.is_some()));
     }

@@ -179,7 +179,7 @@ impl World {
         let records = Vec::from_iter((0..rng.random_range(1..4)).map(|at| {
             let key = rng.random_bool(0.85).then(|| format!("p{index}-{scope}-{}", rng.random_range(0..3)));
             let record = sample(rng, (request, at), key.map(Bytes::from));
-            Record { timestamp: record.timestamp >> 1, headers: Vec::new(), ..record }
+            Record { headers: Vec::new(), ..record }
         }));
         let converted = Vec::from_iter(
             records

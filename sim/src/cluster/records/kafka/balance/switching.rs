@@ -129,7 +129,7 @@ impl World {
         let request = self.next_number();
         let key = Bytes::from(format!("s{index}-{}-{}", partition.topic, partition.number));
         let record = sample(&mut self.records.rng, (request, 0), Some(key));
-        let record = Record { timestamp: record.timestamp >> 1, headers: Vec::new(), ..record };
+        let record = Record { headers: Vec::new(), ..record };
         let converted =
             batch::Record::new(record.timestamp.cast_signed(), record.key.as_deref(), Some(&record.value));
         let data = PartitionProduceData::default()

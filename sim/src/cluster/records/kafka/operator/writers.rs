@@ -219,7 +219,7 @@ impl World {
         let key_prefix = state(self).writers[client].key_prefix;
         let stem = format!("w{client}.{key_prefix}.{}", target.number);
         let now = self.clock.now;
-        let skew_ms = self.pick(&[0, 0, -20 * MINUTE_MS, -10 * YEAR_MS, 20 * MINUTE_MS, YEAR_MS]);
+        let skew_ms = self.pick(&[0, 0, -20 * MINUTE_MS, -10 * YEAR_MS, 20 * MINUTE_MS, 50 * MINUTE_MS]);
         for _ in 0..self.pick(&[1, 2, 4]) {
             // Half of the keys fall out of use, so that their last records stay in old segments.
             let key = self.pick(&[0, now / (2 * SECOND)]) + self.pick(&[0, 1, 2]);
