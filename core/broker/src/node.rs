@@ -287,11 +287,12 @@ impl Node {
             Event::Request { id, session, request } => self.on_request_received(id, session, request),
             Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
+            Event::ProducePending { connection, user } => {
+                self.kafka.produces.switches.expect_batches(ctx, connection, user)
+            }
             Event::InputFlushed { connection, before } => {
-                let is_waiting = self
-                    .intake
-                    .batch_senders(&self.waiting, &self.admin)
-                    .any(|(sender, _)| sender == connection);
+                let is_waiting =
+                    self.intake.batch_senders(&self.waiting, &self.admin).any(|sender| sender == connection);
                 self.kafka.produces.switches.on_flushed(connection, (!is_waiting).then_some(before));
             }
             Event::ClientClosed(connection) => ctx.rt.abandonment.on_closed(connection),
@@ -390,7 +391,12 @@ impl Node {
         }
         session.may_send_other_name =
             self.ctx.meta.cluster().version() >= ::metadata::machine::Version::RELEASE_0_6;
-        if self.intake.passes(&mut self.ctx, &session, &request) {
+        let passes = self.intake.passes(&mut self.ctx, &session, &request);
+        if intake::precedes_batches(&request) || (!passes && intake::has_batches(&request)) {
+            let user = types::UserTag::of(&session.user);
+            self.kafka.produces.switches.expect_batches(&mut self.ctx, id.connection, user);
+        }
+        if passes {
             requests::start(self, id, &session, request);
         } else {
             self.admit(Inbound::Client(id, session, request));
@@ -448,8 +454,7 @@ impl Node {
             Message::CopyCharge { bytes } => self.maintenance.repair_mut().on_charge(ctx, node, call, bytes),
             Message::Newcomer(question) => ctx.rt.respond(node, call, self.writer.confirm_newcomer(question)),
             Message::SwitchBarrier(barrier) => {
-                let waiting = self.intake.batch_senders(&self.waiting, &self.admin).collect();
-                self.kafka.produces.switches.on_barrier(ctx, node, call, barrier, &waiting)
+                self.kafka.produces.switches.on_barrier(ctx, node, call, barrier)
             }
             Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),
             Message::MemberHeartbeats(_)
@@ -514,7 +519,9 @@ impl Node {
             Timer::Write(tag) => self.writer.on_timer(ctx, tag),
             Timer::Read(tag) => self.reader.on_timer(ctx, &self.writer, tag),
             Timer::KafkaProduce => self.kafka.produces.on_timer(deps!(self, kafka)),
-            Timer::Switch(tag) => self.kafka.produces.switches.on_timer(ctx, tag),
+            Timer::Switch(tag) => {
+                self.kafka.produces.switches.on_timer(ctx, tag, self.auth.logins.oldest_implicit())
+            }
             Timer::Ledgers => self.kafka.ledgers.on_timer(deps!(self, kafka)),
             Timer::KafkaFetch(tag) => self.kafka.fetches.on_timer(deps!(self, kafka), tag.0),
             Timer::Health => {

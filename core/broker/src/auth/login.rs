@@ -68,6 +68,17 @@ impl Logins {
         }
     }
 
+    /// When the oldest login in progress arrived that needs no message of its client. A request may wait behind it.
+    pub(crate) fn oldest_implicit(&self) -> Option<Instant> {
+        let is_implicit =
+            |login: &Login| matches!(login, Login::Anonymous | Login::Proven { .. } | Login::Certificate(_));
+        self.0
+            .requests()
+            .filter(|(_, (login, _))| is_implicit(login))
+            .map(|(_, (_, arrived_at))| *arrived_at)
+            .min()
+    }
+
     pub(super) fn forget(&mut self, connection: ConnectionId) {
         self.0.forget(connection);
     }

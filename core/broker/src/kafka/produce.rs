@@ -307,7 +307,7 @@ impl Produces {
     }
 
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
-        self.switches.on_event(event);
+        self.switches.on_event(deps.ctx, event);
         if matches!(event, InternalEvent::MetadataAdvanced) && !self.held.is_empty() {
             deps.ctx.rt.timers.set(Timer::KafkaProduce, deps.ctx.rt.now);
         }

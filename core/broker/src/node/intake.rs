@@ -25,6 +25,23 @@ pub(super) struct Intake {
     pub(super) names: Recheck,
 }
 
+pub(super) fn has_batches(request: &Request) -> bool {
+    matches!(request, Request::Kafka(request) if matches!(**request, kafka::Request::Produce(_)))
+}
+
+/// Whether a Kafka connection holds batches until it has the reply.
+pub(super) fn precedes_batches(request: &Request) -> bool {
+    match request {
+        Request::Kafka(request) => {
+            matches!(
+                **request,
+                kafka::Request::Admin(kafka::admin::Request::TopicNames { has_batches: true, .. })
+            )
+        }
+        _ => matches!(request, Request::CheckProduce { is_kafka: true, .. }),
+    }
+}
+
 impl Intake {
     pub(super) fn new() -> Self {
         Self { access: Recheck::of_access(), gate: Gate::default(), names: Recheck::of_names() }
@@ -44,19 +61,11 @@ impl Intake {
         &'a self,
         waiting: &'a Waiting,
         admin: &'a Admin,
-    ) -> impl Iterator<Item = (ConnectionId, &'a Session)> {
+    ) -> impl Iterator<Item = ConnectionId> {
         let held = self.access.requests().chain(self.gate.requests()).chain(self.names.requests());
-        let has_batches = |request: &Request| match request {
-            Request::Kafka(request) => matches!(
-                **request,
-                kafka::Request::Produce(_)
-                    | kafka::Request::Admin(kafka::admin::Request::TopicNames { has_batches: true, .. })
-            ),
-            _ => matches!(request, Request::CheckProduce { is_kafka: true, .. }),
-        };
         held.chain(waiting.requests())
-            .filter(move |(.., request)| has_batches(request))
-            .map(|(id, session, _)| (id.connection, session))
+            .filter(|(.., request)| has_batches(request) || precedes_batches(request))
+            .map(|(id, ..)| id.connection)
             .chain(admin.topic_ids.batch_senders())
     }
 

@@ -73,10 +73,7 @@ fn dispatch(node: &mut Node, id: RequestId, session: &Session, request: Request)
             produce::produce(ctx, (&mut node.writer, &mut node.id_requests), id, session, request);
             PENDING
         }
-        Request::CheckProduce { topic, is_kafka } => {
-            if is_kafka {
-                node.kafka.produces.switches.expect_batches(ctx, id.connection, session);
-            }
+        Request::CheckProduce { topic, .. } => {
             produce::check_produce(ctx, &mut node.writer, id, topic);
             PENDING
         }

@@ -9,7 +9,7 @@ use peer::Message;
 use peer::message::group::GroupKey;
 use replication::source::Source;
 use storage::store;
-use types::{GroupName, Instant, NodeId, RangeId, RangeSeq, SegmentId, TopicId, UserTag, VnodeId};
+use types::{GroupName, NodeId, RangeId, RangeSeq, SegmentId, TopicId, VnodeId};
 
 use super::awaited::Waiter;
 use super::tags;
@@ -37,12 +37,6 @@ pub(crate) enum InternalEvent {
     /// The driver has reported how the local clock compares with the cluster's.
     ClockChecked,
     ClientDisconnected(ConnectionId),
-    /// A Kafka connection has got the names of the topic ids for which it holds batches.
-    BatchesExpected {
-        connection: ConnectionId,
-        user: UserTag,
-        since: Instant,
-    },
     /// A peer's connection was opened or closed. The RPCs sent before that have already failed.
     PeerConnection {
         node: NodeId,

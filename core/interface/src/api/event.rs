@@ -56,6 +56,8 @@ pub enum Event {
         /// The request that opened the stream.
         stream: RequestId,
     },
+    /// A Kafka connection's first Produce cannot start yet, because it is incomplete or has to wait.
+    ProducePending { connection: ConnectionId, user: types::UserTag },
     /// The node has got all the batches that reached this machine over the connection before that time. Answers
     /// [`Action::FlushInput`](crate::Action::FlushInput).
     InputFlushed { connection: ConnectionId, before: types::Instant },

@@ -9,7 +9,7 @@ use kafka::messages::{MetadataRequest, ProduceRequest, TopicName};
 use wire::Reason;
 
 use crate::process::hostile::metric;
-use crate::process::node::{start_cluster, three_nodes};
+use crate::process::node::{Node, start_cluster, three_nodes};
 use crate::process::raw::{RawClient, produce, values};
 use crate::process::{Fixture, wait_for};
 use crate::security::authentication::kafka_port::{Client, connect, with_kafka};
@@ -45,12 +45,7 @@ fn await_close(stream: &mut TcpStream) {
     drop(std::io::copy(stream, &mut std::io::sink()));
 }
 
-fn stored_values(fixture: &Fixture) -> Vec<String> {
-    values(&RawClient::logged_in(fixture, "admin").read_page("t", None, 100))
-}
-
-#[test]
-fn paused_node_does_not_store_what_lay_in_its_sockets() {
+fn nodes_with_kafka_ports() -> ([Node; 3], Vec<u16>) {
     let mut ports = Vec::new();
     let nodes = three_nodes().map(|mut node| {
         let (fixture, port) = with_kafka(node.fixture.with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
@@ -58,6 +53,50 @@ fn paused_node_does_not_store_what_lay_in_its_sockets() {
         ports.push(port);
         node
     });
+    (nodes, ports)
+}
+
+fn stored_values(fixture: &Fixture) -> Vec<String> {
+    values(&RawClient::logged_in(fixture, "admin").read_page("t", None, 100))
+}
+
+#[test]
+fn first_batch_of_a_connection_to_a_follower_is_not_overtaken_at_the_leader() {
+    let (nodes, ports) = nodes_with_kafka_ports();
+    let _brokers = start_cluster(&nodes);
+    crate::backup::ok(&nodes[0].fixture, "topic create t --partitions 20");
+    let metadata = connect(ports[0]).call(MetadataRequest::default().with_topics(None)).unwrap();
+    let mut overtaken = Vec::new();
+    for partition in &metadata.topics[0].partitions {
+        let leader = metadata.brokers.iter().find(|broker| broker.node_id == partition.leader_id).unwrap();
+        let leader = u16::try_from(leader.port).unwrap();
+        let follower = *ports.iter().find(|port| **port != leader).unwrap();
+        let mut request = kafka_produce(b"v");
+        request.topic_data[0].partition_data[0].index = partition.partition_index;
+        if partition.partition_index % 2 == 0 {
+            // Another producer has written at the leader.
+            connect(leader).call(request.clone()).unwrap();
+        }
+        let mut connections = [connect(follower), connect(leader)];
+        for connection in &mut connections {
+            connection.0.write_all(&kafka::client::request(9, 7, &request)).unwrap();
+        }
+        let [first, second] = connections.map(|mut connection| {
+            let response = connection.receive::<ProduceRequest>(9).unwrap();
+            let result = &response.responses[0].partition_responses[0];
+            assert_eq!(result.error_code, 0);
+            result.base_offset
+        });
+        if first > second {
+            overtaken.push(partition.partition_index);
+        }
+    }
+    assert!(overtaken.is_empty(), "in the partitions {overtaken:?}");
+}
+
+#[test]
+fn paused_node_does_not_store_what_lay_in_its_sockets() {
+    let (nodes, ports) = nodes_with_kafka_ports();
     let mut brokers = start_cluster(&nodes).map(Option::unwrap);
     for broker in &mut brokers {
         broker.allow_log(" WARN ");

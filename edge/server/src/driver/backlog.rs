@@ -64,7 +64,9 @@ impl Backlog {
             Input::Connect(id, _) | Input::Event(Event::ClientClosed(id) | Event::Disconnected(id)) => {
                 Some(*id)
             }
-            Input::Event(Event::InputFlushed { connection, .. }) => Some(*connection),
+            Input::Event(
+                Event::InputFlushed { connection, .. } | Event::ProducePending { connection, .. },
+            ) => Some(*connection),
             Input::Event(
                 Event::Request { id, .. } | Event::Login { id, .. } | Event::Pushed { stream: id },
             ) => Some(id.connection),

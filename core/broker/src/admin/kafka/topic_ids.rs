@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metadata::vnode::Vnode;
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, TopicId, UserTag, VnodeId};
+use types::{Codec, TopicId, VnodeId};
 use wire::Reason;
 
 use crate::admin::census::{Answers, Barriers, Question};
@@ -24,7 +24,6 @@ use crate::auth;
 use crate::context::Context;
 use crate::jobs::Jobs;
 use crate::metadata::Catalog;
-use crate::runtime::InternalEvent;
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// Per census. A request's further ids fail with a transient error.
@@ -54,25 +53,10 @@ pub(super) struct Pending {
     pub(super) has_batches: bool,
 }
 
-impl Pending {
-    /// Covers the time from the reply until the connection checks the topics.
-    fn announce_batches(&self, ctx: &mut Context) {
-        if self.has_batches {
-            let user = UserTag::of(&self.session.user);
-            ctx.emit(InternalEvent::BatchesExpected {
-                connection: self.id.connection,
-                user,
-                since: ctx.rt.now,
-            });
-        }
-    }
-}
-
 impl TopicIds {
     pub(super) fn resolve(&mut self, ctx: &mut Context, jobs: &mut Jobs<Admin>, request: Pending) -> Outcome {
         let Pending { session, topics, .. } = &request;
         if topics.iter().all(|topic| local_name(&ctx.meta, *topic).is_some()) {
-            request.announce_batches(ctx);
             return ready(answer(ctx, session, topics, |_| Err(Reason::Unavailable)));
         }
         let user = session.user.clone();
@@ -97,7 +81,6 @@ impl TopicIds {
             None => Err(Reason::Overloaded),
         };
         for request in lookup.waiting.drain(..) {
-            request.announce_batches(ctx);
             ctx.reply(request.id, answer(ctx, &request.session, &request.topics, remote_name));
         }
     }
@@ -113,11 +96,9 @@ impl TopicIds {
     }
 
     /// The connections whose batches wait for the name of their topic.
-    pub(crate) fn batch_senders(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
+    pub(crate) fn batch_senders(&self) -> impl Iterator<Item = ConnectionId> {
         let requests = self.users.values().flat_map(|lookup| lookup.waiting.iter().chain(&lookup.queued));
-        requests
-            .filter(|request| request.has_batches)
-            .map(|request| (request.id.connection, &request.session))
+        requests.filter(|request| request.has_batches).map(|request| request.id.connection)
     }
 
     pub(crate) fn forget(&mut self, connection: ConnectionId) {

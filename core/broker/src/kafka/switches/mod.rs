@@ -6,13 +6,15 @@
 //!
 //! - A connection's batches for a range leave in the order of their arrival. Other connections do not wait for them.
 //! - Every node that begins to get a range's batches tells the others by its barrier. A node that has found no other
-//!   therefore needs no barrier until it has answered one.
+//!   therefore needs no barrier until it has answered one. That barrier can be slower than the producer's next batch,
+//!   so while clients may still know another leader, each connection needs one of its own.
 //! - A barrier waits for batches behind other barriers only if those have a lower rank, so there is no cycle.
 //! - A batch that cannot wait any longer is refused. It goes on unconfirmed only if a node is gone, a table is full,
 //!   or the input that is still unread is unlikely to matter.
 //! - Only the connections of a barrier's own user can hold it up, and for [`BARRIER_TIME_MAX`] at most.
 
 mod questions;
+mod settling;
 
 use std::time::Duration;
 
@@ -40,7 +42,8 @@ const GRACE: Duration = Duration::from_millis(50);
 const RPC_TIMEOUT: Duration = ROUTING_TIME_MAX;
 /// The default request timeout of Java and librdkafka. By then, a producer has given its earlier batches up.
 const BARRIER_TIME_MAX: Duration = Duration::from_secs(30);
-/// After this time without a batch, a range costs another barrier.
+/// After this time without a batch, a range costs another barrier. It is twice the age at which Java and librdkafka
+/// refresh their metadata, so by then every client has also heard of a move.
 const RETENTION: Duration = Duration::from_secs(10 * 60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The limit on this node's barriers, and that on the ones it has yet to answer.
@@ -50,9 +53,8 @@ const RANGES_PER_CLIENT_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 #[derive(Debug, Default)]
 pub(crate) struct Switches {
     ranges: SortedMap<RangeId, Usage>,
+    /// The connections that have sent such batches, or may be about to.
     clients: SortedMap<ConnectionId, Client>,
-    /// The connections that have just checked a topic, and when. Their batches are on the way.
-    expected: SortedMap<ConnectionId, (UserTag, Instant)>,
     /// The batches that are behind no barrier, and have no result yet.
     in_flight: SortedMap<BatchId, InFlight>,
     barriers: SortedMap<(ConnectionId, RangeId), Barrier>,
@@ -106,6 +108,15 @@ struct Usage {
     asked_at: Option<(Instant, Step)>,
     /// The start of the last barrier that found no other node in use.
     alone_at: Step,
+    tenure: Tenure,
+}
+
+/// A range's time under one leader, as far as this node has had batches in it.
+#[derive(Clone, Copy, Debug)]
+struct Tenure {
+    leader: NodeId,
+    since: Instant,
+    first_step: Step,
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +133,6 @@ struct Client {
     active_at: Instant,
     /// Its next batch has reached this machine no earlier.
     arrived_at: Instant,
-    /// Only for the ranges whose batches other nodes get too.
     passes: SortedMap<RangeId, Pass>,
 }
 
@@ -131,6 +141,8 @@ struct Client {
 struct Pass {
     started_at: Step,
     leadership: Leadership,
+    /// Whether another node got the range's batches too, or did not say.
+    is_shared: bool,
 }
 
 /// Changes with each move of a range.
@@ -147,8 +159,6 @@ struct Barrier {
     held_since: Instant,
     batches: Vec<Held>,
     unanswered: usize,
-    /// Whether another node gets the range's batches too, or has not said.
-    is_shared: bool,
     is_confirmed: bool,
     /// Whether it has refused its batches. Later ones are then refused at once, or they would overtake the retries.
     is_overdue: bool,
@@ -165,6 +175,12 @@ impl Leadership {
     fn of(ctx: &Context, range: RangeId) -> Self {
         let sealed_end = ctx.meta.state_for(range.topic).sealed_end_of(range);
         Self { leader: preferred_primary(ctx, range), sealed_end }
+    }
+}
+
+impl Tenure {
+    fn begin(ctx: &Context, range: RangeId, first_step: Step) -> Self {
+        Self { leader: preferred_primary(ctx, range), since: ctx.rt.now, first_step }
     }
 }
 
@@ -195,9 +211,13 @@ impl Client {
 
 /// This node's own batches.
 impl Switches {
-    /// A connection checks a topic before it hands over its first batches for it.
-    pub(crate) fn expect_batches(&mut self, ctx: &Context, connection: ConnectionId, session: &Session) {
-        self.expected.insert(connection, (UserTag::of(&session.user), ctx.rt.now));
+    /// The connection has batches that this node has yet to get, so the barriers of other nodes must flush it.
+    pub(crate) fn expect_batches(&mut self, ctx: &mut Context, connection: ConnectionId, user: UserTag) {
+        let now = ctx.rt.now;
+        self.clients.entry(connection).or_insert_with(|| {
+            ctx.rt.timers.set_earliest(SwitchTimer::Expire, now.plus(EXPIRY_INTERVAL));
+            Client { user, active_at: now, ..Client::default() }
+        });
     }
 
     /// Takes each valid batch without a sequence number.
@@ -242,9 +262,11 @@ impl Switches {
         let asked_at = usage.asked_at.filter(|(time, _)| *time <= client.arrived_at);
         let shared_at = asked_at.map_or(usage.shared_at, |(_, step)| step).max(self.connected_at);
         if usage.alone_at > shared_at {
-            return false;
+            let Tenure { since, first_step, .. } = usage.tenure;
+            let has_passed = || client.passes.get(&range).is_some_and(|pass| pass.started_at > first_step);
+            return ctx.rt.now.since(since) < RETENTION && !has_passed();
         }
-        let Some(pass) = client.passes.get(&range) else { return true };
+        let Some(pass) = client.passes.get(&range).filter(|pass| pass.is_shared) else { return true };
         // A producer comes back only after a move. Without that condition, two that stay on different nodes would
         // cause each other's barriers forever.
         pass.started_at < shared_at && pass.leadership != Leadership::of(ctx, range)
@@ -254,12 +276,9 @@ impl Switches {
         let now = ctx.rt.now;
         let usage = self.ranges.entry(range).or_insert_with(|| {
             ctx.rt.timers.set_earliest(SwitchTimer::Expire, now.plus(EXPIRY_INTERVAL));
-            Usage {
-                used_at: now,
-                shared_at: self.last_step.advance(),
-                asked_at: None,
-                alone_at: Step::default(),
-            }
+            let step = self.last_step.advance();
+            let tenure = Tenure::begin(ctx, range, step);
+            Usage { used_at: now, shared_at: step, asked_at: None, alone_at: Step::default(), tenure }
         });
         usage.used_at = now;
     }
@@ -270,13 +289,14 @@ impl Switches {
             return;
         }
         let local = ctx.rt.config.node;
-        let pass = Pass { started_at: self.last_step.advance(), leadership: Leadership::of(ctx, range) };
+        let leadership = Leadership::of(ctx, range);
+        let pass = Pass { started_at: self.last_step.advance(), leadership, is_shared: false };
         let message = SwitchBarrier { range, started_at: ctx.rt.wall, user };
         let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
         let peers: Vec<NodeId> =
             nodes.filter(|node| *node != local && ctx.rt.liveness.is_up(*node)).collect();
         if peers.is_empty() {
-            return self.note_alone(range, pass);
+            return self.note_pass(connection, range, pass);
         }
         for peer in &peers {
             ctx.rt.call(*peer, SwitchRpc { connection, range }, Message::SwitchBarrier(message), RPC_TIMEOUT);
@@ -287,16 +307,21 @@ impl Switches {
             held_since: ctx.rt.now,
             batches: Vec::new(),
             unanswered: peers.len(),
-            is_shared: false,
             is_confirmed: true,
             is_overdue: false,
         };
         self.barriers.insert((connection, range), barrier);
     }
 
-    fn note_alone(&mut self, range: RangeId, pass: Pass) {
-        if let Some(usage) = self.ranges.get_mut(&range) {
+    fn note_pass(&mut self, connection: ConnectionId, range: RangeId, pass: Pass) {
+        if let Some(usage) = self.ranges.get_mut(&range).filter(|_| !pass.is_shared) {
             usage.alone_at = usage.alone_at.max(pass.started_at);
+        }
+        if let Some(client) = self.clients.get_mut(&connection) {
+            if client.passes.len() >= RANGES_PER_CLIENT_MAX {
+                client.passes.pop_first();
+            }
+            client.passes.insert(range, pass);
         }
     }
 
@@ -319,7 +344,7 @@ impl Switches {
             ctx.rt.call(node, rpc, Message::SwitchBarrier(barrier.message), RPC_TIMEOUT);
             barrier.is_overdue = waited >= ROUTING_TIME_MAX;
         } else {
-            barrier.is_shared |= state != BarrierState::Unused;
+            barrier.pass.is_shared |= state != BarrierState::Unused;
             barrier.is_confirmed &= matches!(state, BarrierState::Unused | BarrierState::Clear);
             barrier.unanswered -= 1;
         }
@@ -343,14 +368,7 @@ impl Switches {
         self.stats.confirmed += u64::from(barrier.is_confirmed);
         self.stats.unconfirmed += u64::from(!barrier.is_confirmed);
         self.stats.waited += waited;
-        if !barrier.is_shared {
-            self.note_alone(range, barrier.pass);
-        } else if let Some(client) = self.clients.get_mut(&connection) {
-            if client.passes.len() >= RANGES_PER_CLIENT_MAX {
-                client.passes.pop_first();
-            }
-            client.passes.insert(range, barrier.pass);
-        }
+        self.note_pass(connection, range, barrier.pass);
     }
 
     pub(crate) fn stats(&self) -> SwitchStats {
@@ -367,23 +385,29 @@ impl Switches {
         }
     }
 
-    pub(super) fn on_event(&mut self, event: &InternalEvent) {
+    pub(super) fn on_event(&mut self, ctx: &Context, event: &InternalEvent) {
         match event {
-            InternalEvent::ClientDisconnected(connection) => {
-                self.clients.remove(connection);
-                self.expected.remove(connection);
-            }
-            InternalEvent::BatchesExpected { connection, user, since } => {
-                self.expected.insert(*connection, (*user, *since));
-            }
+            InternalEvent::ClientDisconnected(connection) => drop(self.clients.remove(connection)),
+            InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, segment.range),
             InternalEvent::PeerConnection { is_up: true, .. } => self.connected_at = self.last_step.advance(),
             _ => {}
         }
     }
 
-    pub(crate) fn on_timer(&mut self, ctx: &mut Context, timer: SwitchTimer) {
+    /// Every move of a range that takes records seals a segment.
+    fn on_sealed(&mut self, ctx: &Context, range: RangeId) {
+        let Some(usage) = self.ranges.get_mut(&range).filter(|_| ctx.meta.is_range_active(range)) else {
+            return;
+        };
+        if usage.tenure.leader != preferred_primary(ctx, range) {
+            usage.tenure = Tenure::begin(ctx, range, self.last_step.advance());
+        }
+    }
+
+    /// `oldest_login` is the arrival of the oldest login without SASL that is in progress.
+    pub(crate) fn on_timer(&mut self, ctx: &mut Context, timer: SwitchTimer, oldest_login: Option<Instant>) {
         match timer {
-            SwitchTimer::Answer => self.answer_due(ctx),
+            SwitchTimer::Answer => self.answer_due(ctx, oldest_login),
             SwitchTimer::Expire => self.expire(ctx),
         }
     }

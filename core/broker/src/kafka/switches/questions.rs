@@ -10,12 +10,10 @@ use peer::message::primary::{BarrierState, SwitchBarrier};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, UserTag, VnodeId, WallTime};
 
-use super::{
-    BARRIER_TIME_MAX, BARRIERS_MAX, Barrier, Client, EXPIRY_INTERVAL, Flow, GRACE, RPC_TIMEOUT, Switches,
-};
+use super::settling::{Settling, TURN};
+use super::{BARRIER_TIME_MAX, BARRIERS_MAX, Barrier, Flow, GRACE, RPC_TIMEOUT, Switches};
 use crate::api::action::Action;
 use crate::api::event::{CallId, ConnectionId};
-use crate::api::session::Session;
 use crate::context::Context;
 use crate::probe::probe;
 use crate::runtime::tags;
@@ -29,9 +27,7 @@ const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
 const OTHER_RANGES_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A connection with held batches counts as blocked by them once it has had no batch and no result for this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
-/// How long a connection may take from the check of a topic until it has validated and handed over its batches.
-const HANDOVER_TIME_MAX: Duration = Duration::from_secs(1);
-/// A node that has had no batch of a range for this long answers at once.
+/// A node that has had no batch of a range for this long grants no [`GRACE`].
 const IN_USE_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -44,6 +40,7 @@ pub(super) struct Question {
     called_at: Instant,
     /// The producer's earlier batches have reached this machine before this time.
     arrived_before: Instant,
+    settling: Settling,
     /// `None` while they may still be unread.
     read: Option<Read>,
     metadata: Metadata,
@@ -101,6 +98,11 @@ impl Rank {
 }
 
 impl Question {
+    /// Whether it waits for the input of the connections that the node knows by now.
+    fn is_reading(&self, now: Instant) -> bool {
+        self.read.is_none() && self.settling.is_over() && now >= self.arrived_before
+    }
+
     /// Ranks matter only if this node holds batches of the flow behind a barrier of its own.
     fn awaits_metadata(&self, unfinished: &SortedMap<Flow, Unfinished>) -> bool {
         let has_barrier = unfinished.get(&Flow::of(self.barrier)).is_some_and(|it| !it.held.is_empty());
@@ -120,14 +122,12 @@ impl Unfinished {
 }
 
 impl Switches {
-    /// `waiting` has the connections whose batches wait for metadata. Their ranges are not known yet.
     pub(crate) fn on_barrier(
         &mut self,
         ctx: &mut Context,
         node: NodeId,
         call: CallId,
         barrier: SwitchBarrier,
-        waiting: &SortedMap<ConnectionId, &Session>,
     ) {
         let now = ctx.rt.now;
         let is_repeated = |it: &&mut Question| it.call.is_none() && it.node == node && it.barrier == barrier;
@@ -136,24 +136,22 @@ impl Switches {
             question.called_at = now;
             return;
         }
-        let expects_batches = self.add_expected_clients(ctx, barrier.user, waiting);
+        let mut arrived_before = now;
         let usage = self.ranges.get_mut(&barrier.range);
         if let Some(usage) = usage.filter(|usage| now.since(usage.used_at) < IN_USE_TIME) {
             usage.asked_at.get_or_insert((now, self.last_step.advance()));
+            arrived_before = now.plus(GRACE);
         } else {
             // The next batch here then starts a barrier, which the sender relies on.
             self.ranges.remove(&barrier.range);
-            if !expects_batches {
-                return ctx.rt.respond(node, call, Message::SwitchBarrierReply(BarrierState::Unused));
-            }
         }
-        let arrived_before = now.plus(GRACE);
         let question = Question {
             node,
             barrier,
             call: Some(call),
             called_at: now,
             arrived_before,
+            settling: Settling::new(now),
             read: None,
             metadata: Metadata::Unchecked,
         };
@@ -161,27 +159,7 @@ impl Switches {
             return self.finish(ctx, &question, BarrierState::Unconfirmed);
         }
         self.questions.push(question);
-        ctx.rt.timers.set_earliest(SwitchTimer::Answer, arrived_before);
-    }
-
-    /// Has the questions flush the user's connections whose first batches are on the way. Returns whether there are any.
-    fn add_expected_clients(
-        &mut self,
-        ctx: &mut Context,
-        user: UserTag,
-        waiting: &SortedMap<ConnectionId, &Session>,
-    ) -> bool {
-        let now = ctx.rt.now;
-        self.expected.retain(|_, (_, checked_at)| now.since(*checked_at) < HANDOVER_TIME_MAX);
-        let checked = self.expected.iter().map(|(connection, (user, _))| (*connection, *user));
-        let waiting = waiting.iter().map(|(connection, session)| (*connection, UserTag::of(&session.user)));
-        let mut is_any = false;
-        for (connection, _) in checked.chain(waiting).filter(|(_, sender)| *sender == user) {
-            self.clients.entry(connection).or_insert(Client { user, active_at: now, ..Client::default() });
-            ctx.rt.timers.set_earliest(SwitchTimer::Expire, now.plus(EXPIRY_INTERVAL));
-            is_any = true;
-        }
-        is_any
+        ctx.rt.timers.set_earliest(SwitchTimer::Answer, now.plus(TURN));
     }
 
     /// The node has all the batches that reached this machine over `connection` before that time. With `None`,
@@ -193,15 +171,18 @@ impl Switches {
         }
     }
 
-    pub(super) fn answer_due(&mut self, ctx: &mut Context) {
+    pub(super) fn answer_due(&mut self, ctx: &mut Context, oldest_login: Option<Instant>) {
         let now = ctx.rt.now;
+        for question in &mut self.questions {
+            question.settling.take_turn(now, oldest_login);
+        }
         let lagging = self.flush_connections(ctx);
         let unfinished = self.unfinished(ctx);
         self.refresh_metadata(ctx, &unfinished);
         for mut question in std::mem::take(&mut self.questions) {
             let rank = Rank::of(ctx, question.node, question.barrier);
             let can_rank = !question.awaits_metadata(&unfinished);
-            if can_rank && question.read.is_none() && now >= question.arrived_before {
+            if can_rank && question.is_reading(now) {
                 question.read = self.end_of_reading(ctx, &question, rank, &lagging);
             }
             let batches = unfinished.get(&Flow::of(question.barrier));
@@ -215,7 +196,7 @@ impl Switches {
                     let state = match (is_sure, self.ranges.contains_key(&question.barrier.range)) {
                         (false, _) => BarrierState::Unconfirmed,
                         (true, true) => BarrierState::Clear,
-                        // The batches that waited for metadata were for other ranges.
+                        // The batches that were unread were for other ranges.
                         (true, false) => BarrierState::Unused,
                     };
                     self.finish(ctx, &question, state);
@@ -230,7 +211,11 @@ impl Switches {
             }
         }
         if !self.questions.is_empty() {
-            ctx.rt.after(POLL_INTERVAL, SwitchTimer::Answer);
+            // A flush of idle connections takes no longer than a turn.
+            let is_new =
+                |it: &Question| !it.settling.is_over() || now.since(it.called_at) < 2 * POLL_INTERVAL;
+            let interval = if self.questions.iter().any(is_new) { TURN } else { POLL_INTERVAL };
+            ctx.rt.after(interval, SwitchTimer::Answer);
         }
     }
 
@@ -268,7 +253,7 @@ impl Switches {
     fn flush_connections(&mut self, ctx: &mut Context) -> Lagging {
         let now = ctx.rt.now;
         let mut wanted: SortedMap<UserTag, Instant> = SortedMap::new();
-        for question in self.questions.iter().filter(|it| it.read.is_none() && now >= it.arrived_before) {
+        for question in self.questions.iter().filter(|it| it.is_reading(now)) {
             let before = wanted.entry(question.barrier.user).or_default();
             *before = question.arrived_before.max(*before);
         }

@@ -169,6 +169,42 @@ fn batch_waits_for_first_ones_whose_connection_has_only_checked_their_topic() {
 }
 
 #[test]
+fn batch_waits_for_first_ones_of_which_their_node_knows_nothing_yet() {
+    // In the second, the leader has found that no other node gets the range's batches.
+    for has_other_producer in [false, true] {
+        let mut cluster = assigned(3, 1, &[1, 2, 0]);
+        if has_other_producer {
+            let id = RequestId { connection: ConnectionId(99), number: 0 };
+            let mut batch = batch_of(None, &["other"]);
+            batch.arrival = Some(Arrival::default());
+            let session = cluster.nodes[1].session(&user_with(SAME_USER));
+            cluster.nodes[1].step(Event::Request { id, session, request: to(0, batch) });
+            assert!(offset(cluster.await_reply(1, id)).is_ok());
+        }
+        let arrived_at = cluster.nodes[0].now;
+        let switched = send(&mut cluster, 1);
+        cluster.advance(Duration::from_millis(1));
+        let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+        assert_stored_in_order(&mut cluster, &[earlier, switched]);
+    }
+}
+
+#[test]
+fn batch_waits_for_unread_ones_of_a_connection_that_has_written_only_to_other_ranges() {
+    let mut cluster = assigned(3, 2, &[1, 2, 0]);
+    let other = send_to_partition(&mut cluster, 0, 1);
+    offsets(&mut cluster, &[other]);
+    cluster.advance(Duration::from_secs(90));
+    let arrived_at = cluster.nodes[0].now;
+    cluster.nodes[0].unread.push(CLIENT);
+    let switched = send(&mut cluster, 1);
+    cluster.advance(A_WHILE);
+    let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+    cluster.nodes[0].unread.clear();
+    assert_stored_in_order(&mut cluster, &[earlier, switched]);
+}
+
+#[test]
 fn batch_waits_for_first_ones_whose_connection_looks_up_a_topic_id() {
     let mut cluster = assigned(3, 1, &[1, 2, 0]);
     if coordinator(&cluster) == 0 {

@@ -24,8 +24,8 @@ use interface::Event;
 use interface::api::kafka::Listener;
 use interface::budget::Charge;
 use kafka::{ApiKey, ErrorCode};
-use types::Instant;
 use types::collections::SortedMap;
+use types::{Instant, UserTag};
 use wire::frame::{self, PREFIX_BYTES};
 use wire::{Reason, VectoredBuf};
 
@@ -70,6 +70,8 @@ pub struct Connection<H: Host> {
     login: Option<Login>,
     buffer: BytesMut,
     arrivals: Arrivals,
+    /// Whether the node has heard of a Produce of this connection.
+    has_announced_produce: bool,
     /// Set while the node waits for the batches that arrived before this time.
     flush_before: Option<Instant>,
     /// Whether the socket has input that is not in `buffer`. Valid only while `flush_before` is set.
@@ -164,6 +166,7 @@ impl<H: Host> Connection<H> {
             login: None,
             buffer: BytesMut::new(),
             arrivals: Arrivals::default(),
+            has_announced_produce: false,
             flush_before: None,
             has_unread_input: false,
             trimmer: None,
@@ -189,6 +192,7 @@ impl<H: Host> Connection<H> {
     pub fn step(&mut self, now: Instant) -> Step {
         self.now = now;
         let step = self.advance();
+        self.announce_produce();
         self.confirm_flush(matches!(step, Step::Blocked));
         step
     }
@@ -207,6 +211,18 @@ impl<H: Host> Connection<H> {
                 self.close(cause);
                 Step::Blocked
             })
+        }
+    }
+
+    /// The node flushes only the connections that it knows to produce. A request that has started tells it that.
+    fn announce_produce(&mut self) {
+        let Some(login) = self.login.as_ref().filter(|_| !self.has_announced_produce) else { return };
+        let waiting = self.next.as_ref().map(|frame| &frame.body[..]);
+        let mut unstarted = waiting.into_iter().chain(self.buffer.get(PREFIX_BYTES..));
+        if unstarted.any(|body| requests::has_key(body, ApiKey::Produce)) {
+            self.has_announced_produce = true;
+            let user = UserTag::of(&login.session.user);
+            self.events.push(Event::ProducePending { connection: login.connection, user });
         }
     }
 

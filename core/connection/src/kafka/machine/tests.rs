@@ -66,6 +66,7 @@ struct Client {
     credential: Option<Credential>,
     /// The numbers of the node requests so far, except permission checks, which get `permission` at once.
     asked: Vec<u64>,
+    announcements: usize,
     /// How many of them the node had at each [`Event::InputFlushed`].
     flushed: Vec<usize>,
     permission: Reply,
@@ -87,6 +88,7 @@ impl Client {
             jobs,
             credential: None,
             asked,
+            announcements: 0,
             flushed: Vec::new(),
             permission,
             table,
@@ -111,7 +113,10 @@ impl Client {
                 Step::Verify(credential) => self.credential = Some(credential),
             }
             for event in std::mem::take(self.connection.events()) {
-                if let Event::InputFlushed { .. } = event {
+                if let Event::ProducePending { .. } = event {
+                    self.announcements += 1;
+                    continue;
+                } else if let Event::InputFlushed { .. } = event {
                     self.flushed.push(self.asked.len());
                     continue;
                 }
@@ -265,6 +270,20 @@ fn flush_waits_for_a_produce_behind_a_request_of_another_kind() {
     assert!(client.flushed.is_empty());
     client.reply(0, Reply::Failed(Reason::Unavailable));
     assert_eq!(client.flushed, [2], "the batch comes first, and needs no result");
+}
+
+#[test]
+fn first_produce_that_cannot_start_is_announced_once() {
+    let mut half_sent = Client::logged_in(None);
+    half_sent.write(&client::request(9, 1, &produce())[..10]);
+    assert_eq!(half_sent.announcements, 1);
+
+    let mut blocked = Client::logged_in(None);
+    blocked.send(0, InitProducerIdRequest::default());
+    assert_eq!(blocked.announcements, 0);
+    blocked.send(9, produce());
+    blocked.send(9, produce());
+    assert_eq!(blocked.announcements, 1);
 }
 
 #[test]

@@ -43,6 +43,10 @@ impl<S: Read + Write> Client<S> {
         request: R,
     ) -> Option<R::Response> {
         self.0.write_all(&kafka::client::request(version, 7, &request)).ok()?;
+        self.receive::<R>(version)
+    }
+
+    pub(crate) fn receive<R: kafka::client::Request>(&mut self, version: i16) -> Option<R::Response> {
         let mut length = [0; 4];
         let read = self.0.read_exact(&mut length);
         read.inspect_err(|error| assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock)).ok()?;
