@@ -18,6 +18,7 @@ pub mod consumer;
 mod frame;
 mod generated;
 mod pattern;
+pub mod properties;
 mod reader;
 pub mod source;
 #[cfg(test)]

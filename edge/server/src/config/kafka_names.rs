@@ -1,7 +1,8 @@
 //! Recognizes Kafka's settings where ours are expected, so that the refusal can name our equivalent.
 
+use kafka::properties;
+
 use super::from_kafka::names::{Spelling, equivalent};
-use super::from_kafka::properties;
 
 /// Follows the refusals of Kafka's settings.
 pub(super) const TRANSLATE: &str = "`malachi config from-kafka FILE` translates a whole server.properties";

@@ -1,12 +1,12 @@
 //! Translates the configs of topics and groups, and the settings that only have another name here.
 
 use broker::api::settings::BROKER_CONFIG;
+use kafka::properties::Property;
 use types::settings::{self, RETENTION_BYTES, RETENTION_MS, SEGMENT_BYTES};
 
 use super::Verdict::{Translated, Unnecessary, Unsupported};
 use super::draft::{Draft, is_placeholder};
 use super::names::{Meaning, meaning};
-use super::properties::Property;
 use crate::config::broker_config;
 
 const KEPT_FOR_COMPACTION: &str =

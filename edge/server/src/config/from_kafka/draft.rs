@@ -1,9 +1,9 @@
 //! A translation in progress: Kafka's properties, the settings made from them, and what is said about each.
 
+use kafka::properties::Property;
 use types::collections::SortedMap;
 
 use super::Verdict;
-use super::properties::Property;
 use crate::config::list;
 use crate::config::setting::{self, TIME, Value, ValueType};
 use crate::config::values::has_url_password;

@@ -6,12 +6,12 @@
 use std::net::IpAddr;
 
 use broker::api::kafka::Listener as Role;
+use kafka::properties::Property;
 use types::settings::items;
 
 use super::Verdict::{Translated, Unnecessary, Unsupported};
 use super::draft::Draft;
 use super::logins::admits_anonymous;
-use super::properties::Property;
 
 const LISTENERS: &str = "listeners";
 const ADVERTISED: &str = "advertised.listeners";

@@ -12,18 +12,17 @@ mod listeners;
 mod logins;
 pub(super) mod names;
 mod node;
-pub(super) mod properties;
 #[cfg(test)]
 mod tests;
 mod tls;
 
 use std::io::Read;
 
+use kafka::properties::{self, Property};
 use serde::Serialize;
 
 use self::draft::{Assignment, Draft, Remark};
 use self::names::Meaning;
-use self::properties::Property;
 use super::list::PREFIX;
 use super::sources::{FILE_BYTES_MAX, Sources};
 
@@ -122,7 +121,8 @@ fn read(input: impl Read) -> Result<Vec<Property>, String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("it has more than {FILE_BYTES_MAX} bytes"));
     }
-    let text = properties::decode(&bytes);
+    let bytes = types::text::read_bytes(&bytes[..]).map_err(|error| error.to_string())?;
+    let text = String::from_utf8_lossy(&bytes);
     if text.contains('\0') {
         return Err("it is not a text file".to_owned());
     }

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use kafka::properties::Property;
 use types::settings::items;
 
 use super::Directories;
 use super::Verdict::{Translated, Unnecessary, Unsupported};
 use super::draft::Draft;
 use super::listeners::{self, Address};
-use super::properties::Property;
 
 const VOTERS: &str = "controller.quorum.voters";
 const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";

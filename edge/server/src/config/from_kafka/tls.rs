@@ -2,12 +2,12 @@
 //!
 //! A port that had TLS always keeps it, even though the node cannot start until its keystore is converted.
 
+use kafka::properties::Property;
 use types::settings::items;
 
 use super::Verdict::{Translated, Unsupported};
 use super::draft::{Draft, is_placeholder};
 use super::listeners::Port;
-use super::properties::Property;
 use crate::config::kafka::tls_setting;
 use crate::tls::Version;
 

@@ -1,22 +1,24 @@
-//! Reads the format of `java.util.Properties`.
+//! Reads the format of `java.util.Properties`, in which Kafka's brokers and clients are configured.
 //!
-//! The importer has a reader of its own, because it also takes librdkafka's files, which have no escapes.
+//! The crate `java-properties` refuses files that Java reads: those with `\u` in a comment, or with a surrogate pair.
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
 /// One `name=value`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::config) struct Property {
+pub struct Property {
     /// Where it begins, counting from 1.
-    pub(in crate::config) line: usize,
-    pub(in crate::config) name: String,
+    pub line: usize,
+    pub name: String,
     /// Trimmed, as Kafka uses it.
-    pub(in crate::config) value: String,
+    pub value: String,
 }
 
 /// Returns the properties in the order of the file, with their duplicates. The error quotes nothing.
-pub(in crate::config) fn parse(text: &str) -> Result<Vec<Property>, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+///
+/// Java's own encoding is ISO 8859-1, so `text` may be decoded with losses. Only comments may have those.
+pub fn parse(text: &str) -> Result<Vec<Property>, String> {
+    let text = text.replace("\r\n", "\n");
     let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(BLANKS)).zip(1..);
     let mut properties = Vec::new();
     while let Some((first, line)) = lines.next() {
@@ -31,25 +33,14 @@ pub(in crate::config) fn parse(text: &str) -> Result<Vec<Property>, String> {
             joined.push_str(last);
         }
         if !joined.is_empty() {
+            if joined.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(format!("line {line} is not UTF-8; save the file as UTF-8"));
+            }
             let property = split(line, &joined);
             properties.push(property.ok_or(format!("line {line} has \\u without four hexadecimal digits"))?);
         }
     }
     Ok(properties)
-}
-
-/// Java reads ISO 8859-1, but editors write UTF-8, and PowerShell writes UTF-16.
-pub(super) fn decode(bytes: &[u8]) -> String {
-    let utf16 = |rest: &[u8], to_unit: fn([u8; 2]) -> u16| {
-        let (pairs, _) = rest.as_chunks::<2>();
-        String::from_utf16_lossy(&Vec::from_iter(pairs.iter().copied().map(to_unit)))
-    };
-    match (bytes, str::from_utf8(bytes)) {
-        ([0xff, 0xfe, rest @ ..], _) => utf16(rest, u16::from_le_bytes),
-        ([0xfe, 0xff, rest @ ..], _) => utf16(rest, u16::from_be_bytes),
-        (_, Ok(text)) => text.to_owned(),
-        (_, Err(_)) => bytes.iter().copied().map(char::from).collect(),
-    }
 }
 
 fn is_continued(line: &str) -> bool {
@@ -105,24 +96,25 @@ fn unescape(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn read(bytes: &[u8]) -> Vec<String> {
-        let properties = parse(&decode(bytes)).unwrap();
+    fn read(text: &str) -> Vec<String> {
+        let properties = parse(text).unwrap();
         properties.iter().map(|Property { line, name, value }| format!("{line} {name}|{value}")).collect()
     }
 
     #[test]
     fn every_syntax_of_java_is_read() {
-        let text = "\u{feff}a=1\r\n# C:\\users \\\n  b : 2 \r! no\nc 3\nd\ne==x\\\r\n   #y,\\\n\nf\\:g\\ h=\\\\\n\
+        let text = "a=1\r\n# C:\\users \\\n  b : 2 \r! no\nc 3\nd\ne==x\\\r\n   #y,\\\n\nf\\:g\\ h=\\\\\n\
                     i=\\u0041\\ud83d\\ude00\\tz\\q\na=4\\";
         let expected =
             ["1 a|1", "3 b|2", "5 c|3", "6 d|", "7 e|=x#y,", "10 f:g h|\\", "11 i|A😀\tzq", "12 a|4"];
-        assert_eq!(read(text.as_bytes()), expected);
+        assert_eq!(read(text), expected);
     }
 
     #[test]
-    fn other_encodings_are_read() {
-        assert_eq!(read(b"a=z\xfcrich"), ["1 a|zürich"]);
-        assert_eq!(read(b"\xff\xfea\0=\0\xfc\0"), ["1 a|ü"]);
+    fn only_comments_may_have_another_encoding() {
+        assert_eq!(read(&String::from_utf8_lossy(b"# z\xfcrich\na=1")), ["2 a|1"]);
+        let error = parse(&String::from_utf8_lossy(b"a=z\xfcrich")).unwrap_err();
+        assert_eq!(error, "line 1 is not UTF-8; save the file as UTF-8");
     }
 
     #[test]
