@@ -37,7 +37,7 @@ impl Sasl {
             Self::Password { user, password, .. } if name == "PLAIN" => format!("\0{user}\0{password}"),
             Self::Password { user, password, .. } => return scram(connection, name, user, password).await,
             Self::TokenFile(path) => {
-                let token = std::fs::read_to_string(path);
+                let token = std::fs::File::open(path).and_then(types::text::read);
                 let token = token.map_err(|error| failed(&format!("{}: {error}", path.display())))?;
                 format!("n,,\x01auth=Bearer {}\x01\x01", token.trim())
             }

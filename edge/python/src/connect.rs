@@ -53,6 +53,7 @@ impl Settings {
             ca_file: tls.ca_file,
             identity: tls.cert_file.zip(tls.key_file),
             insecure: tls.insecure,
+            ..TlsFiles::default()
         });
         let warnings = notices.clone();
         let filter = std::sync::Mutex::new(RetryFilter::default());

@@ -235,10 +235,10 @@ async fn copy_acls(args: &Acls) -> anyhow::Result<()> {
 fn source(args: &SourceArgs) -> anyhow::Result<Source> {
     let mut properties = Properties::default();
     if let Some(path) = &args.source_config {
-        let text =
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let bytes = std::fs::File::open(path).and_then(types::text::read_bytes);
+        let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
         properties
-            .read(&text)
+            .read(&String::from_utf8_lossy(&bytes))
             .map_err(|error| failure::usage(format_args!("{}: {error}", path.display())))?;
     }
     let password = std::env::var("KAFKA_SASL_PASSWORD").map(|it| format!("sasl.password={it}"));

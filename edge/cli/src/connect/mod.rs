@@ -225,6 +225,7 @@ impl Profile {
             ca_file: self.ca.clone(),
             identity: self.cert.clone().zip(self.cert_key.clone()),
             insecure: self.insecure,
+            ..TlsFiles::default()
         };
         if self.insecure {
             print::note(

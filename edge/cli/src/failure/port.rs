@@ -105,7 +105,7 @@ async fn identify(options: &Options) -> Option<Listener> {
     if found.as_ref().is_some_and(|found| *found != Listener::Tls) {
         return found;
     }
-    let unverified = Tls::open(&TlsFiles { ca_file: None, identity: None, insecure: true }).ok()?;
+    let unverified = Tls::open(&TlsFiles { insecure: true, ..TlsFiles::default() }).ok()?;
     // Only the user's own settings have a client certificate.
     for tls in options.tls.iter().cloned().chain([unverified]) {
         if let Some(found) = probe(&Options { tls: Some(tls), ..options.clone() }).await {

@@ -155,11 +155,11 @@ fn finish_waits_for_a_kip_848_member_that_has_never_committed() {
     assert_eq!(parse(finish())["finished"], true);
 }
 
-#[test]
-fn importer_logs_in_over_tls() {
+/// A broker that demands a login over TLS. Its certificate is for `host`, and `login` has a part of its properties.
+fn secure_source(host: &str) -> (Fixture, u16) {
     let mut fixture = Fixture::new();
     let [port] = ports::allocate();
-    fixture.run("cert init --dir . n1=127.0.0.1").unwrap();
+    fixture.run(&format!("cert init --dir . n1={host}")).unwrap();
     for (name, file) in [("MALACHI_TLS_CERTFILE", "n1.pem"), ("MALACHI_TLS_KEYFILE", "n1-key.pem")] {
         fixture.env.push((name.to_owned(), fixture.dir.path().join(file).display().to_string()));
     }
@@ -170,12 +170,51 @@ fn importer_logs_in_over_tls() {
         .with("MALACHI_KAFKA_ANONYMOUS_USER", "none")
         .with("MALACHI_KAFKA_SCRAM", "true")
         .with("KAFKA_SASL_PASSWORD", "admin123");
-    let _broker = fixture.start();
-    fixture.run("topic create t --partitions 1 --ca ca.pem").unwrap();
     write(
         &fixture.dir.path().join("login"),
         "security.protocol=SASL_SSL\nssl.ca.location=ca.pem\nsasl.username=admin",
     );
+    (fixture, port)
+}
+
+#[test]
+fn properties_may_come_from_windows_and_contain_the_ca() {
+    let (fixture, port) = secure_source("127.0.0.1");
+    let _broker = fixture.start();
+    let ca = std::fs::read_to_string(fixture.dir.path().join("ca.pem")).unwrap();
+    let text = format!(
+        "\u{feff}security.protocol=SASL_SSL\r\nsasl.username=admin\r\nsasl.mechanism=PLAIN\r\n\
+         ssl.truststore.certificates={}\r\n",
+        ca.trim().replace('\n', " \\\r\n  ")
+    );
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    for bytes in [text.as_bytes(), &utf16[..]] {
+        std::fs::write(fixture.dir.path().join("saved"), bytes).unwrap();
+        fixture.run(&format!("import acls 127.0.0.1:{port} --source-config saved --dry-run")).unwrap();
+    }
+}
+
+#[test]
+fn empty_identification_algorithm_accepts_another_host_but_no_other_ca() {
+    let (fixture, port) = secure_source("other.example");
+    let _broker = fixture.start();
+    fixture.run("cert init --dir foreign n1=127.0.0.1").unwrap();
+    let acls = |ca: &str, algorithm: &str| {
+        fixture.run(&format!(
+            "import acls 127.0.0.1:{port} --dry-run --source-config login -Xsasl.mechanism=PLAIN \
+             -Xssl.ca.location={ca} -Xssl.endpoint.identification.algorithm={algorithm}"
+        ))
+    };
+    assert_fails(acls("ca.pem", "https"), "import_source_failed", "not valid for name");
+    acls("ca.pem", "").unwrap();
+    assert_fails(acls("foreign/ca.pem", ""), "import_source_failed", "certificate");
+}
+
+#[test]
+fn importer_logs_in_over_tls() {
+    let (fixture, port) = secure_source("127.0.0.1");
+    let _broker = fixture.start();
+    fixture.run("topic create t --partitions 1 --ca ca.pem").unwrap();
     let import = |mechanism: &str| {
         fixture.run(&format!(
             "import kafka 127.0.0.1:{port} --ca ca.pem --source-config login -Xsasl.mechanism={mechanism}"

@@ -1,5 +1,7 @@
 //! Client TLS: certificate loading, server verification and the handshake.
 
+mod any_host;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use self::any_host::AnyHost;
 use crate::Error;
 
 /// The system's trust store is too large to read for every connection.
@@ -26,10 +29,14 @@ const SYSTEM_ROOTS_SECONDS: u64 = 10;
 pub struct TlsFiles {
     /// PEM file of trusted CA certificates, used instead of the system's.
     pub ca_file: Option<PathBuf>,
+    /// Trusted CA certificates as PEM text, besides those of `ca_file` and instead of the system's.
+    pub ca_pem: Option<String>,
     /// PEM files of the client's certificate chain and private key, for mutual TLS.
     pub identity: Option<(PathBuf, PathBuf)>,
     /// Skips server certificate verification. Traffic is then protected only against passive eavesdropping.
     pub insecure: bool,
+    /// Accepts a certificate for another host. Anybody who has one from a trusted CA can then pose as the server.
+    pub any_host: bool,
 }
 
 /// An invalid TLS configuration. The message names the offending file, if there is one.
@@ -76,7 +83,7 @@ impl Tls {
         let files = TlsFiles {
             ca_file: files.ca_file.as_ref().map(absolute),
             identity: files.identity.as_ref().map(|(chain, key)| (absolute(chain), absolute(key))),
-            insecure: files.insecure,
+            ..files.clone()
         };
         Ok(Self { files: Arc::new(files), loaded: Arc::new(Mutex::new(loaded)) })
     }
@@ -146,7 +153,11 @@ impl TlsFiles {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsConfigError(format!("TLS versions: {error}")))?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(verifier(self, provider)?);
+        let mut verifier = verifier(self, provider)?;
+        if self.any_host {
+            verifier = Arc::new(AnyHost(verifier));
+        }
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let Some((certificate, key)) = &self.identity else {
             return Ok(Arc::new(builder.with_no_client_auth()));
         };
@@ -159,7 +170,7 @@ impl TlsFiles {
     /// Changes whenever [`load`](Self::load) may give another result.
     fn fingerprint(&self) -> Result<u64, TlsConfigError> {
         let mut hasher = DefaultHasher::new();
-        if self.ca_file.is_none() && !self.insecure {
+        if self.ca_file.is_none() && self.ca_pem.is_none() && !self.insecure {
             (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / SYSTEM_ROOTS_SECONDS).hash(&mut hasher);
         }
         for path in self.ca_file.iter().chain(self.identity.iter().flat_map(|(chain, key)| [chain, key])) {
@@ -180,12 +191,18 @@ fn verifier(
     if files.insecure {
         return Ok(Arc::new(InsecureVerifier(provider)));
     }
-    let roots = match &files.ca_file {
+    let mut roots = match &files.ca_file {
         Some(path) => load_roots(path)?,
+        None if files.ca_pem.is_some() => RootCertStore::empty(),
         None => system_roots()?,
     };
+    let invalid = |cause: &dyn std::fmt::Display| TlsConfigError(format!("CA certificates: {cause}"));
+    for certificate in CertificateDer::pem_slice_iter(files.ca_pem.as_deref().unwrap_or_default().as_bytes())
+    {
+        roots.add(certificate.map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
+    }
     let built = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    Ok(built.map_err(|error| TlsConfigError(format!("CA certificates: {error}")))?)
+    Ok(built.map_err(|error| invalid(&error))?)
 }
 
 fn load_roots(path: &Path) -> Result<RootCertStore, TlsConfigError> {
