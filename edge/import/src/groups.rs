@@ -1,5 +1,10 @@
 //! Copies the committed offsets of consumer groups. Each broker lists the groups that it coordinates.
+//!
+//! A consumer without an offset follows `auto.offset.reset` when it restarts on the copy, and by default skips all that
+//! the partition holds. Where a group has not committed in a topic that it consumes, it therefore gets the partition's
+//! first retained offset. Only a group that has never committed anything is left out: it may not use offsets at all.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 
@@ -16,7 +21,7 @@ use types::collections::SharedSort;
 
 use crate::attach::describe_mirror;
 use crate::entries::Status;
-use crate::share_groups::{ShareSettings, is_share_group, starts_of};
+use crate::share_groups::{ShareSettings, is_share_group};
 use crate::source::check;
 use crate::topic::Topic;
 use crate::{Error, Importer, Mode, Result, cannot, concurrently};
@@ -34,6 +39,14 @@ pub(crate) struct GroupOffsets {
     pub(crate) offsets: Vec<ImportedOffset>,
     /// Set for a share group, whose `offsets` are its start offsets.
     pub(crate) share_settings: Option<Rc<ShareSettings>>,
+}
+
+/// Hashes of what the target last got for a group on a topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Sent {
+    commits: u64,
+    /// Of the partitions without a commit.
+    starts: u64,
 }
 
 impl Importer<'_> {
@@ -88,21 +101,39 @@ impl Importer<'_> {
         if is_share_group(group) {
             return Box::pin(self.read_share_group(broker, group)).await;
         }
-        let has_members = is_final && self.has_members(broker, group, &subject).await?;
+        // A member may not have committed yet, so the members are read first.
+        let assigned = self.assigned_topics(broker, group, &subject).await?;
+        if is_final && let Some(topic) = assigned.iter().flatten().next() {
+            return Err(active(&subject, topic));
+        }
         let request = OffsetFetchRequest::default().with_group_id(group.group_id.clone()).with_topics(None);
         let request = |version| request.with_require_stable(is_final && version >= STABLE_OFFSETS_VERSION);
         let response = self.source.call(broker, request).await?;
         if response.error_code != ErrorCode::GroupIdNotFound.code() {
             check(response.error_code, &subject)?;
         }
+        let has_commits =
+            response.topics.iter().flat_map(|it| &it.partitions).any(|it| it.committed_offset >= 0);
         let mut all = Vec::new();
         for committed in response.topics {
             let Some(topic) = self.unfinished_topic(&committed.name) else { continue };
             let offsets = valid_offsets(&subject, committed.partitions)?;
-            if has_members {
+            if is_final && assigned.is_some() {
                 return Err(active(&subject, &topic));
             }
-            all.push(GroupOffsets { group: name.to_owned(), topic, offsets, share_settings: None });
+            if !offsets.is_empty() {
+                all.push(GroupOffsets { group: name.to_owned(), topic, offsets, share_settings: None });
+            }
+        }
+        for topic in assigned.into_iter().flatten() {
+            if has_commits && !all.iter().any(|read| read.topic == topic) {
+                all.push(GroupOffsets {
+                    group: name.to_owned(),
+                    topic,
+                    offsets: Vec::new(),
+                    share_settings: None,
+                });
+            }
         }
         Ok(all)
     }
@@ -111,11 +142,9 @@ impl Importer<'_> {
     pub(crate) async fn store_group(&self, topic: &Topic, read: &GroupOffsets) -> Result<()> {
         let is_final = self.options.mode == Mode::Finish;
         let subject = format!("group {:?}", read.group);
-        let offsets = self.within_copy(&subject, topic, &read.offsets);
+        let mut offsets = self.within_copy(&subject, topic, &read.offsets);
+        let starts = self.starts_without_commit(&subject, topic, &offsets)?;
         let is_share = read.share_settings.is_some();
-        if matches!(self.options.mode, Mode::DryRun | Mode::Finish) {
-            self.warn_of_missing_commits(&subject, topic, &offsets, is_share);
-        }
         // First, so that the group never runs here without its dead-letter topic.
         let mut configured = Ok(());
         if let Some(settings) = &read.share_settings {
@@ -125,20 +154,20 @@ impl Importer<'_> {
             }
         }
         let key = (read.group.clone(), topic.name.clone());
-        let mut hasher = DefaultHasher::new();
-        is_share.hash(&mut hasher);
-        for ImportedOffset { partition, offset, metadata } in &offsets {
-            (partition, offset, metadata).hash(&mut hasher);
-        }
-        let is_same = self.groups.borrow().get(&key).map(|hash| *hash == hasher.finish());
+        let sent = Sent { commits: hash(is_share, &offsets), starts: hash(is_share, &starts) };
+        let last_sent = self.groups.borrow().get(&key).copied();
         // A consumer that assigns its own partitions is no member, and shows only by its commits.
-        if is_final && is_same == Some(false) {
+        if is_final && last_sent.is_some_and(|last| last.commits != sent.commits) {
             return Err(active(&subject, &topic.name));
         }
-        if is_same != Some(true) && self.options.mode != Mode::DryRun {
+        if last_sent != Some(sent) && self.options.mode != Mode::DryRun {
+            offsets.extend(starts);
+            offsets.shared_sort_by_key(|it| it.partition);
             let target = topic.at(&self.checkpoint_client);
-            let result = if is_share && !offsets.is_empty() {
-                target.set_share_starts(&read.group, &starts_of(topic, &offsets)).await
+            let result = if is_share {
+                target
+                    .set_share_starts(&read.group, &Vec::from_iter(offsets.iter().map(|it| it.offset)))
+                    .await
             } else {
                 target.set_offsets(&read.group, offsets).await
             };
@@ -153,33 +182,43 @@ impl Importer<'_> {
             }
             result.map_err(cannot("set the offsets of", &subject))?;
         }
-        self.groups.borrow_mut().insert(key, hasher.finish());
+        self.groups.borrow_mut().insert(key, sent);
         configured
     }
 
-    /// A consumer that had such a partition in Kafka forgets its place there when it restarts for the cut-over.
-    fn warn_of_missing_commits(&self, group: &str, topic: &Topic, sorted: &[ImportedOffset], is_share: bool) {
-        let mut missing = Vec::new();
+    /// The first retained offset of each partition that the `sorted` commits lack. A lower one would be out of range,
+    /// which is as bad as none.
+    fn starts_without_commit(
+        &self,
+        group: &str,
+        topic: &Topic,
+        sorted: &[ImportedOffset],
+    ) -> Result<Vec<ImportedOffset>> {
+        let mut starts = Vec::new();
+        let mut with_records = Vec::new();
         for partition in &topic.partitions {
             let log = &partition.log;
-            let has_commit =
-                sorted.binary_search_by_key(&log.index.cast_unsigned(), |commit| commit.partition).is_ok();
-            if !has_commit && log.start < log.last_stable {
-                missing.push(log.index);
+            if sorted.binary_search_by_key(&partition.index(), |commit| commit.partition).is_ok() {
+                continue;
+            }
+            if let Some(error) = &log.error {
+                return Err(error.clone());
+            }
+            let offset = log.start.min(partition.copied.get());
+            starts.push(ImportedOffset { partition: partition.index(), offset, metadata: String::new() });
+            if log.start < log.last_stable {
+                with_records.push(log.index);
             }
         }
-        let Some(first) = missing.first() else { return };
-        let effect = if !is_share {
-            "skips their records unless auto.offset.reset is earliest"
-        } else if sorted.is_empty() {
-            "skips their records unless share.auto.offset.reset is earliest"
-        } else {
-            "gets all their records"
-        };
-        let count = missing.len();
-        self.warn(format!(
-            "{group} has no commit in {count} partition(s) of {topic}, such as {first}, and {effect}"
-        ));
+        if let Some(first) = with_records.first()
+            && matches!(self.options.mode, Mode::DryRun | Mode::Finish)
+        {
+            let count = with_records.len();
+            self.warn(format!(
+                "{group} has no commit in {count} partition(s) of {topic}, such as {first}, and gets all their records"
+            ));
+        }
+        Ok(starts)
     }
 
     /// No offset passes the copy's end. If the source were lost, the group would skip new records up to it.
@@ -201,12 +240,17 @@ impl Importer<'_> {
         all
     }
 
-    /// Fails if a member is assigned an imported topic, because it may not have committed yet.
-    async fn has_members(&self, broker: &str, group: &ListedGroup, subject: &str) -> Result<bool> {
+    /// The unfinished topics that the group's members are assigned. `None` if it has no members.
+    async fn assigned_topics(
+        &self,
+        broker: &str,
+        group: &ListedGroup,
+        subject: &str,
+    ) -> Result<Option<BTreeSet<Rc<str>>>> {
         if matches!(group.group_state.as_str(), "Empty" | "Dead") {
-            return Ok(false);
+            return Ok(None);
         } else if group.group_type.eq_ignore_ascii_case("consumer") {
-            return self.check_consumers(broker, group, subject).await.map(|()| true);
+            return self.topics_of_consumers(broker, group, subject).await.map(Some);
         }
         let request = DescribeGroupsRequest::default().with_groups(vec![group.group_id.clone()]);
         let found = self.source.call(broker, |_| request).await?.groups.pop().unwrap_or_default();
@@ -214,15 +258,18 @@ impl Importer<'_> {
             check(found.error_code, &subject)?;
         }
         let assigned = found.members.iter().filter_map(|it| assigned_partitions(&it.member_assignment));
-        if let Some(topic) = assigned.flatten().find_map(|it| self.unfinished_topic(it.0)) {
-            return Err(active(subject, &topic));
-        }
+        let topics = assigned.flatten().filter_map(|it| self.unfinished_topic(it.0)).collect();
         // Before Kafka 2.6, the list has no states.
-        Ok(!group.group_state.is_empty() || !found.members.is_empty())
+        Ok((!group.group_state.is_empty() || !found.members.is_empty()).then_some(topics))
     }
 
     /// `DescribeGroups` omits the members of a KIP-848 group.
-    async fn check_consumers(&self, broker: &str, group: &ListedGroup, subject: &str) -> Result<()> {
+    async fn topics_of_consumers(
+        &self,
+        broker: &str,
+        group: &ListedGroup,
+        subject: &str,
+    ) -> Result<BTreeSet<Rc<str>>> {
         let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![group.group_id.clone()]);
         let found = self.source.call(broker, |_| request).await?.groups.pop().unwrap_or_default();
         match ErrorCode::try_from_code(found.error_code) {
@@ -234,10 +281,8 @@ impl Importer<'_> {
             _ => check(found.error_code, &subject)?,
         }
         let assignments = found.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
-        let topic = assignments
-            .flat_map(|it| &it.topic_partitions)
-            .find_map(|it| self.unfinished_topic(&it.topic_name));
-        topic.map_or(Ok(()), |topic| Err(active(subject, &topic)))
+        let topics = assignments.flat_map(|it| &it.topic_partitions);
+        Ok(topics.filter_map(|it| self.unfinished_topic(&it.topic_name)).collect())
     }
 
     pub(crate) fn unfinished_topic(&self, name: &str) -> Option<Rc<str>> {
@@ -273,6 +318,15 @@ impl Importer<'_> {
         self.groups.borrow_mut().retain(|(_, topic), _| &**topic != name);
         self.share_settings.borrow_mut().clear();
     }
+}
+
+fn hash(is_share: bool, offsets: &[ImportedOffset]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    is_share.hash(&mut hasher);
+    for ImportedOffset { partition, offset, metadata } in offsets {
+        (partition, offset, metadata).hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 /// Describes a refusal that lasts until the operator acts.

@@ -14,6 +14,7 @@ use crate::checkpoint::{Checkpoint, INTERVAL};
 use crate::copy::WORKERS;
 use crate::entries::{Entry, Status};
 use crate::fetch::FETCH_BYTES_MAX;
+use crate::groups::Sent;
 use crate::moment::Moment;
 use crate::quarantine::TRIALS_MAX;
 use crate::topic::{Partition, partitions, sum};
@@ -41,8 +42,8 @@ pub struct Importer<'a> {
     pub(crate) listed_at: Cell<Option<Moment>>,
     /// The last listing up to which the topics of `--first` are known to be copied.
     pub(crate) first_copied_at: Cell<Option<Moment>>,
-    /// A hash of the offsets last copied, by group and topic.
-    pub(crate) groups: RefCell<BTreeMap<(String, Rc<str>), u64>>,
+    /// The offsets last copied, by group and topic.
+    pub(crate) groups: RefCell<BTreeMap<(String, Rc<str>), Sent>>,
     /// The settings last copied, by share group.
     pub(crate) share_settings: RefCell<BTreeMap<String, Rc<Changes>>>,
     pub(crate) acls: Cell<Option<AclReport>>,

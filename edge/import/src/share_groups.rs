@@ -204,17 +204,6 @@ fn is_refusal(error: &client::Error) -> bool {
     error.reason().is_some_and(|reason| REFUSALS.contains(&reason))
 }
 
-/// One start for each partition. Where the source has none, the group gets every record.
-pub(crate) fn starts_of(topic: &Topic, offsets: &[ImportedOffset]) -> Vec<u64> {
-    let mut starts = vec![0; topic.partitions.len()];
-    for known in offsets {
-        if let Some(start) = starts.get_mut(known.partition as usize) {
-            *start = known.offset;
-        }
-    }
-    starts
-}
-
 fn valid_starts(
     subject: &str,
     partitions: &[DescribeShareGroupOffsetsResponsePartition],

@@ -4,7 +4,8 @@
 //! only asked for members. If one joins right afterwards, its first commit still fences the importer.
 
 use metadata::cluster::Command as ClusterCommand;
-use metadata::vnode::{Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
+use metadata::machine::Version;
+use metadata::vnode::{Attribution, Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
 use types::mirror::{DETAIL_BYTES_MAX, Report};
@@ -138,8 +139,7 @@ impl Admin {
                 self.serve(id, move |job| super::promotion::promote(job, topic))
             }
             Op::Step(Step::Grow { total }) => {
-                let command =
-                    Command::GrowImport { topic: found?.0, total, by: topics::attribution(ctx, session) };
+                let command = growth_command(ctx, found?.0, total, topics::attribution(ctx, session))?;
                 self.capacity.propose(ctx, id, session, command, TopicChange::Grow(name))
             }
             Op::Step(Step::Report { report, settings }) => {
@@ -157,6 +157,17 @@ impl Admin {
             _ => Err(Reason::MalformedRequest),
         }
     }
+}
+
+fn growth_command(ctx: &Context, topic: TopicId, total: u32, by: Attribution) -> Result<Command, Reason> {
+    if ctx.meta.state_for(topic).version() >= Version::RELEASE_0_7 {
+        return Ok(Command::GrowMirror { topic, total, by });
+    }
+    // The vnode follows a finalized cluster in a moment. Until then, it would mark nothing for the groups.
+    if ctx.meta.cluster().version() >= Version::RELEASE_0_7 {
+        return Err(Reason::Unavailable);
+    }
+    Ok(Command::GrowImport { topic, total, by })
 }
 
 fn report_command(

@@ -455,6 +455,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::Trash { step: TrashStep::Undelete { .. }, .. } => InternalEvent::TopicCreated(name()?),
         Command::AddPartitions { topic, .. }
         | Command::GrowTopic { topic, .. }
+        | Command::GrowMirror { topic, .. }
         | Command::GrowImport { topic, .. } => InternalEvent::PartitionsAdded(topic),
         Command::SplitRange { range } | Command::SplitByLoad { range } | Command::ForceSplit { range } => {
             InternalEvent::RangesReplaced(vec![range])

@@ -119,7 +119,9 @@ fn topic_to_lay_out(meta: &Catalog, command: &Command) -> Option<(TopicId, Arc<T
         {
             Some((*topic, meta.config(*topic)))
         }
-        Command::GrowImport { topic, .. } => Some((*topic, meta.config(*topic))),
+        Command::GrowImport { topic, .. } | Command::GrowMirror { topic, .. } => {
+            Some((*topic, meta.config(*topic)))
+        }
         _ => None,
     }
 }

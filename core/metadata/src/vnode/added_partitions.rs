@@ -163,6 +163,18 @@ impl Vnode {
 }
 
 impl Tables {
+    pub(super) fn grow_mirror(
+        &mut self,
+        topic: TopicId,
+        total: u32,
+        by: Attribution,
+    ) -> Result<Reply, Refusal> {
+        let before = self.partition_count(topic);
+        let reply = self.grow_import(topic, total, by)?;
+        self.mark(topic, before..total);
+        Ok(reply)
+    }
+
     fn partition_count(&self, topic: TopicId) -> u32 {
         self.topics.get(topic).map_or(0, |row| row.partition_count() as u32)
     }

@@ -33,6 +33,8 @@ pub enum Command {
     FinishImport { topic: TopicId } = 151,
     /// Like `AddPartitions`, for a topic that is importing. Idempotent.
     GrowImport { topic: TopicId, total: u32, by: super::Attribution } = 152,
+    /// Like `GrowImport`, and marks the added partitions as `GrowTopic` does.
+    GrowMirror { topic: TopicId, total: u32, by: super::Attribution } = 260,
     /// Records an importer's progress and changes the topic's own settings, unless the import is finished.
     ReportImport {
         topic: TopicId,
@@ -229,6 +231,7 @@ impl Command {
             Self::InsertTopic { export, .. }
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),
+            Self::GrowMirror { .. } => Version::RELEASE_0_7,
             Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
             Self::GrowTopic { .. }
             | Self::DeleteGroup { .. }

@@ -126,6 +126,7 @@ impl Vnode {
             }
             Command::AddPartitions { topic, total, .. }
             | Command::GrowTopic { topic, total, .. }
+            | Command::GrowMirror { topic, total, .. }
             | Command::GrowImport { topic, total, .. } => {
                 ranges((*total as usize).saturating_sub(self.leaf_count_of(*topic)))
             }

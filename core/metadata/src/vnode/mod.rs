@@ -335,6 +335,9 @@ impl Vnode {
             Command::GrowImport { topic, total, by } => {
                 self.writable_tables(topic)?.grow_import(topic, total, by)
             }
+            Command::GrowMirror { topic, total, by } => {
+                self.writable_tables(topic)?.grow_mirror(topic, total, by)
+            }
             Command::ReportImport { topic, report, changes, now } => {
                 self.writable_tables(topic)?.report_import(topic, *report, changes, now)
             }

@@ -58,6 +58,7 @@ impl Command {
             | Self::BindTopicPolicy { topic, .. }
             | Self::FinishImport { topic }
             | Self::GrowImport { topic, .. }
+            | Self::GrowMirror { topic, .. }
             | Self::ReportImport { topic, .. }
             | Self::Configure { topic, .. }
             | Self::Recall { topic }

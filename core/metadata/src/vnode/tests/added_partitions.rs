@@ -8,6 +8,10 @@ pub(super) fn grow(total: u32) -> Command {
     Command::GrowTopic { topic: TOPIC, total, by: by_ann(), assignments: Vec::new() }
 }
 
+pub(super) fn grow_mirror(total: u32) -> Command {
+    Command::GrowMirror { topic: TOPIC, total, by: by_ann() }
+}
+
 /// An elastic topic with one range, in which `g` has an offset.
 pub(super) fn with_offset() -> Vnode {
     let mut vnode = topic_at(Version::RELEASE_0_6, 4);
@@ -44,6 +48,20 @@ fn every_write_to_a_partition_clears_its_mark_alone() {
     apply(&mut vnode, reset(Vec::new()));
     change(&mut vnode, 0, sent(0));
     assert_eq!(marks(&vnode), [0; 0], "the next group of this name began after the growth");
+}
+
+#[test]
+fn growth_of_a_mirror_marks_once_and_the_marks_outlast_the_promotion() {
+    let mut vnode = Vnode::new(Version::RELEASE_0_7);
+    apply(&mut vnode, Command::CreateTopic(import(&[0, 0])));
+    change(&mut vnode, 0, sent(0));
+    apply(&mut vnode, grow_mirror(4));
+    change(&mut vnode, 2, None);
+    apply(&mut vnode, grow_mirror(4));
+    apply(&mut vnode, grow_mirror(3));
+    apply(&mut vnode, Command::FinishImport { topic: TOPIC });
+    assert_eq!(marks(&vnode), [3]);
+    assert_refused(&mut vnode, &grow_mirror(5), Refusal::NotImporting);
 }
 
 #[test]

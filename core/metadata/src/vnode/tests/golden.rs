@@ -330,6 +330,11 @@ fn group_commands_and_the_section_of_marks_match_golden_file() {
     assert_golden("vnode/golden/groups.hex", commands.iter().map(Command::encode).chain([section.freeze()]));
 }
 
+#[test]
+fn growth_of_a_mirror_matches_golden_file() {
+    assert_golden("vnode/golden/mirror.hex", [super::added_partitions::grow_mirror(3).encode()]);
+}
+
 fn assignment_commands() -> Vec<Command> {
     let expected = AutoAssignment::new(vec![NodeId(1), NodeId(2)]);
     let change =
@@ -364,6 +369,7 @@ fn every_kind_of_command_has_golden_bytes() {
         compaction_commands(),
         other_commands(),
         group_commands(),
+        vec![super::added_partitions::grow_mirror(3)],
         share_commands(),
         lock_commands(),
         assignment_commands(),

@@ -172,6 +172,7 @@ impl Model {
             | Command::SealWithLags { .. }
             | Command::FinishImport { .. }
             | Command::GrowImport { .. }
+            | Command::GrowMirror { .. }
             | Command::ReportImport { .. }
             | Command::AddPartitions { .. }
             | Command::GrowTopic { .. }
