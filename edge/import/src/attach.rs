@@ -286,7 +286,7 @@ impl Topic {
         client: &Client,
         factor: usize,
     ) -> Result<Option<String>> {
-        let alter = format!("malachi topic alter {} --replicas", self.name);
+        let alter = format!("malachi topic alter {} --replicas", types::text::quote(&self.name));
         // A single broker allows no other factor, so nobody has chosen this one.
         if factor <= 1 && source.brokers().len() == 1 {
             let nodes = client.cluster().await.map_err(cannot("describe", "the cluster"))?.nodes.len();

@@ -40,15 +40,53 @@ impl Pair<'_> {
             Comparison::Full => log.start,
             Comparison::Tail => self.tail_start(TAIL_BYTES).await?,
         };
-        advance(from.saturating_sub(log.start));
+        self.compare_offsets(from..log.last_stable, advance).await
+    }
+
+    /// Like [`Self::compare`], for these offsets. Both clusters may be written to meanwhile.
+    pub(crate) async fn compare_offsets(&self, offsets: Range<u64>, advance: &dyn Fn(u64)) -> Result<u64> {
+        let log = &self.partition.log;
+        advance(offsets.start.saturating_sub(log.start));
         let mut pass = Pass::new(self.topic.is_compacted, 0);
         loop {
-            Box::pin(self.read_both(&mut pass, from..log.last_stable, FETCH_BYTES_MAX, advance)).await?;
+            Box::pin(self.read_both(&mut pass, offsets.clone(), FETCH_BYTES_MAX, advance)).await?;
+            if !pass.unmatched.is_empty() {
+                Box::pin(self.read_successors(&mut pass, offsets.end)).await?;
+            }
             match pass.finish().map_err(|difference| mismatch(log, difference))? {
                 Some(next) => pass = next,
                 None => return Ok(pass.equal),
             }
         }
+    }
+
+    /// Reads what both clusters have now from the offset `from` on, because it may have replaced earlier records.
+    async fn read_successors(&self, pass: &mut Pass, from: u64) -> Result<()> {
+        let log = self.source.list_again(&self.partition.log).await?;
+        let ends = self.topic.ends(self.client).await?;
+        let copied = ends.get(self.partition.index() as usize).copied().unwrap_or(0);
+        let end = copied.max(log.last_stable);
+        let partition = Partition { log, copied: copied.into(), ..self.partition.clone() };
+        pass.reads_successors = true;
+        Pair { partition: &partition, ..*self }
+            .read_both(pass, from..end, FETCH_BYTES_MAX, &drop::<u64>)
+            .await
+    }
+
+    /// The first offset that both clusters retain.
+    pub(crate) async fn common_start(&self) -> Result<u64> {
+        let mut low = self.partition.log.start;
+        let mut high = self.partition.copied.get();
+        let mut candidate = low;
+        while low < high {
+            match self.read_target(candidate).await {
+                Ok(_) => high = candidate,
+                Err(error) if error.reason() == Some(Reason::PositionBeyondEnd) => low = candidate + 1,
+                Err(error) => return Err(error),
+            }
+            candidate = low.midpoint(high);
+        }
+        Ok(low)
     }
 
     /// Stops the topic unless the last copied record equals the source's, if that still has one.
@@ -151,7 +189,7 @@ impl Pair<'_> {
             Ok(None)
         };
         let mut read_target = async || -> Result<Chunk> {
-            if offset >= end {
+            if offset >= end.min(self.partition.copied.get()) {
                 return Ok(None);
             }
             let (batches, next) = self.read_target(offset).await?;
@@ -232,11 +270,19 @@ struct Pass {
     /// The offsets of the keys whose latest value so far is on only one side.
     unmatched: HashMap<u64, u64>,
     equal: u64,
+    /// Set beyond the compared offsets, where a record only replaces the earlier ones of its key.
+    reads_successors: bool,
 }
 
 impl Pass {
     fn new(is_compacted: bool, first_key: u64) -> Self {
-        Self { is_compacted, keys: first_key..=u64::MAX, unmatched: HashMap::new(), equal: 0 }
+        Self {
+            is_compacted,
+            keys: first_key..=u64::MAX,
+            unmatched: HashMap::new(),
+            equal: 0,
+            reads_successors: false,
+        }
     }
 
     /// Removes records until one side needs more. A side that is passed empty has ended.
@@ -251,6 +297,7 @@ impl Pass {
             let original = pop_at(theirs, record.offset);
             let copy = pop_at(ours, record.offset);
             match (original, copy) {
+                _ if self.reads_successors => {}
                 _ if original == copy => self.equal += 1,
                 (Some(_), Some(_)) => return Err((record.offset, "differs")),
                 // Unlike Kafka's, the target's compaction keeps a record that has no key.
@@ -271,7 +318,7 @@ impl Pass {
 
     fn track(&mut self, record: Digest, is_in_both: bool) {
         let Some(key) = record.key.filter(|it| self.keys.contains(it)) else { return };
-        if is_in_both || record.is_tombstone {
+        if is_in_both || record.is_tombstone || self.reads_successors {
             self.unmatched.remove(&key);
         } else {
             self.unmatched.insert(key, record.offset);

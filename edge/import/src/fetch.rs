@@ -1,16 +1,20 @@
 //! Reads the committed batches of several partitions in turn.
+//!
+//! A reader passes an offset only if the source has sent a batch that spans it or starts after it. That may be an empty
+//! batch or a marker. A response without a batch proves nothing, because a slow disk or bucket causes one too.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::time::Duration;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
+use kafka::ErrorCode;
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka::messages::fetch_response::PartitionData;
 use kafka::messages::{FetchRequest, FetchResponse};
 use kafka::source::{Committed, committed};
 
-use crate::source::{CONSUMER, Log, READ_COMMITTED, check};
+use crate::source::{CONSUMER, Log, READ_COMMITTED, READ_UNCOMMITTED, check};
 use crate::topic::{Partition, Topic};
 use crate::{Error, Result, Source, StopCause};
 
@@ -20,7 +24,7 @@ const PARTITION_BYTES_MIN: i32 = 1024 * 1024;
 const PARTITIONS_MAX: usize = 64;
 const WAIT_MS: i32 = 1000;
 const THROTTLE_MS_MAX: i32 = 60_000;
-/// After this many empty responses in a row, the offsets before a partition's end have no batch.
+/// After this many empty responses in a row, a reader ends with [`look_beyond_end`].
 const EMPTY_RESPONSES_MAX: u32 = 5;
 
 /// A read of one partition, up to the last stable offset that the round began with.
@@ -59,12 +63,32 @@ impl<'a> Reader<'a> {
         i32::try_from(with_margin).unwrap_or(i32::MAX).max(FETCH_BYTES_MIN).min(bytes_max)
     }
 
+    fn check_response(&self, data: &PartitionData) -> Result<()> {
+        let log = &self.partition.log;
+        let from = self.offset;
+        // Kafka calls this error retriable, but it lasts until an operator acts.
+        if data.error_code == ErrorCode::CorruptMessage.code() {
+            let text = format!(
+                "the source has lost or damaged records at offset {from} of {log} (CORRUPT_MESSAGE); repair them \
+                 there, or in Malachi accept their loss with `topic accept-loss`, and start the import again"
+            );
+            return Err(Error::Stopped(StopCause::InvalidBatch, text));
+        }
+        check(data.error_code, log)?;
+        let skips = data.records.as_deref().and_then(base_offset).is_some_and(|base| base > from);
+        // The next round finds the gap, and stops the topic unless the operator has accepted gaps.
+        if skips && data.log_start_offset > from.cast_signed() {
+            return Err(Error::Unavailable(format!("Kafka has just deleted offset {from} of {log}")));
+        }
+        Ok(())
+    }
+
     /// Kafka ignores the size limits for the first partition of a request, so only that one `is_owed` a batch.
     fn accept(&mut self, data: &PartitionData, is_owed: bool) -> Result<Committed> {
         let log = &self.partition.log;
         let from = self.offset;
         let batches = data.records.clone().unwrap_or_default();
-        check(data.error_code, log)?;
+        self.check_response(data)?;
         let aborted =
             data.aborted_transactions.iter().flatten().map(|it| (it.first_offset, it.producer_id.0));
         let stable: u64 = data.last_stable_offset.try_into().unwrap_or(0);
@@ -79,13 +103,6 @@ impl<'a> Reader<'a> {
             read.offsets.end = end;
         }
         self.empty_responses += u32::from(is_owed && read.offsets.is_empty());
-        if self.empty_responses == EMPTY_RESPONSES_MAX {
-            // The cleaner of older Kafka releases can remove a partition's last batch.
-            if !self.topic.is_compacted || !batches.is_empty() || stable < log.last_stable {
-                return Err(Error::Unavailable(format!("Kafka returns no batch at offset {from} of {log}")));
-            }
-            read.offsets.end = log.last_stable;
-        }
         Ok(read)
     }
 }
@@ -139,13 +156,17 @@ pub(crate) async fn fetch<'a>(
     bytes: i32,
 ) -> Vec<Fetched<'a>> {
     let Some(first) = queue.front().copied() else { return Vec::new() };
+    if first.empty_responses >= EMPTY_RESPONSES_MAX {
+        queue.pop_front();
+        return vec![(first, Box::pin(look_beyond_end(source, first)).await)];
+    }
     let leader = &first.partition.log.leader;
     let has_same_leader = |reader: &Reader<'a>| reader.partition.log.leader == *leader;
     let asked: Vec<_> = queue.iter().copied().filter(has_same_leader).take(PARTITIONS_MAX).collect();
-    let mut result = Box::pin(call(source, &asked, bytes)).await;
+    let mut result = Box::pin(call(source, &asked, bytes, READ_COMMITTED)).await;
     // An oversized response does not say whose batch it holds.
     if asked.len() > 1 && matches!(result, Err(Error::Stopped(..))) {
-        result = Box::pin(call(source, &asked[..1], bytes)).await;
+        result = Box::pin(call(source, &asked[..1], bytes, READ_COMMITTED)).await;
     }
     match result {
         Ok(response) => deliver(&response, queue).await,
@@ -161,10 +182,35 @@ pub(crate) async fn fetch<'a>(
     }
 }
 
-async fn call(source: &Source, readers: &[Reader<'_>], bytes: i32) -> Result<FetchResponse> {
+/// Passes the rest of a partition if its next batch lies beyond the reader's end. Compaction can have removed all
+/// batches before an open transaction, whose first one only an uncommitted read returns.
+async fn look_beyond_end(source: &Source, reader: Reader<'_>) -> Result<Committed> {
+    let log = &reader.partition.log;
+    let offsets = reader.offset..log.last_stable;
+    let response = call(source, &[reader], FETCH_BYTES_MIN, READ_UNCOMMITTED).await?;
+    let topics = response.responses.iter().filter(|topic| topic.topic.as_str() == &*log.topic);
+    if let Some(data) = topics.flat_map(|topic| &topic.partitions).find(|it| it.partition_index == log.index)
+    {
+        reader.check_response(data)?;
+        if data.records.as_deref().and_then(base_offset).is_some_and(|base| base >= offsets.end) {
+            return Ok(Committed { offsets, batches: Bytes::new(), records: 0 });
+        }
+    }
+    let mut text =
+        format!("Kafka returns no batch for offsets {} to {} of {log}", offsets.start, offsets.end - 1);
+    if reader.topic.is_compacted {
+        text.push_str(
+            " (it may be slow; if compaction has removed the last batch, write a record to that partition)",
+        );
+    }
+    Err(Error::Unavailable(text))
+}
+
+async fn call(source: &Source, readers: &[Reader<'_>], bytes: i32, isolation: i8) -> Result<FetchResponse> {
     let log = &readers[0].partition.log;
     source.check_uninterrupted(log)?;
-    let response = source.call(&log.leader, |_| request(readers, bytes)).await?;
+    let response =
+        source.call(&log.leader, |_| request(readers, bytes).with_isolation_level(isolation)).await?;
     // Another call may have found out meanwhile that the leader has restarted.
     for reader in readers {
         source.check_uninterrupted(&reader.partition.log)?;
@@ -217,7 +263,6 @@ fn request(readers: &[Reader<'_>], bytes: i32) -> FetchRequest {
     });
     FetchRequest::default()
         .with_replica_id(CONSUMER)
-        .with_isolation_level(READ_COMMITTED)
         .with_max_wait_ms(WAIT_MS)
         .with_min_bytes(1)
         .with_max_bytes(bytes)
@@ -299,6 +344,18 @@ mod tests {
         assert_eq!(bytes_asked(&queue), FETCH_BYTES_MAX);
         answer(&mut queue, batch(1, 1, None));
         assert_eq!(bytes_asked(&queue), FETCH_BYTES_MIN);
+    }
+
+    #[test]
+    fn offsets_below_the_start_of_the_source_are_not_passed_as_unused() {
+        let topic = topic_ending_at(9);
+        for (start, expected) in [(0, Some(0..6)), (5, None)] {
+            let data = PartitionData::default()
+                .with_last_stable_offset(9)
+                .with_log_start_offset(start)
+                .with_records(Some(batch(5, 1, None).into()));
+            assert_eq!(queue_of(&topic)[0].accept(&data, true).ok().map(|read| read.offsets), expected);
+        }
     }
 
     #[test]

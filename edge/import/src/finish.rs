@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use client::{Client, ImportInfo};
 use futures_util::future::try_join_all;
@@ -14,7 +15,7 @@ use types::collections::SharedSort;
 use crate::attach::describe;
 use crate::compare::Pair;
 use crate::entries::{Entry, Status};
-use crate::topic::partitions;
+use crate::topic::{Partition, Topic, partitions};
 use crate::{Error, Importer, Mode, Progress, Result, Selection, cannot, expiry};
 
 impl Importer<'_> {
@@ -106,15 +107,25 @@ impl Importer<'_> {
     }
 
     async fn compare_all(&self) -> Result<()> {
+        self.compare_each(&self.attached(), async |client, topic, partition| {
+            let pair = Pair { source: &self.source, client, topic, partition };
+            pair.compare(self.options.comparison, &|count| self.advance(count)).await
+        })
+        .await
+    }
+
+    /// Shares the partitions that are not compared yet among the workers. `compare` counts a partition's equal records.
+    pub(crate) async fn compare_each(
+        &self,
+        topics: &[Rc<Topic>],
+        compare: impl AsyncFn(&Client, &Topic, &Partition) -> Result<u64>,
+    ) -> Result<()> {
         self.begin("comparing", |it| it.compared.get().map_or(0, |_| it.goal));
-        let topics = self.attached();
-        let jobs = RefCell::new(partitions(&topics).filter(|(_, it)| it.compared.get().is_none()));
+        let jobs = RefCell::new(partitions(topics).filter(|(_, it)| it.compared.get().is_none()));
         let next = || jobs.borrow_mut().next();
-        let advance = |count: u64| self.advance(count);
         let workers = self.workers.iter().map(async |client| -> Result<()> {
             while let Some((topic, partition)) = next() {
-                let pair = Pair { source: &self.source, client, topic, partition };
-                partition.compared.set(Some(pair.compare(self.options.comparison, &advance).await?));
+                partition.compared.set(Some(compare(client, topic, partition).await?));
             }
             Ok(())
         });

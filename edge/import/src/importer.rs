@@ -47,6 +47,8 @@ pub struct Importer<'a> {
     /// The settings last copied, by share group.
     pub(crate) share_settings: RefCell<BTreeMap<String, Rc<Changes>>>,
     pub(crate) acls: Cell<Option<AclReport>>,
+    /// What [`Mode::Verify`] has found.
+    pub(crate) differences: RefCell<BTreeSet<String>>,
     /// Shrinks while the target is overloaded. The target limits appends by their uncompressed size.
     pub(crate) fetch_bytes: Cell<i32>,
     pub(crate) was_overloaded: Cell<bool>,
@@ -75,7 +77,7 @@ impl<'a> Importer<'a> {
         source.is_followed = options.mode == Mode::Follow;
         let connections = match options.mode {
             Mode::DryRun => 1,
-            Mode::Copy | Mode::Finish => WORKERS,
+            Mode::Copy | Mode::Finish | Mode::Verify => WORKERS,
             Mode::Follow => WORKERS + 2 + TRIALS_MAX,
         };
         // Workers share a connection rather than wait out a login rate limit.
@@ -98,6 +100,7 @@ impl<'a> Importer<'a> {
             groups: RefCell::default(),
             share_settings: RefCell::default(),
             acls: Cell::new(None),
+            differences: RefCell::default(),
             fetch_bytes: Cell::new(FETCH_BYTES_MAX),
             was_overloaded: Cell::new(false),
             progress,
@@ -161,6 +164,9 @@ impl<'a> Importer<'a> {
     /// Returns whether the import is complete.
     async fn round(&self, schedule: &mut Schedule) -> Result<bool> {
         let mode = self.options.mode;
+        if mode == Mode::Verify {
+            return Box::pin(self.verify()).await.map(|()| true);
+        }
         let mut listed_at = self.refresh().await?;
         let next_poll = Instant::now() + POLL_INTERVAL;
         if mode == Mode::DryRun {
@@ -285,6 +291,7 @@ impl<'a> Importer<'a> {
             finished: !topics.is_empty()
                 && self.entries_where(|entry| entry.status != Status::Finished).is_empty(),
             dry_run: self.options.mode == Mode::DryRun,
+            verified: self.options.mode == Mode::Verify,
             warnings: self.warnings.take().into_iter().collect(),
             topics,
         }

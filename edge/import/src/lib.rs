@@ -35,6 +35,7 @@ mod settings;
 mod share_groups;
 mod source;
 mod topic;
+mod verify;
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -64,6 +65,8 @@ pub enum Mode {
     Follow,
     /// When the copy equals the idle source, and accepts producers.
     Finish,
+    /// When the existing copies are compared in full, without a change.
+    Verify,
 }
 
 /// Which records [`Mode::Finish`] compares.
@@ -138,6 +141,8 @@ pub struct Report {
     pub remaining_offsets: u64,
     pub finished: bool,
     pub dry_run: bool,
+    /// Whether the copies were only compared.
+    pub verified: bool,
     pub warnings: Vec<String>,
 }
 

@@ -7,7 +7,7 @@ use types::settings::{self, CLEANUP_POLICY, Changes, Settings};
 use crate::{Importer, Result};
 
 /// These decide which records a topic accepts and keeps, so the source's broker defaults are copied too.
-const INHERITED: [&str; 8] = [
+const INHERITED: [&str; 10] = [
     CLEANUP_POLICY,
     settings::RETENTION_MS,
     settings::RETENTION_BYTES,
@@ -16,6 +16,8 @@ const INHERITED: [&str; 8] = [
     settings::COMPACTION_LAG_MS_MAX,
     settings::MESSAGE_BYTES,
     settings::TIMESTAMP_TYPE,
+    settings::TIMESTAMP_BEFORE_MS,
+    settings::TIMESTAMP_AFTER_MS,
 ];
 /// The config source of a topic's own settings.
 const TOPIC_CONFIG: i8 = 1;

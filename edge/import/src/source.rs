@@ -29,7 +29,7 @@ use crate::{Error, Properties, Result};
 /// The replica id of a client.
 pub(crate) const CONSUMER: BrokerId = BrokerId(-1);
 pub(crate) const READ_COMMITTED: i8 = 1;
-const READ_UNCOMMITTED: i8 = 0;
+pub(crate) const READ_UNCOMMITTED: i8 = 0;
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 const TOPIC_RESOURCE: i8 = 2;
@@ -359,6 +359,13 @@ impl Source {
         let replication_factor =
             topic.partitions.iter().map(|partition| partition.replica_nodes.len()).min().unwrap_or(0);
         Original { name, identity, logs, replication_factor, error: None }
+    }
+
+    /// The partition with the offsets that it has now.
+    pub(crate) async fn list_again(&self, log: &Log) -> Result<Log> {
+        let mut log = log.clone();
+        self.list_bounds(&mut [&mut log]).await?;
+        log.error.take().map_or(Ok(log), Err)
     }
 
     /// Fills in the offsets of partitions that have the same leader.

@@ -100,6 +100,9 @@ pub(crate) struct Kafka {
     /// Check that Kafka's clients have stopped, copy the rest, compare the records, and open the topics
     #[arg(long, conflicts_with = "dry_run")]
     finish: bool,
+    /// Only compare the existing copies with Kafka, record by record; they may be following or finished
+    #[arg(long, conflicts_with_all = ["dry_run", "follow", "finish", "compare", "acls"])]
+    verify: bool,
     /// What --finish compares: full (the default), or tail for the last 1 MiB of each partition
     #[arg(long, value_name = "EXTENT", requires = "finish", conflicts_with_all = ["dry_run", "follow"], value_parser = parse_comparison)]
     compare: Option<Comparison>,
@@ -156,7 +159,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
     let Kafka { common, .. } = args;
-    let modes = [(common.dry_run, Mode::DryRun), (args.follow, Mode::Follow), (args.finish, Mode::Finish)];
+    let modes = [
+        (common.dry_run, Mode::DryRun),
+        (args.follow, Mode::Follow),
+        (args.finish, Mode::Finish),
+        (args.verify, Mode::Verify),
+    ];
     let options = Options {
         mode: modes.iter().find(|it| it.0).map_or(Mode::Copy, |it| it.1),
         topics: select([&common.topics, &common.exclude_topics])?,
@@ -202,7 +210,7 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
         }
     });
     tokio::select! {
-        result = work => result.map_err(classify)?,
+        result = work => result.map_err(if args.verify { classify_verification } else { classify })?,
         () = interrupt.wait() => {
             anyhow::ensure!(args.follow, failure::error(Code::CANCELLED, "the import is incomplete"));
         }
@@ -289,6 +297,9 @@ fn print_report(report: Report) -> std::io::Result<()> {
         ]);
     }
     table.print("(no topics)")?;
+    if report.verified {
+        return print::line(&format_args!("compared {compared_records} records, and found no difference"));
+    }
     let groups = if report.groups.is_empty() { "(none)".to_owned() } else { report.groups.join(", ") };
     print::line(&format_args!("groups: {}", print::printable(&groups)))?;
     if let Some(acls) = &report.acls {
@@ -369,6 +380,14 @@ pub(super) fn age_cell(age_ms: Option<u64>) -> String {
     )
 }
 
+/// A verified topic may be promoted, and then has records that no import brings back.
+fn classify_verification(error: Error) -> anyhow::Error {
+    let Error::Mismatch(_) = error else { return classify(error) };
+    let next_step = "Delete a topic that is still importing, and import it again. For a finished one, export the \
+                     missing records from Kafka, and produce those that are still current.";
+    failure::error(Code { next_step, ..Code::IMPORT_MISMATCH }, error)
+}
+
 fn classify(error: Error) -> anyhow::Error {
     let code = match error {
         Error::Target(context, error) if error.reason() == Some(client::Reason::PermissionDenied) => {
@@ -376,9 +395,12 @@ fn classify(error: Error) -> anyhow::Error {
                 .context(format!("{context} (an import needs an administrator)"));
         }
         Error::Target(context, error) => return anyhow::Error::from(error).context(context),
-        Error::Unavailable(_) | Error::Source(_) | Error::Stopped(StopCause::InvalidBatch, _) => {
-            Code::IMPORT_SOURCE_FAILED
-        }
+        Error::Unavailable(_) | Error::Source(_) => Code::IMPORT_SOURCE_FAILED,
+        Error::Stopped(StopCause::InvalidBatch, _) => Code {
+            next_step: "Deal with that batch in the source and run the command again, or leave the topic out with \
+                        `--exclude-topics`.",
+            ..Code::IMPORT_SOURCE_FAILED
+        },
         Error::Mismatch(_) | Error::Stopped(StopCause::Diverged | StopCause::DataLoss, _) => {
             Code::IMPORT_MISMATCH
         }

@@ -12,7 +12,7 @@ use crate::process::{Fixture, wait_for};
 use crate::security::authentication::kafka_port::{Client, connect, with_kafka};
 
 /// Commits offset 0 in partition 0 of `t`.
-fn commit(client: &mut Client<TcpStream>, group: &'static str) {
+pub(crate) fn commit(client: &mut Client<TcpStream>, group: &'static str) {
     let topic = OffsetCommitRequestTopic::default()
         .with_name(TopicName("t".into()))
         .with_partitions(vec![OffsetCommitRequestPartition::default()]);
@@ -23,7 +23,7 @@ fn commit(client: &mut Client<TcpStream>, group: &'static str) {
     });
 }
 
-fn offset(client: &mut Client<TcpStream>, group: &'static str, partition: i32) -> i64 {
+pub(crate) fn offset(client: &mut Client<TcpStream>, group: &'static str, partition: i32) -> i64 {
     let topic = OffsetFetchRequestTopic::default()
         .with_name(TopicName("t".into()))
         .with_partition_indexes(vec![partition]);

@@ -72,6 +72,7 @@ mod http;
 mod idempotence;
 #[cfg(feature = "server")]
 mod import;
+mod import_completeness;
 #[cfg(feature = "server")]
 mod kafka_clients;
 #[cfg(feature = "server")]
