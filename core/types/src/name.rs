@@ -32,10 +32,20 @@ pub fn needs_escaping(c: char) -> bool {
 /// Decodes untrusted bytes for display. Unsafe characters and invalid UTF-8 become escapes such as `\n`.
 #[must_use]
 pub fn escape(bytes: &[u8]) -> String {
+    escape_except(bytes, &[])
+}
+
+/// Like [`escape`], but leaves the characters in `kept` as they are.
+#[must_use]
+pub fn escape_except(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            if needs_escaping(c) { text.extend(c.escape_default()) } else { text.push(c) }
+            if needs_escaping(c) && !kept.contains(&c) {
+                text.extend(c.escape_default())
+            } else {
+                text.push(c)
+            }
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }

@@ -29,8 +29,21 @@ pub struct Record {
 pub struct Header {
     /// Never null.
     pub name: Bytes,
-    /// Never null.
+    /// Never null: see [`NULL_HEADER`].
     pub value: Bytes,
+}
+
+impl Header {
+    /// The headers that stand for these names and values. The inverse of [`Record::nullable_headers`].
+    pub fn from_nullable(pairs: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -> Vec<Self> {
+        let mut headers = Vec::new();
+        for (name, value) in pairs {
+            let mark = value.is_none().then(|| Self { name: NULL_HEADER.into(), value: Bytes::new() });
+            headers.push(Self { name, value: value.unwrap_or_default() });
+            headers.extend(mark);
+        }
+        headers
+    }
 }
 
 /// Smallest encoded header: two present, empty strings.
@@ -38,6 +51,8 @@ const HEADER_BYTES_MIN: usize = 10;
 
 /// The name of the header that makes a record with an empty value a tombstone.
 pub const TOMBSTONE_HEADER: &[u8] = b"malachi-tombstone";
+/// The name of the empty header that makes the empty value of the header before it null, which Kafka allows.
+pub const NULL_HEADER: &[u8] = b"malachi-null";
 
 impl Record {
     /// A record that deletes `key` from a compacted topic. Kafka consumers see a null value.
@@ -60,6 +75,17 @@ impl Record {
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.value.is_empty() && self.headers.iter().any(|header| header.name == TOMBSTONE_HEADER)
+    }
+
+    /// The names and values of the headers, with `None` for a value that a [`NULL_HEADER`] marks.
+    pub fn nullable_headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        let is_mark = |header: &&Header| header.name == NULL_HEADER && header.value.is_empty();
+        let mut headers = self.headers.iter().peekable();
+        std::iter::from_fn(move || {
+            let Header { name, value } = headers.next()?;
+            let is_null = value.is_empty() && headers.next_if(is_mark).is_some();
+            Some((&name[..], (!is_null).then_some(&value[..])))
+        })
     }
 
     /// Appends the record's encoding to `out`.

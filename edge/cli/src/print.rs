@@ -1,7 +1,7 @@
 //! Terminal output helpers, with broken pipes handled in one place.
 //!
 //! A terminal gets aligned columns, headings and colour (unless `NO_COLOR` is set). Pipes and files get one
-//! tab-separated line per item and no escape sequences.
+//! tab-separated line per item and no escape sequences. Whatever text is printed to a terminal, it cannot control it.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -12,17 +12,38 @@ use crate::progress::suspend;
 
 /// Prints a line to standard output.
 pub(crate) fn line(text: &dyn Display) -> io::Result<()> {
-    ignore_broken_pipe(suspend(|| writeln!(io::stdout().lock(), "{text}")))
+    write_line(io::stdout(), |is_terminal| shown(text, is_terminal))
+}
+
+/// Like [`line`], with a style for the first `part` of `text`.
+pub(crate) fn styled_line(style: Style, part: &str, text: &dyn Display) -> io::Result<()> {
+    write_line(io::stdout(), |is_terminal| style.paint_part(part, text, is_terminal))
 }
 
 /// Prints a view as one line of JSON, with sorted keys.
 pub(crate) fn json(view: &impl serde::Serialize) -> io::Result<()> {
-    line(&serde_json::to_value(view)?)
+    let text = serde_json::to_value(view)?.to_string();
+    write_line(io::stdout(), |is_terminal| if is_terminal { printable_json(&text) } else { text })
 }
 
 /// Prints a line to standard error, ignoring write errors.
 pub(crate) fn note(text: &dyn Display) {
-    let _ = suspend(|| writeln!(io::stderr().lock(), "{text}"));
+    let _ = write_line(io::stderr(), |is_terminal| shown(text, is_terminal));
+}
+
+/// Like [`note`], with a style for the first `part` of `text`.
+pub(crate) fn styled_note(style: Style, part: &str, text: &dyn Display) {
+    let _ = write_line(io::stderr(), |is_terminal| style.paint_part(part, text, is_terminal));
+}
+
+fn write_line(mut out: impl Write + IsTerminal, render: impl FnOnce(bool) -> String) -> io::Result<()> {
+    let text = render(out.is_terminal());
+    ignore_broken_pipe(suspend(|| writeln!(out, "{text}")))
+}
+
+fn shown(text: &dyn Display, is_terminal: bool) -> String {
+    let text = text.to_string();
+    if is_terminal { printable_lines(text.as_bytes()) } else { text }
 }
 
 /// Treats a broken pipe as success, because readers such as `head` close it early.
@@ -56,14 +77,8 @@ impl Style {
         if is_terminal && !no_color { format!("{}{text}\x1b[0m", self.code()) } else { text.to_owned() }
     }
 
-    /// Styles `text` if standard output is a terminal.
-    pub(crate) fn on_stdout(self, text: &str) -> String {
-        self.paint(text, io::stdout().is_terminal())
-    }
-
-    /// Styles `text` if standard error is a terminal.
-    pub(crate) fn on_stderr(self, text: &str) -> String {
-        self.paint(text, io::stderr().is_terminal())
+    fn paint_part(self, part: &str, text: &dyn Display, is_terminal: bool) -> String {
+        shown(text, is_terminal).replacen(part, &self.paint(part, is_terminal), 1)
     }
 }
 
@@ -121,7 +136,7 @@ impl Table {
             let fields = row.iter().zip(&widths).map(|(field, width)| format!("{field:width$}"));
             fields.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         };
-        let mut text = format!("{}\n", Style::Heading.on_stdout(&aligned(&headings)));
+        let mut text = format!("{}\n", Style::Heading.paint(&aligned(&headings), io::stdout().is_terminal()));
         for row in &self.rows {
             text.push_str(&aligned(row));
             text.push('\n');
@@ -137,6 +152,24 @@ impl Table {
 /// Escapes control characters, so that `text` cannot inject terminal sequences, tabs or newlines.
 pub(crate) fn printable(text: &str) -> String {
     types::name::escape(text.as_bytes())
+}
+
+/// Like [`printable`], but keeps tabs and newlines.
+pub(crate) fn printable_lines(bytes: &[u8]) -> String {
+    types::name::escape_except(bytes, &['\t', '\n'])
+}
+
+/// The same JSON, with an escape for each character that JSON allows in a string but that would control a terminal.
+pub(crate) fn printable_json(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for c in json.chars() {
+        if types::name::needs_escaping(c) && c != '\t' {
+            text += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            text.push(c);
+        }
+    }
+    text
 }
 
 /// The field separator for lines outside a table.

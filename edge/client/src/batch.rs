@@ -11,19 +11,45 @@ use wire::request::Produce;
 pub struct Batch {
     bytes: BytesMut,
     count: u32,
+    /// The partition of each record. Empty if their keys choose.
+    partitions: Vec<u32>,
 }
 
 impl Batch {
     /// Creates an empty batch with capacity for `bytes` bytes of encoded records.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
-        Self { bytes: BytesMut::with_capacity(bytes), count: 0 }
+        Self { bytes: BytesMut::with_capacity(bytes), ..Self::default() }
     }
 
     /// Encodes `record` at the end of the batch.
     pub fn push(&mut self, record: &Record) {
         record.encode(&mut self.bytes);
         self.count += 1;
+    }
+
+    /// Like [`push`](Self::push), but the record goes to this partition of a fixed topic, whatever its key is.
+    /// A producer that has a partition of its own overrides it.
+    ///
+    /// # Panics
+    ///
+    /// All records of a batch must have a partition, or none. Otherwise this call panics, or sending the batch does.
+    pub fn push_to(&mut self, partition: u32, record: &Record) {
+        self.push(record);
+        self.partitions.push(partition);
+        assert!(self.has_partitions());
+    }
+
+    /// Whether the records were added with [`push_to`](Self::push_to).
+    #[must_use]
+    pub fn has_partitions(&self) -> bool {
+        !self.partitions().is_empty()
+    }
+
+    pub(crate) fn partitions(&self) -> &[u32] {
+        let is_uniform = [0, self.count as usize].contains(&self.partitions.len());
+        assert!(is_uniform, "all records of a batch have a partition, or none");
+        &self.partitions
     }
 
     /// Adds a record without headers from borrowed slices, copying the key and value only once.

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 
 type Data = bytes | bytearray | memoryview | str
-type Headers = Mapping[str, Data] | Iterable[tuple[str, Data]]
+type Headers = Mapping[str, Data | None] | Iterable[tuple[str, Data | None]]
 type Position = str | datetime | bytes
 """`"earliest"`, `"latest"`, a record id, a time or a cursor."""
 

@@ -38,7 +38,7 @@ class Record:
     key: bytes | None
     value: bytes
     timestamp_ms: int = 0
-    headers: list[tuple[str, bytes]] = field(default_factory=list)
+    headers: list[tuple[str, bytes | None]] = field(default_factory=list)
     topic: str = field(default="", compare=False)
     id: str | None = field(default=None, compare=False)
 

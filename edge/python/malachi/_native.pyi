@@ -22,7 +22,7 @@ __all__ = [
 type _TopicSettings = tuple[
     int | None, int | None, int | None, int | None, bool | None, list[tuple[str, str | None]]
 ]
-type _Fields = tuple[bytes | None, bytes, int, list[tuple[str, bytes]], str, str | None]
+type _Fields = tuple[bytes | None, bytes, int, list[tuple[str, bytes | None]], str, str | None]
 
 VERSION: str
 
@@ -66,7 +66,7 @@ class Producer:
         self,
         value: Data,
         key: Data | None,
-        headers: Sequence[tuple[str, Data]] | None,
+        headers: Sequence[tuple[str, Data | None]] | None,
         timestamp_ms: int | None,
     ) -> Delivery | Call[bool]:
         """Queues the record. If the buffer is full, only returns a call that waits for room."""

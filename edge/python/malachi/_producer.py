@@ -15,7 +15,7 @@ from ._closing import Closing, log
 from ._waiting import Wait, complete, in_thread, run
 from .errors import BufferFullError, MalachiError, TimedOutError
 
-type _Fields = tuple[Data, Data | None, list[tuple[str, Data]] | None, int | None]
+type _Fields = tuple[Data, Data | None, list[tuple[str, Data | None]] | None, int | None]
 
 _EXIT_FLUSH_SECONDS = 10
 # A task that only sends would otherwise never let the event loop run.
@@ -158,7 +158,7 @@ class Producer(Closing):
         self._native.close()
 
 
-def header_list(headers: Headers | None) -> list[tuple[str, Data]] | None:
+def header_list(headers: Headers | None) -> list[tuple[str, Data | None]] | None:
     if headers is None:
         return None
     return list(headers.items() if isinstance(headers, Mapping) else headers)

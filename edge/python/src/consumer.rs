@@ -250,7 +250,7 @@ fn append_records(records: &Records, inbox: &Bound<'_, PyList>) -> PyResult<()> 
 }
 
 fn fields_of(record: &Record, id: Option<&str>, topic: &Bound<'_, PyString>) -> PyResult<Py<PyAny>> {
-    let headers = record.headers.iter().map(|it| (String::from_utf8_lossy(&it.name), &it.value[..]));
+    let headers = record.nullable_headers().map(|(name, value)| (String::from_utf8_lossy(name), value));
     let key = record.key.as_deref();
     let value = &record.value[..];
     (key, value, record.timestamp, headers.collect::<Vec<_>>(), topic, id).into_py_any(topic.py())

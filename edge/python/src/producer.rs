@@ -94,18 +94,17 @@ impl Producer {
         &self,
         value: Data,
         key: Option<Data>,
-        headers: Option<Vec<(Data, Data)>>,
+        headers: Option<Vec<(Data, Option<Data>)>>,
         timestamp_ms: Option<u64>,
     ) -> Result<Sent> {
         let shared = self.0.get()?;
         let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let headers =
-            headers.into_iter().flatten().map(|(name, value)| Header { name: name.0, value: value.0 });
+        let headers = headers.into_iter().flatten().map(|(name, value)| (name.0, value.map(|value| value.0)));
         let record = Record {
             key: key.map(|key| key.0),
             value: value.0,
             timestamp: timestamp_ms.unwrap_or_else(now),
-            headers: headers.collect(),
+            headers: Header::from_nullable(headers),
         };
         shared.enqueue(record).map_err(|failure| failure.about(&shared.context))
     }

@@ -12,11 +12,11 @@ from malachi import Record
 @pytest.mark.parametrize("compression", ["none", "lz4", "zstd"])
 def test_records_round_trip(broker, topic, compression):
     with broker.connect(compression=compression) as client, client.producer(topic) as producer:
-        producer.send("é" * 500, key="", headers={"a": "1"}, timestamp_ms=1)
+        producer.send("é" * 500, key="", headers={"a": "1", "b": None, "c": ""}, timestamp_ms=1)
         producer.send(bytearray(b"\xff"), key=memoryview(b"k"), headers=[("a", b"\0")] * 2, timestamp_ms=2)
         producer.send_and_wait(b'{"id": 1}')
         first, second, third = client.consumer(topic, follow=False)
-    assert first == Record(b"", "é".encode() * 500, 1, [("a", b"1")])
+    assert first == Record(b"", "é".encode() * 500, 1, [("a", b"1"), ("b", None), ("c", b"")])
     assert second == Record(b"k", b"\xff", 2, [("a", b"\0")] * 2)
     assert (third.key, third.json()) == (None, {"id": 1})
     assert third.timestamp_ms == pytest.approx(time.time() * 1000, rel=0.001)

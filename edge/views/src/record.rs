@@ -4,9 +4,9 @@
 //! {"key":"k","value":"v","timestamp":1700000000000,"headers":[["name","value"]]}
 //! ```
 //!
-//! Fields that are not valid UTF-8 use `key_base64`, `value_base64` and `headers_base64`. On input, `headers`
-//! may also be an object. `key` and `value` may also be JSON other than a string, which stands for its own
-//! text: numbers, spacing and the order of fields stay as written.
+//! Fields that are not valid UTF-8 use `key_base64`, `value_base64` and `headers_base64`. A header's value may be
+//! null. On input, `headers` may also be an object. `key` and `value` may also be JSON other than a string, which
+//! stands for its own text: numbers, spacing and the order of fields stay as written.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +31,10 @@ pub struct JsonRecord {
     /// The offset in `partition`. It is a string, because JavaScript rounds large numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<String>,
+    /// The number of the topic's partitions. Set by `data export`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub partition_count: Option<u32>,
     /// Absent if the record has no key, which differs from an empty key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -46,9 +50,9 @@ pub struct JsonRecord {
     pub timestamp: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub headers: Option<RecordHeaders>,
-    /// `[name, value]` pairs, with both parts in base64.
+    /// `[name, value]` pairs, with both parts in base64. A value may be null.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub headers_base64: Option<Vec<[String; 2]>>,
+    pub headers_base64: Option<Vec<(String, Option<String>)>>,
     /// Whether the record deletes its key. It then has an empty value, and the header `malachi-tombstone`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tombstone: bool,
@@ -99,12 +103,12 @@ impl Decoded {
     }
 }
 
-/// `[name, value]` pairs. Input may use an object instead.
+/// `[name, value]` pairs. A value may be null, which differs from an empty one. Input may use an object instead.
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
 #[serde(untagged, expecting = "headers must be [name, value] pairs or an object of strings")]
 pub enum RecordHeaders {
-    List(Vec<[String; 2]>),
-    Map(BTreeMap<String, String>),
+    List(Vec<(String, Option<String>)>),
+    Map(BTreeMap<String, Option<String>>),
 }
 
 /// Why JSON is not a valid record.
@@ -123,7 +127,7 @@ pub enum Error {
     MissingValue,
     #[error("a tombstone cannot have a value")]
     TombstoneWithValue,
-    #[error("a record cannot choose its partition; name one for the whole request or command")]
+    #[error("a record cannot choose its partition; name one for the whole request")]
     OwnPartition,
 }
 
@@ -145,8 +149,8 @@ pub struct NewRecord {
     /// The producer's timestamp, by convention in Unix milliseconds. Defaults to the current time.
     timestamp: Option<u64>,
     headers: Option<RecordHeaders>,
-    /// `[name, value]` pairs, with both parts in base64.
-    headers_base64: Option<Vec<[String; 2]>>,
+    /// `[name, value]` pairs, with both parts in base64. A value may be null.
+    headers_base64: Option<Vec<(String, Option<String>)>>,
     /// Deletes the key from a compacted topic. Kafka consumers see a null value.
     #[serde(default)]
     tombstone: bool,
@@ -160,6 +164,9 @@ pub struct NewRecord {
     partition: Option<u32>,
     /// Ignored: a new record gets a new offset.
     offset: Option<String>,
+    /// The number of partitions of the topic that the record was read from. Only `produce` uses it.
+    #[schema(ignore)]
+    partition_count: Option<u32>,
     /// Ignored: a new record gets a new id.
     #[serde(rename = "id")]
     _id: Option<String>,
@@ -177,9 +184,28 @@ pub struct NewRecord {
     _value_decoded: Option<de::IgnoredAny>,
 }
 
+/// What a line says about its record's partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Partition {
+    /// The line's author wants the record there.
+    Chosen(u32),
+    /// The record was read from there, in a topic with `count` partitions.
+    Source { number: u32, count: Option<u32> },
+}
+
 /// Parses one line. `now` is the default timestamp.
 pub fn parse(line: &[u8], now: u64) -> Result<Record, Error> {
-    serde_json::from_slice::<NewRecord>(line)?.into_record(now)
+    parse_with_partition(line, now).map(|(record, _)| record)
+}
+
+/// Like [`parse`], and also returns the partition that the line names.
+pub fn parse_with_partition(line: &[u8], now: u64) -> Result<(Record, Option<Partition>), Error> {
+    let mut record: NewRecord = serde_json::from_slice(line)?;
+    let partition = record.partition.take().map(|number| match (&record.offset, record.partition_count) {
+        (None, None) => Partition::Chosen(number),
+        (_, count) => Partition::Source { number, count },
+    });
+    Ok((record.into_record(now)?, partition))
 }
 
 fn as_written<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
@@ -285,10 +311,14 @@ impl NestedDecoded {
 
 /// Encodes a record as one line, without the newline.
 #[must_use]
-pub fn encode(record: &Record, place: Option<crate::partition::Place>) -> String {
+pub fn encode(
+    record: &Record,
+    place: Option<crate::partition::Place>,
+    partition_count: Option<u32>,
+) -> String {
     let partition = place.map(|place| place.partition);
     let offset = place.map(|place| place.offset.to_string());
-    JsonRecord { partition, offset, ..JsonRecord::from(record) }.into_line()
+    JsonRecord { partition, offset, partition_count, ..JsonRecord::from(record) }.into_line()
 }
 
 impl NewRecord {
@@ -319,11 +349,16 @@ impl From<&Record> for JsonRecord {
         (json.key, json.key_base64) = record.key.as_deref().map_or((None, None), text_or_base64);
         (json.value, json.value_base64) = text_or_base64(&record.value);
         if !record.headers.is_empty() {
-            let as_text = |header: &Header| Some([text(&header.name)?, text(&header.value)?]);
-            let as_base64 = |header: &Header| [STANDARD.encode(&header.name), STANDARD.encode(&header.value)];
-            match record.headers.iter().map(as_text).collect() {
+            let as_text = record.nullable_headers().map(|(name, value)| match value {
+                Some(value) => Some((text(name)?, Some(text(value)?))),
+                None => Some((text(name)?, None)),
+            });
+            let as_base64 = record
+                .nullable_headers()
+                .map(|(name, value)| (STANDARD.encode(name), value.map(|value| STANDARD.encode(value))));
+            match as_text.collect() {
                 Some(list) => json.headers = Some(RecordHeaders::List(list)),
-                None => json.headers_base64 = Some(record.headers.iter().map(as_base64).collect()),
+                None => json.headers_base64 = Some(as_base64.collect()),
             }
         }
         json
@@ -349,19 +384,20 @@ fn decode_base64(field: &'static str, text: &str) -> Result<Bytes, Error> {
 
 fn decode_headers(
     text: Option<RecordHeaders>,
-    base64: Option<Vec<[String; 2]>>,
+    base64: Option<Vec<(String, Option<String>)>>,
 ) -> Result<Vec<Header>, Error> {
-    let plain = |[name, value]: [String; 2]| Header { name: name.into(), value: value.into() };
-    let encoded = |[name, value]: [String; 2]| {
-        Ok(Header { name: decode_base64("headers", &name)?, value: decode_base64("headers", &value)? })
+    let plain = |(name, value): (String, Option<String>)| (Bytes::from(name), value.map(Bytes::from));
+    let encoded = |(name, value): (String, Option<String>)| {
+        Ok((decode_base64("headers", &name)?, value.map(|it| decode_base64("headers", &it)).transpose()?))
     };
-    match (text, base64) {
-        (None, None) => Ok(Vec::new()),
-        (Some(RecordHeaders::List(list)), None) => Ok(list.into_iter().map(plain).collect()),
-        (Some(RecordHeaders::Map(map)), None) => Ok(map.into_iter().map(|pair| plain(pair.into())).collect()),
-        (None, Some(list)) => list.into_iter().map(encoded).collect(),
-        (Some(_), Some(_)) => Err(Error::ConflictingFields("headers")),
-    }
+    let pairs: Vec<_> = match (text, base64) {
+        (None, None) => Vec::new(),
+        (Some(RecordHeaders::List(list)), None) => list.into_iter().map(plain).collect(),
+        (Some(RecordHeaders::Map(map)), None) => map.into_iter().map(plain).collect(),
+        (None, Some(list)) => list.into_iter().map(encoded).collect::<Result<_, Error>>()?,
+        (Some(_), Some(_)) => return Err(Error::ConflictingFields("headers")),
+    };
+    Ok(Header::from_nullable(pairs))
 }
 
 fn text(bytes: &[u8]) -> Option<String> {
@@ -384,17 +420,17 @@ mod tests {
 
     #[test]
     fn utf8_record_round_trips_as_text() {
-        let line = br#"{"key":"k","value":"a\nb","timestamp":5,"headers":[["n","v"]]}"#;
+        let line = br#"{"key":"k","value":"a\nb","timestamp":5,"headers":[["n","v"],["n",null],["n",""]]}"#;
         let record = parse(line, 0).unwrap();
         assert_eq!((&record.key.as_deref(), &record.value[..]), (&Some(&b"k"[..]), &b"a\nb"[..]));
-        assert_eq!(encode(&record, None).as_bytes(), line);
+        assert_eq!(encode(&record, None, None).as_bytes(), line);
     }
 
     #[test]
     fn tombstone_round_trips_and_has_no_value() {
         let record = parse(br#"{"key":"k","tombstone":true}"#, 9).unwrap();
         assert_eq!(record, Record::tombstone("k", 9));
-        assert_eq!(parse(encode(&record, None).as_bytes(), 0).unwrap(), record);
+        assert_eq!(parse(encode(&record, None, None).as_bytes(), 0).unwrap(), record);
         assert!(parse(br#"{"key":"k","value":"v","tombstone":true}"#, 9).is_err());
     }
 
@@ -455,11 +491,11 @@ mod tests {
         #[test]
         fn every_record_survives_the_round_trip(
             key in prop::option::of(any_bytes()), value in any_bytes(), timestamp in any::<u64>(),
-            headers in prop::collection::vec((any_bytes(), any_bytes()), 0..3),
+            headers in prop::collection::vec((any_bytes(), prop::option::of(any_bytes())), 0..3),
         ) {
-            let headers = headers.into_iter().map(|(name, value)| Header { name, value }).collect();
+            let headers = Header::from_nullable(headers);
             let record = Record { key, value, timestamp, headers };
-            let line = encode(&record, None);
+            let line = encode(&record, None, None);
             prop_assert!(!line.contains('\n'));
             prop_assert_eq!(parse(line.as_bytes(), 0).unwrap(), record);
         }

@@ -225,7 +225,7 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
         >
           {headers.slice(0, HEADERS_SHOWN).map(([name, value], index) => (
             <div key={index}>
-              <span className={classes.name}>{field(name)}</span>: {field(value)}
+              <span className={classes.name}>{field(name)}</span>: {value ? field(value) : <em>null</em>}
             </div>
           ))}
         </Section>

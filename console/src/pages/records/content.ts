@@ -35,9 +35,11 @@ export function describeSchema(decoded: Decoded): string | undefined {
   return `${SCHEMA_TYPES[decoded.schema_type ?? ""] ?? decoded.schema_type}, schema ${decoded.schema_id}`;
 }
 
-export function headersOf({ headers, headers_base64 }: LogRecord): [Content, Content][] {
-  if (headers_base64) return headers_base64.map(([name, value]) => [binary(name), binary(value)]);
-  return Array.isArray(headers) ? headers.map(([name, value]) => [text(name), text(value)]) : [];
+/** Names and values. A null value differs from an empty one. */
+export function headersOf({ headers, headers_base64 }: LogRecord): [Content, Content | null][] {
+  const content = headers_base64 ? binary : text;
+  const pairs = headers_base64 ?? (Array.isArray(headers) ? headers : []);
+  return pairs.map(([name, value]) => [content(name), value == null ? null : content(value)]);
 }
 
 export function bytesOf({ data, isBinary }: Content): Uint8Array<ArrayBuffer> {

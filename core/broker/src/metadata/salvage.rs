@@ -145,9 +145,11 @@ impl SalvagedCatalog {
         self.vnodes.values().any(|vnode| vnode.stored(topic).is_some_and(|row| row.is_trashed()))
     }
 
+    /// `None` unless the topic is known to be fixed.
     #[must_use]
-    pub fn is_fixed(&self, topic: TopicId) -> bool {
-        self.vnodes.values().any(|vnode| vnode.stored(topic).is_some_and(|row| row.is_fixed()))
+    pub fn partition_count(&self, topic: TopicId) -> Option<u32> {
+        let rows = self.vnodes.values().filter_map(|vnode| vnode.stored(topic));
+        rows.filter(|row| row.is_fixed()).map(|row| row.partition_count() as u32).max()
     }
 
     /// Whether the segment is known to be deleted or discarded. A damaged log proves neither.

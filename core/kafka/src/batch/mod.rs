@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The CRC-32C covers only `checked`, so a stored batch is served by replacing its first field with 16 bytes.
-//! The *native size* is the length of the records in the native encoding, which readers budget by.
+//! The *native size* is the length of the records in the native encoding, which readers budget by. It leaves
+//! out the marks of null headers.
 //!
 //! A recompressed batch keeps its producer's CRC, by which a retry is recognized even if the topic's codec or level has
 //! changed. An attribute marks it, and it gets a CRC of its own when it is served.

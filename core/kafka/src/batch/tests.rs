@@ -1,5 +1,5 @@
 use proptest::prelude::*;
-use types::record::{self as native, RecordScanner};
+use types::record::{self as native, NULL_HEADER, RecordScanner};
 
 use super::*;
 use crate::client;
@@ -47,11 +47,12 @@ fn largest_record_is_measured_only_if_compressed() {
 #[test]
 fn batches_of_a_real_client_are_served_unchanged_and_converted() {
     let expected = [
-        native(Some(b"k"), &[b'v'; 100], 1000, &[(b"h", b"1"), (b"h", b"")]),
+        native(Some(b"k"), &[b'v'; 100], 1000, &[(b"h", b"1"), (b"h", b""), (NULL_HEADER, b"")]),
         native(Some(b""), b"", 2000, &[(TOMBSTONE_HEADER, b"")]),
         native(None, b"", 0, &[]),
     ]
     .concat();
+    let declared = expected.len() - 10 - NULL_HEADER.len();
     for codec in Codec::ALL {
         let wire = &golden()[codec as usize];
         let Valid { stored, header, value_bytes, has_null_key, min_timestamp, .. } = check(wire).unwrap();
@@ -59,12 +60,12 @@ fn batches_of_a_real_client_are_served_unchanged_and_converted() {
         assert_eq!((header.codec, header.count, header.max_timestamp), (codec, 3, 2000));
         assert_eq!(header.producer, Some(Producer { id: 7, epoch: 1, base_sequence: 5 }));
         assert_eq!(Header::of(&stored), Ok(header));
-        assert_eq!(stored, [&(expected.len() as u32).to_be_bytes(), &wire[16..]].concat());
+        assert_eq!(stored, [&(declared as u32).to_be_bytes(), &wire[16..]].concat());
         assert_eq!(serve(&stored, 9, None).unwrap().concat(), patched(wire, 7, &[9]));
         assert_eq!(to_native(&stored).unwrap(), expected);
 
-        assert!(validate(wire, 11, expected.len()).is_ok());
-        for max in [10, expected.len() - 1] {
+        assert!(validate(wire, 11, declared).is_ok());
+        for max in [10, declared - 1] {
             assert_eq!(validate(wire, 11, max), Err(Error::TooLarge { max }));
         }
     }
@@ -152,6 +153,19 @@ fn native_records_become_valid_kafka_records() {
     assert!(record.headers().eq([("\u{fffd}".as_bytes(), Some(&b"\xff"[..]))]));
     let record = Record::from_native(&valued, &mut scratch).unwrap();
     assert_eq!((record.value, record.headers().count()), (Some(&b"v"[..]), 2));
+}
+
+#[test]
+fn only_a_mark_after_an_empty_header_makes_it_null() {
+    let mark = (NULL_HEADER, &b""[..]);
+    let marked = native(None, b"v", 5, &[(b"a", b""), mark, mark, (b"b", b""), (b"c", b"1"), mark]);
+    let mut scratch = Vec::new();
+    let record = Record::from_native(&marked, &mut scratch).unwrap();
+    let values = Vec::from_iter(record.headers().map(|(_, value)| value.map(<[u8]>::len)));
+    assert_eq!(values, [None, Some(0), Some(0), Some(1), Some(0)]);
+    assert_eq!(record.marked_native_len(), marked.len());
+    let decoded = native::Record::decode(&mut types::codec::Reader::new(marked.clone().into())).unwrap();
+    assert_eq!(Vec::from_iter(decoded.nullable_headers()), Vec::from_iter(record.headers()));
 }
 
 proptest! {

@@ -232,8 +232,7 @@ fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
         File::options().write(true).create_new(true).mode(0o600).open(&args.output).with_context(context)?;
     let write = || -> io::Result<_> {
         let mut out = BufWriter::new(file);
-        let segments =
-            data.export(&topic, |record, place| writeln!(out, "{}", views::record::encode(record, place)))?;
+        let segments = data.export(&topic, |line| writeln!(out, "{line}"))?;
         // The operator may erase the source next.
         out.into_inner()?.sync_all()?;
         File::open(&parent)?.sync_all()?;

@@ -141,7 +141,7 @@ fn split_partition(text: &str) -> Option<(&str, u32)> {
 /// What every user who may describe a topic can learn of its parts.
 pub(super) struct Shape {
     pub(super) is_fixed: bool,
-    partition_count: u32,
+    pub(super) partition_count: u32,
 }
 
 impl Shape {

@@ -1,14 +1,15 @@
 //! Record output formats for `consume` and `subscribe`.
 //!
-//! The `value` format writes each value verbatim with a newline, so consuming a produced text file reproduces
-//! that file.
+//! The `value` format writes each value verbatim with a newline, so it reproduces the input of `produce --format raw`.
+//! Only on a terminal does every format escape what would control it.
 
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
-use client::{Header, Page, Record, RecordId, Records};
+use client::{Page, Record, RecordId, Records};
 use memchr::{memchr, memmem};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use schema::DecodedRecord;
+use types::name::escape_except;
 use types::record::RecordScanner;
 use views::partition::Place;
 use views::record::{Decoded, JsonRecord};
@@ -29,7 +30,8 @@ pub(crate) enum Format {
     Kv,
     /// For people: record number, key, headers and value, with control characters escaped
     Full,
-    /// One JSON object per line, from which `produce --format json` restores any record exactly
+    /// One JSON object per line, from which `produce --format json` restores any record exactly, and its partition if
+    /// the topics have equally many
     Json,
     /// Like json, but a value that is a JSON object or array is nested instead of quoted
     JsonNested,
@@ -59,10 +61,9 @@ pub(crate) struct FormatArgs {
 impl FormatArgs {
     /// Locks standard output for records in the chosen format.
     pub(super) fn open(&self) -> anyhow::Result<Output<StdoutLock<'static>>> {
-        self.open_on(
-            io::stdout().lock(),
-            if io::stdout().is_terminal() { Format::Full } else { Format::Value },
-        )
+        let is_terminal = io::stdout().is_terminal();
+        let default = if is_terminal { Format::Full } else { Format::Value };
+        Ok(Output { is_terminal, ..self.open_on(io::stdout().lock(), default)? })
     }
 
     /// The input of a command that handles `record`: exactly its value, unless a flag has chosen a format.
@@ -70,12 +71,12 @@ impl FormatArgs {
         &self,
         record: &Records,
         topic: Option<&str>,
-        is_fixed: bool,
+        partition_count: Option<u32>,
         decoding: Option<&mut Decoding>,
     ) -> anyhow::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         // A single record needs no warning about its delimiters.
-        Output { is_ambiguous: true, is_fixed, ..self.open_on(&mut bytes, Format::Value)? }
+        Output { is_ambiguous: true, partition_count, ..self.open_on(&mut bytes, Format::Value)? }
             .write(record.page(), topic, decoding)
             .await?;
         if matches!(
@@ -130,8 +131,9 @@ pub(super) struct Output<W: Write> {
     delimiter: String,
     prints_ids: bool,
     prints_offsets: bool,
-    /// Whether the next page comes from a fixed topic.
-    pub(super) is_fixed: bool,
+    /// Set if the next page comes from a fixed topic.
+    pub(super) partition_count: Option<u32>,
+    is_terminal: bool,
     out: BufWriter<W>,
     written: u64,
     /// Whether a raw format has printed a record that `produce` would read back differently.
@@ -146,7 +148,8 @@ impl<W: Write> Output<W> {
             delimiter: delimiter.to_owned(),
             prints_ids: false,
             prints_offsets: false,
-            is_fixed: false,
+            partition_count: None,
+            is_terminal: false,
             out,
             written: 0,
             is_ambiguous: false,
@@ -221,15 +224,16 @@ impl<W: Write> Output<W> {
             Format::JsonNested => Some(to_json(record, decoded).into_nested_line()),
         };
         self.written += 1;
-        let place = id.filter(|_| self.is_fixed).map(Place::in_fixed_topic);
+        let place = self.place_of(id);
         let out = &mut self.out;
         if let Some(json) = json {
+            let json = if self.is_terminal { print::printable_json(&json) } else { json };
             // Neither a topic name nor an id needs escaping, and a record is never an empty object.
             out.write_all(b"{")?;
             topic.map_or(Ok(()), |topic| write!(out, r#""topic":"{topic}","#))?;
             id.map_or(Ok(()), |id| write!(out, r#""id":"{id}","#))?;
-            if let Some(Place { partition, offset }) = place {
-                write!(out, r#""partition":{partition},"offset":"{offset}","#)?;
+            if let Some((Place { partition, offset }, count)) = place.zip(self.partition_count) {
+                write!(out, r#""partition":{partition},"offset":"{offset}","partition_count":{count},"#)?;
             }
             writeln!(out, "{}", &json[1..])
         } else {
@@ -239,8 +243,12 @@ impl<W: Write> Output<W> {
             if let Some(Place { partition, offset }) = place {
                 write!(out, "partition={partition} offset={offset} ")?;
             }
-            writeln!(out, "{}", format_full(key, &record.headers, value))
+            writeln!(out, "{}", format_full(key, record, value))
         }
+    }
+
+    fn place_of(&self, id: Option<RecordId>) -> Option<Place> {
+        self.partition_count.and(id).map(Place::in_fixed_topic)
     }
 
     fn write_raw(&mut self, page: &Page) -> anyhow::Result<()> {
@@ -259,7 +267,7 @@ impl<W: Write> Output<W> {
     fn write_raw_line(&mut self, key: Option<&[u8]>, value: &[u8], id: Option<RecordId>) -> io::Result<()> {
         self.written += 1;
         if self.prints_offsets {
-            match id.filter(|_| self.is_fixed).map(Place::in_fixed_topic) {
+            match self.place_of(id) {
                 Some(Place { partition, offset }) => write!(self.out, "{partition}:{offset}\t")?,
                 None => self.out.write_all(b"-\t")?,
             }
@@ -276,13 +284,23 @@ impl<W: Write> Output<W> {
             if key_len != key.map(<[u8]>::len) || prefix.contains(&b'\n') {
                 self.warn_once("no key, or a delimiter in its key");
             }
-            self.out.write_all(&prefix)?;
+            self.write_part(&prefix)?;
         }
         if memchr(b'\n', value).is_some() {
             self.warn_once("a newline in its value");
+        } else if value.ends_with(b"\r") {
+            self.warn_once("a carriage return at its end");
         }
-        self.out.write_all(value)?;
+        self.write_part(value)?;
         self.out.write_all(b"\n")
+    }
+
+    fn write_part(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.is_terminal {
+            self.out.write_all(print::printable_lines(bytes).as_bytes())
+        } else {
+            self.out.write_all(bytes)
+        }
     }
 
     fn warn_once(&mut self, problem: &str) {
@@ -305,31 +323,20 @@ fn to_json(record: &Record, decoded: &DecodedRecord) -> JsonRecord {
     }
 }
 
-fn format_full(key: Option<&[u8]>, headers: &[Header], value: &[u8]) -> String {
+fn format_full(key: Option<&[u8]>, record: &Record, value: &[u8]) -> String {
+    let printable = |bytes: &[u8]| escape_except(bytes, &['\t']);
     let mut line = format!("key={}", key.map_or_else(|| "(no key)".to_owned(), printable));
-    for header in headers {
-        line += &format!(" [{}={}]", printable(&header.name), printable(&header.value));
+    for (name, value) in record.nullable_headers() {
+        line += &format!(" [{}={}]", printable(name), value.map_or_else(|| "(null)".to_owned(), printable));
     }
     line + "  " + &printable(value)
-}
-
-/// Escapes invalid UTF-8, and control characters other than tab.
-fn printable(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if c.is_control() && c != '\t' { text.extend(c.escape_default()) } else { text.push(c) }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use bytes::Bytes;
-    use client::Batch;
+    use client::{Batch, Header};
 
     use super::*;
 

@@ -133,8 +133,8 @@ pub(super) struct Kinds {
 }
 
 impl Kinds {
-    /// Whether the records of `page` are known to have partitions and offsets. An outage must not end the consumer.
-    pub(super) async fn is_fixed(&mut self, client: &Client, topic: &str, page: &Page) -> bool {
+    /// The number of partitions, if the topic of `page` is known to be fixed. An outage must not end the consumer.
+    pub(super) async fn partition_count(&mut self, client: &Client, topic: &str, page: &Page) -> Option<u32> {
         let is_known = self.known.get(topic).is_some_and(|kind| kind.covers(page));
         let may_ask = self.failed_at.is_none_or(|at| at.elapsed() >= KIND_RETRY_DELAY);
         if !is_known && may_ask && !page.runs.is_empty() {
@@ -150,6 +150,7 @@ impl Kinds {
                 }
             }
         }
-        self.known.get(topic).is_some_and(|kind| kind.is_fixed && kind.covers(page))
+        let kind = self.known.get(topic).filter(|kind| kind.is_fixed && kind.covers(page))?;
+        kind.last_range.map(|last| last.0 as u32 + 1)
     }
 }

@@ -11,14 +11,16 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use client::{Batch, Header, Producer, Receipt};
+use client::{Batch, Client, Header, Producer, Reason, Receipt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use types::limits;
 
+use super::explain::Shape;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, RetryLog};
 use crate::input::batcher::{self, Batcher, Config, Format};
+use crate::input::placement::Placement;
 use crate::input::{self, Chunks, sample};
 use crate::interrupt::{self, Interrupt};
 use crate::{print, units};
@@ -57,7 +59,7 @@ pub(crate) struct Args {
     /// value without the field is an error, unless --key is given
     #[arg(long, value_name = "FIELD")]
     key_field: Option<String>,
-    /// Send every record to this partition of a fixed topic, instead of the one that its key hashes to
+    /// Send every record to this partition of a fixed topic, instead of the one that its key hashes to or its JSON names
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
     /// Add a header to every record, as NAME=VALUE or NAME:VALUE. May be repeated
@@ -134,13 +136,35 @@ impl Args {
     }
 
     fn format(&self) -> Format {
-        self.format.unwrap_or(if self.key_delimiter.is_some() { Format::Kv } else { Format::Lines })
+        match self.format {
+            None | Some(Format::Raw) if self.key_delimiter.is_some() => Format::Kv,
+            format => format.unwrap_or(Format::Lines),
+        }
+    }
+
+    fn is_raw(&self) -> bool {
+        matches!(self.format, Some(Format::Raw | Format::Whole))
+    }
+
+    async fn placement(&self, client: &Client) -> Placement {
+        if self.partition.is_some() || self.format() != Format::Json {
+            return Placement::ByFlag;
+        }
+        match Shape::of(client, &self.topic).await {
+            Ok(Shape { is_fixed: true, partition_count }) => {
+                Placement::Fixed { partition_count, has_noted_difference: false }
+            }
+            Err(error) if error.reason() != Some(Reason::NoSuchTopic) => Placement::Unknown(error),
+            _ => Placement::Elastic,
+        }
     }
 
     /// `broker_limit` is the maximum frame size that the broker advertised.
-    fn batcher(&self, broker_limit: usize) -> Batcher {
+    fn batcher(&self, broker_limit: usize, placement: Placement) -> Batcher {
         Batcher::new(Config {
             format: self.format(),
+            is_raw: self.is_raw(),
+            placement,
             key: self.key(),
             key_field: self.key_field.clone(),
             delimiter: self.key_delimiter.as_deref().unwrap_or(batcher::TAB).to_owned(),
@@ -174,6 +198,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             print::line(&format_args!("Topic \"{}\" created", args.topic))?;
         }
     }
+    let placement = args.placement(&client).await;
     let interrupt = Interrupt::listen()?;
     let is_typed = input.as_ref().is_some_and(IsTerminal::is_terminal);
     if is_typed {
@@ -190,10 +215,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(partition) => client.partition_producer(&args.topic, partition, args.in_flight.into()),
             None => client.producer(&args.topic, args.in_flight.into()),
         },
-        batcher: args.batcher(client.server_info().frame_bytes_max as usize),
+        batcher: args.batcher(client.server_info().frame_bytes_max as usize, placement),
         progress: print::Progress::start(!is_typed && !args.json),
         interrupt: interrupt.clone(),
-        expects_text: args.format.is_none() && args.key_delimiter.is_none(),
+        expects_text: !args.is_raw() && args.format() != Format::Json,
     };
     sender.producer.on_event(RetryLog::hook());
     let end = tokio::select! {
@@ -236,7 +261,7 @@ struct Sender {
     batcher: Batcher,
     progress: print::Progress,
     interrupt: Interrupt,
-    /// Whether binary input still needs a warning: the user chose no format, and has not had one.
+    /// Whether binary input still needs a warning: it is read as lines of text, and has not had one.
     expects_text: bool,
 }
 
@@ -246,7 +271,10 @@ impl Sender {
             Some(file) => {
                 let size = Some(file.metadata()?).filter(|it| it.is_file()).map(|it| it.len());
                 let is_finite = size.is_some() || args.format() == Format::Whole;
-                (is_finite, self.send_input(input::read(file, self.interrupt.clone()), size).await)
+                (
+                    is_finite,
+                    self.send_input(input::read(file, args.is_raw(), self.interrupt.clone()), size).await,
+                )
             }
             None => (args.sample.is_some(), self.send_samples(args).await),
         };
@@ -292,8 +320,8 @@ impl Sender {
         {
             self.expects_text = false;
             print::note(
-                &"warning: the input looks binary, and will be cut into records at every newline; use --format \
-                  whole to send it as one record, or --format lines if you mean lines",
+                &"warning: the input looks binary or is not UTF-8, and will be cut into records at every line end; \
+                  save text as UTF-8, use --format whole to send one record, or --format raw for binary lines",
             );
         }
     }

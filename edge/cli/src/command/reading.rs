@@ -190,7 +190,7 @@ impl<'a> Reading<'a> {
     /// Tells the output whether the records of `page` have offsets, if its format shows them.
     async fn learn_kind(&mut self, topic: &str, page: &Page) {
         if self.output.shows_offsets() {
-            self.output.is_fixed = self.kinds.is_fixed(&self.client, topic, page).await;
+            self.output.partition_count = self.kinds.partition_count(&self.client, topic, page).await;
         }
     }
 
@@ -293,8 +293,11 @@ impl<'a> Reading<'a> {
             match (event, &self.args.exec) {
                 (Event::Records(record), Some(command)) => {
                     let decoding = self.decoding.as_deref_mut();
-                    let input =
-                        self.args.output.render(&record, topic, self.output.is_fixed, decoding).await?;
+                    let input = self
+                        .args
+                        .output
+                        .render(&record, topic, self.output.partition_count, decoding)
+                        .await?;
                     super::exec::run(command, &record, &input)?;
                     self.output.count_handled();
                     self.has_unprinted = false;

@@ -135,8 +135,8 @@ pub(crate) fn report(error: &anyhow::Error) {
         fields["next_step"] = next_step.into();
         return print::note(&json!({ "error": fields }));
     }
-    let label = Style::Failure.on_stderr("Error:");
-    print::note(&format_args!("{label} {}", print::printable(&failure.to_string())));
+    let message = print::printable(&failure.to_string());
+    print::styled_note(Style::Failure, "Error:", &format_args!("Error: {message}"));
     print::note(&format_args!("  Operation: {}", invocation.describe()));
     if let Some(Destination { brokers, user, profile }) = DESTINATION.get() {
         let brokers = failure.broker.as_ref().unwrap_or(brokers);

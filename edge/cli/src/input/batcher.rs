@@ -1,9 +1,9 @@
 //! Parses input lines into records and groups them into batches.
 //!
 //! Invariants:
-//! - Every line becomes exactly one record, in order, regardless of chunk boundaries. A plain line's value is
-//!   everything but the newline, so carriage returns and empty lines are preserved. Only JSON input skips
-//!   blank lines.
+//! - Every line becomes exactly one record, in order, regardless of chunk boundaries. Only a blank line that cannot be
+//!   a record is skipped: one that would need JSON or a key.
+//! - A line of text ends with a newline, or a carriage return and a newline. A raw line keeps its carriage return.
 //! - A final line without a newline still counts.
 //! - With [`Format::Whole`], the input is one line, even if it is empty or has newlines.
 //! - At most one partial line is buffered. A line that exceeds the frame limit is rejected without reading
@@ -15,6 +15,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use client::{Batch, Header, Record};
 use memchr::{memchr, memchr_iter, memmem};
 use views::record as json;
+
+use super::placement::Placement;
+use crate::print;
 
 /// The default key delimiter.
 pub(crate) const TAB: &str = "\t";
@@ -36,12 +39,15 @@ pub(crate) fn looks_binary(start: &[u8]) -> bool {
 /// The format of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// Each line is a record value
-    #[value(aliases = ["value", "raw"])]
+    /// Each line of text is a record value. A byte-order mark and Windows line ends are no part of it
     Lines,
+    /// The bytes up to each newline are a record value, or with -K a key and a value, byte for byte
+    #[value(alias = "value")]
+    Raw,
     /// Key and value separated by a tab
     Kv,
-    /// A JSON object with key, value, timestamp and headers. The value is a string or any other JSON
+    /// A JSON object with key, value, timestamp and headers. The value is a string or any other JSON. A record
+    /// from `consume` keeps its partition if the topics have equally many
     #[value(alias = "json-nested")]
     Json,
     /// The whole input is the value of one record, byte for byte
@@ -63,11 +69,16 @@ pub(crate) enum Error {
     NoKeyField { line: u64, field: String },
     #[error("line {line}: {error} (to store each line as it is, leave out --format json)")]
     Json { line: u64, error: json::Error },
+    #[error("line {line}: cannot tell whether the topic has the record's partition: {error}")]
+    Placement { line: u64, error: client::Error },
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) format: Format,
+    /// Whether every byte but the newline belongs to a record.
+    pub(crate) is_raw: bool,
+    pub(crate) placement: Placement,
     /// The key for records that do not specify one.
     pub(crate) key: Option<Bytes>,
     /// The field of a JSON value that is tried before `key`.
@@ -95,11 +106,19 @@ pub(crate) struct Batcher {
     batch: Batch,
     full: Option<Batch>,
     line: u64,
+    has_stored_empty_line: bool,
 }
 
 impl Batcher {
     pub(crate) fn new(config: Config) -> Self {
-        Self { config, partial: BytesMut::new(), batch: Batch::default(), full: None, line: 0 }
+        Self {
+            config,
+            partial: BytesMut::new(),
+            batch: Batch::default(),
+            full: None,
+            line: 0,
+            has_stored_empty_line: false,
+        }
     }
 
     /// Consumes lines from `chunk` until a batch is full or the chunk is empty. Call again after each
@@ -164,14 +183,14 @@ impl Batcher {
     /// Adds a generated record in place of a line. Returns a batch like [`fill`](Self::fill).
     pub(crate) fn push(&mut self, record: Record) -> Result<Option<Batch>, Error> {
         self.line += 1;
-        self.add_record(record)?;
+        self.add_record(record, None)?;
         Ok(self.full.take())
     }
 
     fn buffer_partial(&mut self, part: &[u8]) -> Result<(), Error> {
         // JSON escaping can make a line up to six times longer than its record.
         let limit = match self.config.format {
-            Format::Lines | Format::Kv | Format::Whole => self.config.frame_bytes,
+            Format::Lines | Format::Raw | Format::Kv | Format::Whole => self.config.frame_bytes,
             Format::Json => self.config.frame_bytes.saturating_mul(6),
         };
         if self.partial.len() + part.len() > limit {
@@ -192,34 +211,59 @@ impl Batcher {
 
     fn add(&mut self, line: &[u8], now: u64) -> Result<(), Error> {
         self.line += 1;
+        let line = line.strip_suffix(b"\r").filter(|_| !self.config.is_raw).unwrap_or(line);
+        let is_blank = || line.trim_ascii().is_empty();
         let (key, value) = match self.config.format {
-            Format::Lines | Format::Whole => (None, line),
+            Format::Lines if self.config.key_field.is_some() && is_blank() => return Ok(()),
+            Format::Lines if line.is_empty() => {
+                self.note_empty_line();
+                (None, line)
+            }
+            Format::Lines | Format::Raw | Format::Whole => (None, line),
             Format::Kv => {
                 let delimiter = &self.config.delimiter;
-                let at = memmem::find(line, delimiter.as_bytes())
-                    .ok_or_else(|| Error::NoDelimiter { line: self.line, delimiter: delimiter.clone() })?;
-                (Some(&line[..at]), &line[at + delimiter.len()..])
+                match memmem::find(line, delimiter.as_bytes()) {
+                    Some(at) => (Some(&line[..at]), &line[at + delimiter.len()..]),
+                    None if is_blank() => return Ok(()),
+                    None => return Err(Error::NoDelimiter { line: self.line, delimiter: delimiter.clone() }),
+                }
             }
-            Format::Json if line.trim_ascii().is_empty() => return Ok(()),
-            Format::Json => {
-                let record =
-                    json::parse(line, now).map_err(|error| Error::Json { line: self.line, error })?;
-                return self.add_record(record);
-            }
+            Format::Json if is_blank() => return Ok(()),
+            Format::Json => return self.add_json(line, now),
         };
         if self.config.key_field.is_some() || !self.config.headers.is_empty() || self.config.tombstones {
             let key = key.map(Bytes::copy_from_slice);
             let value = Bytes::copy_from_slice(value);
-            return self.add_record(Record { key, value, timestamp: now, headers: Vec::new() });
+            return self.add_record(Record { key, value, timestamp: now, headers: Vec::new() }, None);
         }
         // The common case allocates nothing per record.
         let key_bytes = key.or(self.config.key.as_deref()).map_or(1, |key| 5 + key.len());
-        self.ensure_capacity(key_bytes + value.len() + 16)?;
+        self.ensure_capacity(key_bytes + value.len() + 16, false)?;
         self.batch.push_parts(key.or(self.config.key.as_deref()), value, now);
         Ok(())
     }
 
-    fn add_record(&mut self, mut record: Record) -> Result<(), Error> {
+    fn note_empty_line(&mut self) {
+        if !std::mem::replace(&mut self.has_stored_empty_line, true) {
+            let record = if self.config.tombstones { "a tombstone" } else { "a record with an empty value" };
+            print::note(&format_args!(
+                "note: line {} is empty, and each empty line becomes {record}",
+                self.line
+            ));
+        }
+    }
+
+    fn add_json(&mut self, text: &[u8], now: u64) -> Result<(), Error> {
+        let line = self.line;
+        let (record, named) =
+            json::parse_with_partition(text, now).map_err(|error| Error::Json { line, error })?;
+        let Config { key, key_field, placement, .. } = &mut self.config;
+        let gets_key = record.key.is_none() && (key.is_some() || key_field.is_some());
+        let partition = placement.of(named, gets_key).map_err(|error| Error::Placement { line, error })?;
+        self.add_record(record, partition)
+    }
+
+    fn add_record(&mut self, mut record: Record, partition: Option<u32>) -> Result<(), Error> {
         if self.config.tombstones && record.value.is_empty() {
             record = record.into_tombstone();
         }
@@ -230,18 +274,22 @@ impl Batcher {
             return Err(Error::NoKeyField { line: self.line, field: field.clone() });
         }
         record.headers.extend_from_slice(headers);
-        self.ensure_capacity(record.encoded_len())?;
-        self.batch.push(&record);
+        self.ensure_capacity(record.encoded_len(), partition.is_some())?;
+        match partition {
+            Some(partition) => self.batch.push_to(partition, &record),
+            None => self.batch.push(&record),
+        }
         Ok(())
     }
 
-    /// Starts a new batch if a record of `bytes` bytes would exceed the batch size.
-    fn ensure_capacity(&mut self, bytes: usize) -> Result<(), Error> {
+    /// Starts a new batch if a record of `bytes` bytes would exceed the batch size, or is routed in another way.
+    fn ensure_capacity(&mut self, bytes: usize, has_partition: bool) -> Result<(), Error> {
         if self.config.overhead_bytes + bytes > self.config.frame_bytes {
             return Err(self.too_long(self.line));
         }
         let limit = self.config.batch_bytes.min(self.config.frame_bytes - self.config.overhead_bytes);
-        if !self.batch.is_empty() && self.batch.bytes() + bytes > limit {
+        let fits = self.batch.bytes() + bytes <= limit && self.batch.has_partitions() == has_partition;
+        if !self.batch.is_empty() && !fits {
             let batch = self.take();
             self.full = Some(batch);
         }
@@ -266,6 +314,8 @@ mod tests {
     fn config(format: Format) -> Config {
         Config {
             format,
+            is_raw: matches!(format, Format::Raw | Format::Whole),
+            placement: Placement::ByFlag,
             key: None,
             key_field: None,
             tombstones: false,
@@ -308,8 +358,9 @@ mod tests {
     }
 
     #[test]
-    fn every_line_becomes_a_verbatim_record() {
-        assert_eq!(values(Format::Lines, b"a\r\n\n b \nc"), ["a\r", "", " b ", "c"]);
+    fn every_line_becomes_a_record() {
+        assert_eq!(values(Format::Raw, b"a\r\n\n b \nc"), ["a\r", "", " b ", "c"]);
+        assert_eq!(values(Format::Lines, b"a\r\n\r\n b\r \nc"), ["a", "", " b\r ", "c"]);
         assert!(values(Format::Lines, b"").is_empty());
         assert_eq!(values(Format::Lines, b"\n"), [""]);
     }
@@ -371,7 +422,7 @@ mod tests {
                 input.push(b'\n');
             }
             let chunks: Vec<&[u8]> = input.chunks(chunk_size).collect();
-            let batches = batches(&config(Format::Lines), &chunks).unwrap();
+            let batches = batches(&config(Format::Raw), &chunks).unwrap();
             prop_assert!(batches.iter().all(|batch| batch.bytes() <= 100 && !batch.is_empty()));
             let values: Vec<Vec<u8>> = records(batches).iter().map(|record| record.value.to_vec()).collect();
             prop_assert_eq!(values, lines);

@@ -18,7 +18,8 @@ fn file_round_trips_byte_for_byte() {
     file.write_all(&content).unwrap();
 
     let path = file.path().to_str().unwrap();
-    let produced = run(&fake, &["produce", "t", "--file", path, "--batch-bytes", "20000"], None);
+    let produced =
+        run(&fake, &["produce", "t", "--format", "raw", "--file", path, "--batch-bytes", "20000"], None);
     assert_ok(&produced);
     assert!(text(&produced.stdout).starts_with("Appended 30002 record(s)\ntime: "), "{produced:?}");
     assert!(fake.state.lock().unwrap().seen.len() > 50, "many requests");
@@ -26,7 +27,8 @@ fn file_round_trips_byte_for_byte() {
     let consumed = run(&fake, &["consume", "t"], None);
     assert_ok(&consumed);
     assert!(consumed.stdout == content, "the output differs from the input");
-    assert_eq!(text(&consumed.stderr), "");
+    let note = "note: record 1 has a carriage return at its end; for an exact copy, use --format json\n";
+    assert_eq!(text(&consumed.stderr), note);
 }
 
 #[test]

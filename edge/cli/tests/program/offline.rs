@@ -95,8 +95,9 @@ pub(crate) fn check_transactions(fixture: &Fixture) {
     assert_eq!(gaps, json!([["open_transaction", 9, 10]]));
     fs::remove_dir_all(fixture.raft_dir()).unwrap();
     // Only the metadata says that a topic has partitions.
-    let without_place =
-        |lines: String, offset| lines.replace(&format!(r#""partition":0,"offset":"{offset}","#), "");
+    let without_place = |lines: String, offset| {
+        lines.replace(&format!(r#""partition":0,"offset":"{offset}","partition_count":1,"#), "")
+    };
     let lines = [0, 1, 7, 10].into_iter().fold(lines, without_place);
     assert_eq!(export(fixture, &topic_id(fixture), 1), (lines, gaps));
 }

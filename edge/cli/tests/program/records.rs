@@ -153,7 +153,7 @@ fn a_binary_file_is_sent_whole_or_cut_with_a_warning() {
 
     let warns = |line, input| text(&shell.run(line, input).stderr).contains("--format whole");
     assert!(warns("produce t", "\n\x03abc"));
-    assert!(!warns("produce t --format lines", "\0\n") && !warns("produce t", "é\n"));
+    assert!(!warns("produce t --format raw", "\0\n") && !warns("produce t", "é\n"));
 }
 
 #[test]
@@ -190,6 +190,62 @@ fn keys_headers_and_binary_data_round_trip() {
         assert_eq!(without_ids(&shell.ok(&format!("consume {format} --json"))), original);
     }
     assert!(text(&shell.run("consume t", "").stderr).contains("record 4 has a newline"));
+}
+
+#[test]
+fn a_json_copy_keeps_partitions_only_if_the_topics_have_equally_many() {
+    let shell = Shell::start(Fixture::new());
+    for (topic, count) in [("source", 3), ("equal", 3), ("wider", 5), ("hashed", 5)] {
+        shell.ok(&format!("topic create {topic} --partitions {count}"));
+    }
+    // No hash puts one key into every partition.
+    for partition in [2, 0, 1, 2] {
+        let lines = format!(
+            r#"{{"key":"k","value":"{partition}","timestamp":1,"headers":[["a",null],["a",""],["a","1"]]}}
+            {{"value":"keyless","timestamp":2,"headers_base64":[["YQ==","/w=="],["Yg==",null]]}}
+            {{"key":"k","timestamp":3,"headers":{{"a":null}},"tombstone":true}}"#
+        );
+        shell.feed(&format!("produce source --format json --partition {partition}"), &lines);
+    }
+    let content = |topic: &str| {
+        let lines = without_ids(&shell.ok(&format!("consume {topic} --json")));
+        let mut lines = Vec::from_iter(lines.lines().map(str::to_owned));
+        lines.sort();
+        lines
+    };
+    let source = shell.ok("consume source --json");
+    assert!(source.contains(r#"[["a",null],["a",""],["a","1"]]"#) && source.contains(r#"["Yg==",null]"#));
+    shell.feed("produce equal --format json --batch-bytes 400", &source);
+    assert_eq!(content("equal"), content("source"));
+
+    let keyed = shell.ok("consume source --json --key k");
+    let notes = text(&shell.run("produce wider --format json", &keyed).stderr);
+    assert!(notes.contains("the topic has 5 partitions and the input has 3"), "{notes}");
+    shell.feed("produce hashed -k k", "v");
+    let home = content("hashed")[0].split(',').next().unwrap().to_owned();
+    assert_eq!(content("wider").iter().filter(|line| line.starts_with(&home)).count(), 8);
+}
+
+#[test]
+fn no_format_lets_a_record_control_a_terminal() {
+    let shell = Shell::start(Fixture::new());
+    let hostile = "\x1b]0;x\x07\u{9b}2J\u{202e}\x7f";
+    shell.feed(
+        &format!("produce t -K: -H {hostile}={hostile}"),
+        &format!("{hostile}:[\"\u{9b}\"]\nk:{hostile}"),
+    );
+    let show =
+        |format: &str| crate::process::terminal::show(shell.command(&format!("consume t --format {format}")));
+    for format in ["value", "kv", "full", "json", "json-nested"] {
+        let shown = show(format);
+        assert!(
+            shown.contains("2J") && shown.chars().all(|c| c.is_ascii_graphic() || " \t\n".contains(c)),
+            "{shown:?}"
+        );
+    }
+    let shown = show("json");
+    assert_eq!(views::record::parse(shown.lines().last().unwrap().as_bytes(), 0).unwrap().value, hostile);
+    assert!(shell.ok("consume t").ends_with(&format!("{hostile}\n")), "a pipe gets every byte");
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl<R> Accumulator<R> {
     pub fn send(&mut self, pipeline: &mut Pipeline<R>, now: Instant) {
         if let Some(routes) = self.routes.as_ref().filter(|_| self.routes == pipeline.routes) {
             let round = std::mem::take(&mut self.batches).into_iter().map(|(range, (batch, receipts))| {
-                SubBatch { broker_index: routes.broker_for(range), range, batch, receipts }
+                SubBatch { broker_index: routes.broker_for(range), range, partition: None, batch, receipts }
             });
             pipeline.push_split(round.collect(), now);
             let bytes = std::mem::take(&mut self.bytes);

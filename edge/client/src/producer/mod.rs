@@ -39,7 +39,7 @@ use self::delivery::{Delivery, Failed, with_outcome};
 pub use self::encoding::Encoding;
 use self::partition_count::PartitionCount;
 pub use self::partitioner::Partitioner;
-use self::partitioner::SubBatch;
+use self::partitioner::{SubBatch, split_by_partition};
 pub use self::progress::Progress;
 use self::progress::ProgressTracker;
 use self::sequencer::Sequencer;
@@ -220,8 +220,13 @@ impl<R> Pipeline<R> {
     /// Splits a batch by range and queues it. `receipts` has one entry per record, or is empty.
     pub fn push(&mut self, batch: Batch, receipts: Vec<R>, now: Instant) {
         let sub_batches = match &self.routes {
+            routes if batch.has_partitions() && self.partition.is_none() => {
+                split_by_partition(routes.as_ref(), &batch, receipts)
+            }
             Some(routes) => routes.split(batch, receipts),
-            None => vec![SubBatch { broker_index: BOOTSTRAP, range: Some(0), batch, receipts }],
+            None => {
+                vec![SubBatch { broker_index: BOOTSTRAP, range: Some(0), partition: None, batch, receipts }]
+            }
         };
         self.push_split(sub_batches, now);
     }
@@ -232,7 +237,7 @@ impl<R> Pipeline<R> {
             self.partition.is_none() && self.routes.as_ref().is_none_or(Partitioner::can_gain_partitions);
         self.count.on_push(can_grow && self.is_idle(), now);
         let batch_id = self.tracker.register_batch(sub_batches.len());
-        for SubBatch { broker_index, range, batch, receipts } in sub_batches {
+        for SubBatch { broker_index, range, partition, batch, receipts } in sub_batches {
             self.tracker.dispatched += u64::from(batch.count());
             let delivery = Delivery {
                 produce: batch.into_produce(Some(self.topic.clone())),
@@ -242,7 +247,7 @@ impl<R> Pipeline<R> {
                 range,
                 is_keyless: range.is_none(),
                 sequence: None,
-                routing: self.partition.map_or(Routing::Current, Routing::Partition),
+                routing: partition.or(self.partition).map_or(Routing::Current, Routing::Partition),
                 maybe_stored: false,
                 unsent: false,
                 deadline: now.plus(self.delivery_timeout),
@@ -320,7 +325,9 @@ impl<R> Pipeline<R> {
         let has_unresolved =
             unacked.clone().any(|other| other.sequence.is_some()) || self.stuck.retry_at().is_some();
         let Some(count) = self.count.for_request(has_unresolved) else { return false };
-        delivery.routing = self.partition.map_or(Routing::Count(count), Routing::Partition);
+        if !matches!(delivery.routing, Routing::Partition(_)) {
+            delivery.routing = Routing::Count(count);
+        }
         if delivery.is_keyless {
             delivery.range = None;
             if let Some(routes) = &self.routes {
@@ -590,8 +597,10 @@ mod tests {
             batch.push(&Record { key: None, value: "v".into(), timestamp: 0, headers: Vec::new() });
             let range = Some(number % 4);
             let receipts = vec![number];
-            pipeline
-                .push_split(vec![SubBatch { broker_index: BOOTSTRAP, range, batch, receipts }], Instant(0));
+            pipeline.push_split(
+                vec![SubBatch { broker_index: BOOTSTRAP, range, partition: None, batch, receipts }],
+                Instant(0),
+            );
         }
         pipeline
     }
@@ -745,7 +754,8 @@ mod tests {
             assert!(self.pipeline.has_capacity(false), "request {number} is blocked");
             let mut batch = Batch::default();
             batch.push_parts(None, &vec![0; bytes], 0);
-            let request = SubBatch { broker_index: BOOTSTRAP, range, batch, receipts: vec![number] };
+            let request =
+                SubBatch { broker_index: BOOTSTRAP, range, partition: None, batch, receipts: vec![number] };
             self.pipeline.push_split(vec![request], self.now);
             self.run_after(0);
         }

@@ -37,9 +37,35 @@ pub(crate) struct SubBatch<R> {
     /// Index of the range. `None` for keyless records in a topic with several ranges, since the broker picks
     /// the range.
     pub(crate) range: Option<usize>,
+    /// Set if the caller has chosen it for these records.
+    pub(crate) partition: Option<u32>,
     pub(crate) batch: Batch,
     /// One receipt per record, or empty.
     pub(crate) receipts: Vec<R>,
+}
+
+/// Splits a batch whose records name their partitions. Each partition of a fixed topic is the range with its number.
+pub(super) fn split_by_partition<R>(
+    routes: Option<&Partitioner>,
+    batch: &Batch,
+    receipts: Vec<R>,
+) -> Vec<SubBatch<R>> {
+    let mut sub_batches = BTreeMap::new();
+    let mut receipts = receipts.into_iter();
+    for (span, &partition) in RecordScanner::new(batch.encoded()).zip(batch.partitions()) {
+        let span = span.expect("the batch has encoded its records");
+        let range = Some(partition as usize);
+        let sub_batch = sub_batches.entry(partition).or_insert_with(|| SubBatch {
+            broker_index: routes.map_or(BOOTSTRAP, |routes| routes.broker_for(range)),
+            range,
+            partition: Some(partition),
+            batch: Batch::default(),
+            receipts: Vec::new(),
+        });
+        sub_batch.batch.push_encoded(&batch.encoded()[span.start..span.end]);
+        sub_batch.receipts.extend(receipts.next());
+    }
+    sub_batches.into_values().collect()
 }
 
 impl Partitioner {
@@ -143,6 +169,7 @@ impl Partitioner {
         let new_sub_batch = |range, batch, receipts| SubBatch {
             broker_index: self.broker_for(range),
             range,
+            partition: None,
             batch,
             receipts,
         };

@@ -157,14 +157,14 @@ fn drop_replaced(plans: &mut Vec<Plan<'_>>) {
 }
 
 impl NodeData {
-    /// Passes the topic's committed records to `sink`, each key's in order. Fails only if `sink` does.
-    /// A record has a place if the metadata says that its topic is fixed.
+    /// Passes the topic's committed records to `sink` as lines of JSON, each key's in order. Fails only if `sink` does.
+    /// A record has a partition if the metadata says that its topic is fixed.
     pub fn export(
         &self,
         topic: &Topic,
-        mut sink: impl FnMut(&Record, Option<Place>) -> io::Result<()>,
+        mut sink: impl FnMut(&str) -> io::Result<()>,
     ) -> io::Result<Vec<SegmentReport>> {
-        let is_fixed = self.catalog.is_fixed(topic.id);
+        let partition_count = self.catalog.partition_count(topic.id);
         let mut outcomes: Option<Outcomes> = None;
         self.read(topic, Depth::All, &mut |segment, batch, records| {
             let outcome = match &outcomes {
@@ -176,7 +176,8 @@ impl NodeData {
             if outcome == Outcome::Committed {
                 for (offset, record) in records {
                     let id = RecordId { topic: topic.id, range: segment.range.seq, offset: *offset };
-                    sink(record, is_fixed.then(|| Place::in_fixed_topic(id)))?;
+                    let place = partition_count.map(|_| Place::in_fixed_topic(id));
+                    sink(&views::record::encode(record, place, partition_count))?;
                 }
             }
             Ok(outcome)

@@ -137,7 +137,7 @@ impl<'a> Draft<'a> {
     fn push(&mut self, death: Death, letter: &Record<'_>, omitted: Option<Omitted>) {
         let size = Size {
             kafka: self.builder.len() + letter.wire_len(self.count),
-            native: self.native_bytes + letter.native_len(),
+            native: self.native_bytes + letter.marked_native_len(),
         };
         if size.largest() > self.dead.room_bytes || (self.count > 0 && !self.dead.limits.allows(size)) {
             self.overflow = Some(Overflow { offset: death.offset, bytes: size.largest() });

@@ -31,7 +31,7 @@ pub(super) struct Size {
 
 impl Size {
     pub(super) fn of_only(letter: &Record<'_>) -> Self {
-        Self { kafka: HEADER_BYTES + letter.wire_len(0), native: letter.native_len() }
+        Self { kafka: HEADER_BYTES + letter.wire_len(0), native: letter.marked_native_len() }
     }
 
     pub(super) fn largest(self) -> usize {

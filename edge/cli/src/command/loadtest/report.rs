@@ -118,7 +118,7 @@ impl Report<'_> {
     fn print_text(&self) -> std::io::Result<()> {
         let args = &self.run.args;
         let heading = format!("{:?}, {}", args.scenario, self.mode()).to_lowercase();
-        print::line(&print::Style::Heading.on_stdout(&heading))?;
+        print::styled_line(print::Style::Heading, &heading, &heading)?;
         match self.run.topics.as_slice() {
             [topic] => print::line(&format_args!("  topic        {topic}"))?,
             topics => print::line(&format_args!("  topics       {} ({}, ...)", topics.len(), topics[0]))?,
@@ -266,12 +266,12 @@ fn verification_json(verification: &ReadBack) -> Value {
 }
 
 fn print_verification(verification: &ReadBack) -> std::io::Result<()> {
-    let verdict = if verification.passed() {
-        print::Style::Success.on_stdout("passed")
+    let (style, verdict) = if verification.passed() {
+        (print::Style::Success, "passed")
     } else {
-        print::Style::Failure.on_stdout("FAILED")
+        (print::Style::Failure, "FAILED")
     };
-    print::line(&format_args!("  verification {verdict}: {}", verification.records))?;
+    print::styled_line(style, verdict, &format_args!("  verification {verdict}: {}", verification.records))?;
     let per_s = verification.bytes as f64 / 1e6 / verification.elapsed.as_secs_f64();
     print::line(&format_args!("               at {per_s:.1} MB/s"))
 }

@@ -43,7 +43,7 @@ class Scenarios {
                 {"key":"%s","value":"","timestamp":%d,"headers":[["malachi-tombstone",""]],"tombstone":true}
                 """.formatted(codec, time, codec, time + 1);
         }
-        String place = "\"id\":\"\\w+\",\"partition\":\\d+,\"offset\":\"\\d+\",";
+        String place = "\"id\":\"\\w+\",\"partition\":\\d+,\"offset\":\"\\d+\",\"partition_count\":\\d+,";
         equal(malachi("consume records --json", "").replaceAll(place, ""), json);
         malachi("produce records --format json -z zstd", json);
         written.addAll(List.copyOf(written));

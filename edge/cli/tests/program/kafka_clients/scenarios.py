@@ -88,11 +88,11 @@ def records():
         return [
             (b"k", COMPRESSIBLE.encode(), start + 10, [("a", b"1"), ("a", b"2")]),
             (b"k", None, start + 30, []),
-            (None, b"", start + 20, [("empty", b"")]),
+            (None, b"", start + 20, [("empty", b""), ("null", None)]),
         ]
 
     def native(key, value, timestamp, headers):
-        headers = [[name, it.decode()] for name, it in headers]
+        headers = [[name, None if it is None else it.decode()] for name, it in headers]
         headers += [["malachi-tombstone", ""]] if value is None else []
         record = {"value": (value or b"").decode(), "timestamp": timestamp}
         record |= {"tombstone": True} if value is None else {}
@@ -131,6 +131,7 @@ def records():
         for address in (f"--id {record['id']}", f"--at 0:{offset}"):
             equal(json.loads(malachi(f"consume t --json {address}")), record)
         equal((record.pop("partition"), record.pop("offset")), (0, str(offset)))
+        equal(record.pop("partition_count"), 1)
     ids = [it.pop("id") for it in printed]
     equal(printed, [native(*it) for it in written])
     equal(len(set(ids)), len(written))
