@@ -343,9 +343,7 @@ fn require(user: &UserInfo, role: Role) -> Result<(), ApiError> {
     if user.permissions.admin || user.role >= Some(role) {
         return Ok(());
     }
-    // The administrator may paste the command into a shell.
-    let user =
-        if user.name.as_bytes().iter().all(types::name::is_allowed_byte) { &*user.name } else { "NAME" };
+    let user = types::text::quote(&user.name);
     let role = broker::api::session::role_name(role);
     let message =
         format!("This needs the {role} role. Ask an administrator to run `malachi user role {user} {role}`.");

@@ -80,13 +80,12 @@ pub(super) fn too_large() -> ApiError {
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Json<T>, ApiError> {
-    // Windows tools start a file with a byte order mark.
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let body = types::text::read_bytes(body).map_err(rejected)?;
     // Serde would also fill a struct from an array.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(ApiError::invalid("The request body must be a JSON object in UTF-8."));
     }
-    axum::Json::from_bytes(body).map(|json| Json(json.0)).map_err(rejected)
+    axum::Json::from_bytes(&body).map(|json| Json(json.0)).map_err(rejected)
 }
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {

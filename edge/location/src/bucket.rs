@@ -56,7 +56,9 @@ impl Bucket {
         // Plain HTTP is used only for an endpoint that starts with `http://`.
         let mut options = ClientOptions::new().with_allow_http(true);
         if let Some(file) = variables.get("AWS_CA_BUNDLE") {
-            let bundle = std::fs::read(file).map_err(|error| format!("AWS_CA_BUNDLE: {error}"))?;
+            let bundle = std::fs::File::open(file)
+                .and_then(types::text::read_bytes)
+                .map_err(|error| format!("AWS_CA_BUNDLE: {error}"))?;
             options = Certificate::from_pem_bundle(&bundle)?
                 .into_iter()
                 .fold(options, ClientOptions::with_root_certificate);

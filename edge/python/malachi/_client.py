@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
@@ -103,7 +104,7 @@ def connect(
     if callable(token):
         check_plain_function("token", token)
     if token_file is not None:
-        token = Path(token_file).absolute().read_text
+        token = partial(Path(token_file).absolute().read_text, encoding="utf-8-sig")
     settings: dict[str, object] = {
         "brokers": list(map(_address, brokers.split(",") if isinstance(brokers, str) else brokers)),
         "login": None if user is None else (user, password),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -141,8 +142,10 @@ fn roots(url: &Url, ca_file: Option<&Path>) -> Result<RootCertStore, String> {
         ("http", Some(_)) => return Err("needs an https:// URL".to_owned()),
         (_, None) => rustls_native_certs::load_native_certs().certs,
         (_, Some(path)) if !path.is_file() => return Err("is not a file".to_owned()),
-        (_, Some(path)) => CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
+        (_, Some(path)) => File::open(path)
+            .and_then(types::text::read_bytes)
+            .map_err(rustls::pki_types::pem::Error::Io)
+            .and_then(|text| CertificateDer::pem_slice_iter(&text).collect())
             .map_err(|error| format!("cannot be read: {error}"))?,
     };
     roots.add_parsable_certificates(certificates);
@@ -281,6 +284,9 @@ impl Fetch<'_> {
             // A proxy's error page, for example.
             Error::Unavailable("its answer is not JSON".to_owned())
         })?;
+        // A registry keeps the file that it was given, with its byte-order mark.
+        document.schema =
+            types::text::read(document.schema.as_bytes()).map_err(|error| invalid(error.to_string()))?;
         // They are taken from the end.
         document.references.get_or_insert_default().reverse();
         Ok(document)

@@ -266,17 +266,18 @@ fn print_advice(group: &Group, typed_name: &str) {
     for member in group.members.iter().filter(|member| member.blocked) {
         print::note(&print::printable(&format!(
             "warning: member {0} holds records and has finished none for {1}; to move its {unit}s now, run \
-             `malachi group evict {topic} {2} {0}`",
+             `malachi group evict {topic} {2} {3}`",
             member.member,
             types::readable::millis(member.held_ms.unwrap_or(0)),
-            typed_name
+            types::text::quote(typed_name),
+            types::text::quote(&member.member)
         )));
     }
     if group.idle_members > 0 && group.members.iter().all(|member| member.kafka.is_none()) {
         let command = if has_partitions(group) {
             format!("topic alter {topic} --partitions {}", group.members.len())
         } else {
-            format!("group split {topic} {}", print::printable(typed_name))
+            format!("group split {topic} {}", types::text::quote(typed_name))
         };
         print::note(&format_args!(
             "note: the group has more members than the topic has {unit}s, which leaves {} idle; to give each \

@@ -170,7 +170,8 @@ fn other_topics_warning(report: &Report, is_preview: bool) -> Option<String> {
         format!(
             "The replay has passed them. If they are real, remove the cause, go back with `malachi group reset {} {} \
              --to-time TIME`, and replay again. That also repeats the other letters since TIME.",
-            report.dead_letter_topic, report.progress_group
+            report.dead_letter_topic,
+            types::text::quote(&report.progress_group)
         )
     };
     Some(format!("{finding} {advice}"))

@@ -118,6 +118,7 @@ impl Pipe {
     pub(super) fn warning(&self, group: &str) -> Option<String> {
         let (count @ 1.., last) = self.processed else { return None };
         let last = last.map(|id| format!(", up to {id}")).unwrap_or_default();
+        let group = types::text::quote(group);
         let mut text = format!(
             "The group commits {count} record(s) that the reader took{last}, whether or not it handles them; \
              --exec avoids that. To go back, run `malachi group reset TOPIC {group} --to-time TIME` with a time \

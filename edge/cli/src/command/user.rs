@@ -252,9 +252,9 @@ async fn import(args: Import) -> anyhow::Result<()> {
     // With --password-stdin, the password precedes the list.
     let mut options = args.connect.options(connect::ADMIN)?;
     let text = if args.file == Path::new("-") {
-        std::io::read_to_string(std::io::stdin())
+        types::text::read(&mut *crate::input::stdin_text())
     } else {
-        std::fs::read_to_string(&args.file)
+        std::fs::File::open(&args.file).and_then(types::text::read)
     };
     let text = text.with_context(|| format!("cannot read {}", args.file.display()))?;
     let entries: Vec<serde_json::Value> = serde_json::from_str(&text)

@@ -250,12 +250,18 @@ pub(crate) fn read_password(argument: &str) -> anyhow::Result<String> {
     Ok(argument.to_owned())
 }
 
-/// Reads one line. A terminal shows `prompt` and does not echo.
+/// Reads the next line that is not empty. A terminal shows `prompt` and does not echo.
 pub(crate) fn password_from_stdin(prompt: &str) -> anyhow::Result<String> {
     if std::io::stdin().is_terminal() {
         return rpassword::prompt_password(prompt).context("cannot read the password");
     }
-    let mut line = String::new();
-    std::io::stdin().lock().read_line(&mut line).context("cannot read the password")?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    let mut input = crate::input::stdin_text();
+    for line in (&mut *input).lines() {
+        let line = line.context("cannot read the password")?;
+        let password = line.trim_end_matches('\r');
+        if !password.is_empty() {
+            return Ok(password.to_owned());
+        }
+    }
+    Ok(String::new())
 }

@@ -116,7 +116,7 @@ impl Profiles {
             file.is_file() && file.len() <= FILE_BYTES_MAX,
             "not a regular file of at most 1 MiB"
         );
-        let text = fs::read_to_string(path)?;
+        let text = types::text::read(File::open(path)?)?;
         let saved: Self = toml::from_str(&text).map_err(|error| {
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
             // A type error quotes the value after a colon.

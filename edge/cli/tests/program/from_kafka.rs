@@ -56,7 +56,7 @@ fn printed_init_command_works_and_has_only_the_shared_settings() {
          num.partitions=6\nlog.retention.hours=72\nmessage.max.bytes=2000000\nmin.insync.replicas=2\n",
     );
     let report = text(&fixture.cli("config from-kafka server.properties").output().unwrap().stderr);
-    assert!(report.contains("--set n1:kafka_broker_id=7 --set n1:node_attributes=rack=a"), "{report}");
+    assert!(report.contains("--set n1:kafka_broker_id=7 --set n1:node_attributes='rack=a'"), "{report}");
     let (_, arguments) = report.rsplit_once("malachi cluster init").unwrap();
     let script = format!("\"$0\" cluster init{}", arguments.replace("HOST", "10.0.0."));
     let mut init = Command::new("sh");

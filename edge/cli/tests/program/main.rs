@@ -127,6 +127,8 @@ mod restart;
 #[cfg(feature = "server")]
 mod routes;
 #[cfg(feature = "server")]
+mod saved_files;
+#[cfg(feature = "server")]
 mod scale_down;
 mod scattered_damage;
 mod security;

@@ -98,7 +98,7 @@ impl TokenSource {
         let path = std::path::absolute(&path).unwrap_or(path);
         let read = move || {
             let limit = limits::FRAME_BYTES_UNAUTHENTICATED_MAX as u64;
-            let text = std::fs::File::open(&path).and_then(|file| io::read_to_string(file.take(limit)));
+            let text = std::fs::File::open(&path).and_then(|file| types::text::read(file.take(limit)));
             text.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
         };
         Self::new(move || {

@@ -10,7 +10,7 @@ use crate::{Result, invalid};
 const TOKEN_BYTES: usize = 192;
 
 pub(super) fn reduce(text: &str, memory: &mut Memory) -> Result<String> {
-    let mut rest = text.trim_start_matches('\u{feff}');
+    let mut rest = text;
     let mut reduced = String::new();
     let mut open_brackets = 0_usize;
     // Where the current statement said `extend`. The parser copies the name after it for every field.

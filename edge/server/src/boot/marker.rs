@@ -135,7 +135,7 @@ pub(super) fn both_missing(raft_dir: &Path) -> FatalError {
 /// The marker's path as one word of a shell command, in any working directory.
 fn quoted_marker(dir: &Path) -> String {
     let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(MARKER);
-    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
+    types::text::quote(path.display())
 }
 
 fn requires(format: u16, build: Build) -> &'static str {

@@ -181,13 +181,12 @@ impl Sources {
 
 fn read_text(path: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("cannot be read: {error}");
-    let mut text = String::new();
-    let file = std::fs::File::open(path).map_err(failed)?;
-    let read = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(failed)?;
-    if read as u64 > FILE_BYTES_MAX {
+    let mut file = std::fs::File::open(path).map_err(failed)?.take(FILE_BYTES_MAX + 1);
+    let text = types::text::read(&mut file);
+    if file.limit() == 0 {
         return Err(format!("has more than {FILE_BYTES_MAX} bytes"));
     }
-    Ok(text)
+    text.map_err(failed)
 }
 
 /// The error does not quote the line, which may hold a secret.

@@ -72,7 +72,7 @@ pub(crate) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
     PemFile::read(path)?.roots()
 }
 
-/// Reads a regular file of 1 byte to 1 MiB.
+/// Reads a regular text file of 1 byte to 1 MiB.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let to_error = |reason: String| TlsError(format!("{}: {reason}", path.display()));
     let metadata = fs::metadata(path).map_err(|error| to_error(error.to_string()))?;
@@ -82,6 +82,8 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     match metadata.len() {
         0 => Err(to_error("empty".to_owned())),
         len if len > FILE_BYTES_MAX => Err(to_error(format!("more than {FILE_BYTES_MAX} bytes"))),
-        _ => fs::read(path).map_err(|error| to_error(error.to_string())),
+        _ => fs::File::open(path)
+            .and_then(types::text::read_bytes)
+            .map_err(|error| to_error(error.to_string())),
     }
 }

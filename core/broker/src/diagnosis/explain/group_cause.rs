@@ -133,7 +133,8 @@ impl Evidence<'_> {
             return Cause::waiting(NOT_RESPONDING, text, next);
         };
         let name = view.node_name(leader);
-        let next = format!("retry; if this persists, run `malachi explain node {name}`");
+        let next =
+            format!("retry; if this persists, run `malachi explain node {}`", types::text::quote(&name));
         if view.is_up(leader) {
             let text = format!("the group's {role} {name} is connected, but is busy or still taking over");
             Cause::waiting(NOT_RESPONDING, text, next)

@@ -198,8 +198,11 @@ impl View<'_> {
     fn restore_majority(&self, voters: &[NodeId]) -> String {
         let works = |node: &NodeId| self.is_up(*node) && self.health.fault_of(*node).is_none();
         let survivor = self.node_name(voters.iter().copied().find(works).unwrap_or(self.ctx.rt.config.node));
-        let lost: String =
-            self.unreachable_nodes().into_iter().map(|node| self.node_name(node) + " ").collect();
+        let lost: String = self
+            .unreachable_nodes()
+            .into_iter()
+            .map(|node| types::text::quote(self.node_name(node)) + " ")
+            .collect();
         format!(
             "restart or reconnect the missing nodes; if they are gone for good, run on the survivor {survivor}: \
              `malachi cluster recover {lost}--dry-run`"

@@ -56,6 +56,8 @@ impl Store {
 fn read(path: &Path, pending: &[NewFile]) -> anyhow::Result<String> {
     match pending.iter().find(|file| file.path == path) {
         Some(file) => Ok(file.content.clone()),
-        None => fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display())),
+        None => fs::File::open(path)
+            .and_then(types::text::read)
+            .with_context(|| format!("cannot read {}", path.display())),
     }
 }

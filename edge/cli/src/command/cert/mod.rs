@@ -131,7 +131,7 @@ impl Store {
     }
 
     fn print_usage(&self, name: &str, subject: &Subject) -> anyhow::Result<()> {
-        let show = |path| std::path::absolute(path).map(|path| path.display().to_string());
+        let show = |path| std::path::absolute(path).map(|path| types::text::quote(path.display()));
         let ca = show(self.certificate(CA))?;
         let cert = show(self.certificate(name))?;
         let key = show(self.key(name))?;
@@ -180,7 +180,9 @@ impl Store {
     }
 
     fn read(&self, name: &str) -> anyhow::Result<(String, KeyPair)> {
-        let read = |path: &Path| fs::read_to_string(path).with_context(|| path.display().to_string());
+        let read = |path: &Path| {
+            File::open(path).and_then(types::text::read).with_context(|| path.display().to_string())
+        };
         Ok((read(&self.certificate(name))?, KeyPair::from_pem(&read(&self.key(name))?)?))
     }
 

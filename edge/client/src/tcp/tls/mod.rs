@@ -162,7 +162,8 @@ impl TlsFiles {
             return Ok(Arc::new(builder.with_no_client_auth()));
         };
         let chain = load_certificates(certificate)?;
-        let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
+        let private_key =
+            PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| file_error(key, &error))?;
         let config = builder.with_client_auth_cert(chain, private_key);
         config.map(Arc::new).map_err(|error| file_error(certificate, &error))
     }
@@ -178,7 +179,7 @@ impl TlsFiles {
             if path.metadata().is_ok_and(|file| !file.is_file()) {
                 return Err(file_error(path, &"not a regular file"));
             }
-            std::fs::read(path).map_err(|error| file_error(path, &error))?.hash(&mut hasher);
+            read(path)?.hash(&mut hasher);
         }
         Ok(hasher.finish())
     }
@@ -225,9 +226,13 @@ fn system_roots() -> Result<RootCertStore, TlsConfigError> {
 
 /// Loads a PEM file that must contain at least one certificate.
 fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
-    let chain = CertificateDer::pem_file_iter(path).map_err(|error| file_error(path, &error))?;
-    let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(|error| file_error(path, &error))?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let chain = chain.map_err(|error| file_error(path, &error))?;
     if chain.is_empty() { Err(file_error(path, &"no PEM certificate found")) } else { Ok(chain) }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, TlsConfigError> {
+    std::fs::File::open(path).and_then(types::text::read_bytes).map_err(|error| file_error(path, &error))
 }
 
 fn file_error(path: &Path, cause: &dyn std::fmt::Display) -> TlsConfigError {

@@ -32,10 +32,6 @@ pub(super) fn add_step(draft: &mut Draft<'_>, shared: &[&str]) {
 
 /// One `--set`, quoted for a shell.
 fn flag(target: &str, setting: &Assignment) -> String {
-    let word = format!("{target}{}={}", setting.name.to_ascii_lowercase(), setting.value.replace('\n', " "));
-    if word.chars().all(|letter| letter.is_ascii_alphanumeric() || "_=:,.-".contains(letter)) {
-        format!("--set {word}")
-    } else {
-        format!("--set '{}'", word.replace('\'', r"'\''"))
-    }
+    let value = types::text::quote(setting.value.replace('\n', " "));
+    format!("--set {target}{}={value}", setting.name.to_ascii_lowercase())
 }

@@ -103,8 +103,9 @@ fn certificate(draft: &mut Draft<'_>, ports: &[&Port], config_dir: &str) {
             "Save the certificate chain as {chain}, and its key as {key}, both as unencrypted PEM. For a Java \
              keystore:\n\
              keytool -importkeystore -srckeystore KEYSTORE -destkeystore node.p12 -deststoretype PKCS12\n\
-             openssl pkcs12 -in node.p12 -nokeys -out {chain}\n\
-             openssl pkcs12 -in node.p12 -nocerts -nodes -out {key}"
+             openssl pkcs12 -in node.p12 -nokeys -out {}\n\
+             openssl pkcs12 -in node.p12 -nocerts -nodes -out {}",
+ types::text::quote(&chain), types::text::quote(&key)
         ));
     }
 }
@@ -163,7 +164,7 @@ fn client_certificates(draft: &mut Draft<'_>, ports: &[&Port], config_dir: &str)
     }
     if usable.is_none() {
         draft.step(format!(
-            "Save the CAs of your clients as PEM. For a Java truststore:\nkeytool -list -rfc -keystore TRUSTSTORE > {path}"
+            "Save the CAs of your clients as PEM. For a Java truststore:\nkeytool -list -rfc -keystore TRUSTSTORE > {}", types::text::quote(&path)
         ));
     }
 }

@@ -161,7 +161,7 @@ impl Provider {
         if !response.status().is_success() {
             return Err(format!("{} returned {}", truncate(url), response.status()).into());
         }
-        Ok(serde_json::from_slice(response.body())?)
+        Ok(serde_json::from_slice(&types::text::read_bytes(&response.body()[..])?)?)
     }
 
     async fn send(&self, mut request: Request<Vec<u8>>) -> io::Result<Response<Vec<u8>>> {

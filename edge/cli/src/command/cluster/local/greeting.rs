@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use types::text::quote;
+
 use super::DEFAULT_DIR;
 use super::layout::{DEFAULT_PORT, HOST, Layout, NodeNumber};
 use super::node::Node;
@@ -41,30 +43,23 @@ pub(super) fn text(program: &Path, layout: &Layout, running: &BTreeMap<NodeNumbe
 fn commands(program: &Path, layout: &Layout, port: u16, victim: NodeNumber) -> Vec<String> {
     let mut commands = Vec::new();
     if let Ok(dir) = std::env::current_dir() {
-        commands.push(format!("cd {}", quote(&dir)));
+        commands.push(format!("cd {}", quote(dir.display())));
     }
     if let Some(dir) = program.parent() {
-        commands.push(format!("export PATH={}:\"$PATH\"", quote(dir)));
+        commands.push(format!("export PATH={}:\"$PATH\"", quote(dir.display())));
     }
     if port != DEFAULT_PORT {
         commands.push(format!("export MALACHI_PORT={port}"));
     }
-    let malachi = quote(program.file_name().map_or(program, Path::new));
+    let malachi = quote(program.file_name().map_or(program, Path::new).display());
     let dir = if layout.dir == Path::new(DEFAULT_DIR) {
         String::new()
     } else {
-        format!(" --dir {}", quote(&layout.dir))
+        format!(" --dir {}", quote(layout.dir.display()))
     };
     commands.push(format!("{malachi} cluster local add{dir}"));
     commands.push(format!("{malachi} cluster local kill {victim}{dir}"));
     commands.push(format!("{malachi} cluster status"));
     commands.push(format!("{malachi} cluster local start {victim}{dir}"));
     commands
-}
-
-/// A path as one word of a shell command.
-fn quote(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -76,7 +76,8 @@ pub(super) fn check_written(dir: &Path, broker_id: i32) -> Result<(), String> {
 }
 
 fn written_broker_id(node_dir: &Path) -> Option<i64> {
-    let settings: toml::Table = fs::read_to_string(node_dir.join(SETTINGS_FILE)).ok()?.parse().ok()?;
+    let settings: toml::Table =
+        fs::File::open(node_dir.join(SETTINGS_FILE)).and_then(types::text::read).ok()?.parse().ok()?;
     let id = settings.get("kafka_broker_id")?;
     id.as_integer().or_else(|| id.as_str()?.trim().parse().ok())
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use server::config::Preview;
+use types::text::quote;
 
 use crate::command::cert::NewFile;
 use crate::print;
@@ -61,18 +62,19 @@ impl Access {
     }
 
     pub(super) fn print_usage(&self, dir: &Path) -> io::Result<()> {
+        let [ca, password, java, librdkafka] =
+            ["ca.pem", "admin.password", "client.properties", "librdkafka.properties"]
+                .map(|name| quote(dir.join(name).display()));
         let dir = dir.display();
-        let native = self.native.join(",");
-        let kafka = &self.kafka[0];
+        let native = Vec::from_iter(self.native.iter().map(quote)).join(",");
+        let kafka = quote(&self.kafka[0]);
         print::line(&"\nOnce all nodes run:\n")?;
         for command in [
             format!("malachi profile create prod --use --brokers {native} \\"),
-            format!("  --ca {dir}/ca.pem --user admin --password-stdin < {dir}/admin.password"),
+            format!("  --ca {ca} --user admin --password-stdin < {password}"),
             "malachi doctor".to_owned(),
-            format!(
-                "kafka-topics.sh --bootstrap-server {kafka} --command-config {dir}/client.properties --list"
-            ),
-            format!("kcat -F {dir}/librdkafka.properties -L"),
+            format!("kafka-topics.sh --bootstrap-server {kafka} --command-config {java} --list"),
+            format!("kcat -F {librdkafka} -L"),
         ] {
             print::line(&format_args!("  {command}"))?;
         }

@@ -311,7 +311,7 @@ fn variable_line(JoinSetting { name, value, .. }: &JoinSetting) -> String {
 impl Plan {
     fn read(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(PLAN_FILE);
-        let text = fs::read_to_string(&path).map_err(|error| {
+        let text = fs::File::open(&path).and_then(types::text::read).map_err(|error| {
             failure::usage(format!(
                 "cannot read {}: {error}. Give the --dir of `cluster init`, or no node to print the settings",
                 path.display()
@@ -354,8 +354,9 @@ fn print_start(nodes: &[Node], dir: &Path) -> std::io::Result<()> {
     print::line(&"Copy each node's files to its machine, owned by the broker's user, and start it there:\n")?;
     for Node { name, config_dir, .. } in nodes {
         print::line(&format_args!(
-            "  {} -> {config_dir}    malachi server --config {config_dir}/malachi.toml",
-            dir.join(name).display()
+            "  {} -> {config_dir}    malachi server --config {}",
+            dir.join(name).display(),
+            types::text::quote(format_args!("{config_dir}/malachi.toml"))
         ))?;
     }
     Ok(())
