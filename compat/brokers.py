@@ -28,6 +28,12 @@ def java(heap: str = "256m") -> list:
     return jvm.command([kafka_jars()], heap)
 
 
+def java_with_streams() -> list:
+    """The command for a JVM with Kafka Streams and its client. Installs them if necessary."""
+    streams = f"org.apache.kafka:kafka-streams:{KAFKA_VERSION}"
+    return jvm.command([jvm.install(WORK / "streams-jars", [streams, jvm.LOGGER])])
+
+
 def kafka_jars() -> Path:
     return jvm.install_pom(WORK / "jars", POM.read_text())
 

@@ -178,6 +178,7 @@ pub async fn append(writer: &mut Writer<'_, impl Store>, topics: Vec<Topic>) -> 
     let upload = writer.name;
     let sizes = writer.sizes;
     let version = match topics.iter().map(|topic| topic.export.version()).max() {
+        Some(needed) if needed >= Version::RELEASE_0_7 => object::RELEASE_0_7_VERSION,
         Some(needed) if needed >= Version::RELEASE_0_6 => object::RELEASE_0_6_VERSION,
         Some(needed) if needed >= Version::SHARE_GROUPS => object::SHARE_GROUPS_VERSION,
         _ => object::VERSION,

@@ -11,6 +11,8 @@ pub(crate) const VERSION: u8 = 2;
 pub(crate) const SHARE_GROUPS_VERSION: u8 = 3;
 /// The same for exports that need machine version 6, and release 0.5.
 pub(crate) const RELEASE_0_6_VERSION: u8 = 4;
+/// The same for exports that need machine version 7, and release 0.6.
+pub(crate) const RELEASE_0_7_VERSION: u8 = 5;
 /// A frame is the version, the body and a CRC-32.
 pub(crate) const FRAME_OVERHEAD_BYTES: usize = 5;
 
@@ -111,7 +113,7 @@ pub(crate) fn split_frame<'a>(path: &str, position: u32, frame: &'a [u8]) -> Opt
 
 pub(crate) fn unframe(path: &str, position: u32, frame: &Bytes) -> Result<Bytes> {
     match split_frame(path, position, frame) {
-        Some((VERSION | SHARE_GROUPS_VERSION | RELEASE_0_6_VERSION, body)) => Ok(frame.slice_ref(body)),
+        Some((VERSION..=RELEASE_0_7_VERSION, body)) => Ok(frame.slice_ref(body)),
         Some((..VERSION, _)) => Err(corrupt(path, "is from an older release")),
         Some(_) => Err(corrupt(path, "is from a newer release")),
         None => Err(corrupt(path, "is corrupt")),

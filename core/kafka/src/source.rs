@@ -93,6 +93,15 @@ pub fn committed(
     Ok(Committed { offsets: stable.start..end, batches, records })
 }
 
+/// The size and the offsets of each whole batch, up to the first that is malformed.
+pub fn extents(mut batches: &[u8]) -> impl Iterator<Item = (usize, Range<u64>)> {
+    std::iter::from_fn(move || {
+        let (wire, offsets) = first_batch(batches).ok()??;
+        batches = &batches[wire.len()..];
+        Some((wire.len(), offsets))
+    })
+}
+
 /// A batch's bytes and offsets.
 type Framed<'a> = (&'a [u8], Range<u64>);
 

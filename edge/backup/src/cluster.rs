@@ -68,6 +68,13 @@ impl Cluster {
         batches.ok_or_else(Error::bad_response)
     }
 
+    pub(crate) async fn machine_version(&self) -> Result<metadata::machine::Version> {
+        match self.call(wire::Request::UpgradeStatus { stop: None }).await? {
+            wire::Payload::UpgradeStatus(status) => Ok(metadata::machine::Version(status.machine_version)),
+            _ => Err(Error::bad_response()),
+        }
+    }
+
     pub(crate) async fn topics(&self) -> Result<SortedSet<String>> {
         let Response::Topics(names) = self.step(Request::Topics).await? else {
             return Err(Error::bad_response());

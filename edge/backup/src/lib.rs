@@ -6,7 +6,8 @@
 //! - A backup copies only what the location lacks, which makes it both incremental and resumable.
 //! - The manifest is written last. Without one, there is no backup.
 //! - A restore verifies every object that it copies before it writes anything.
-//! - A restored topic appears at once, with all its records and positions, or not at all.
+//! - A restored topic appears at once, with all its records and positions, or not at all. The broker then has its
+//!   offsets jump above those that the original may have used.
 
 mod access;
 mod catalog;

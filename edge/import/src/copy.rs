@@ -18,7 +18,7 @@ use crate::entries::Status;
 use crate::fetch::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, Fetched, Reader, base_offset, fetch, invalid_batch};
 use crate::moment::Moment;
 use crate::topic::{Partition, Topic, partitions};
-use crate::{Error, Importer, Mode, Progress, Result, StopCause, cannot, concurrently};
+use crate::{Error, Importer, Mode, Progress, Result, StopCause, cannot, concurrently, jumps};
 
 /// Each has its own connections to both clusters, and fetches while its previous appends are in flight.
 pub(crate) const WORKERS: usize = 4;
@@ -232,7 +232,7 @@ impl Importer<'_> {
         let bytes = batches.len() as u64;
         let from = offsets.start;
         let end = offsets.end;
-        let appended = topic.at(client).append(partition.index(), offsets, batches.clone()).await;
+        let appended = jumps::append(client, topic, partition.index(), offsets, batches.clone()).await;
         match appended {
             Ok(()) => partition.copied.set(end),
             Err(error) if blames_batch(&error, batches.len()) => {

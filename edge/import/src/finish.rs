@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use client::{Client, ImportInfo};
+use client::{Client, ImportInfo, Reason};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep_until};
 use types::collections::SharedSort;
@@ -160,7 +160,7 @@ pub struct Promoted {
     pub ends: Option<Vec<u64>>,
 }
 
-/// Opens the selected topics as they are, without their source.
+/// Opens the selected topics without their source, above the offsets that it may have used.
 pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Promotion> {
     let warn = |text: String| (options.on_warning)(&text);
     let is_selected = |name: &str| options.topics.contains(name);
@@ -199,7 +199,16 @@ pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Pro
         return Ok(Promotion { topics, unfenced });
     }
     for (name, import) in topics.iter().map(|topic| (&topic.name, &topic.import)).chain(&opened_earlier) {
-        let Err(error) = client.import(name, &import.source).finish().await else { continue };
+        let target = client.import(name, &import.source);
+        let mut opened = target.force_finish().await;
+        if opened.as_ref().is_err_and(|error| error.reason() == Some(Reason::UpgradePending)) {
+            warn(format!(
+                "new records of topic {name:?} take the offsets of lost ones, because the upgrade is not finalized; \
+                 move back the offsets that applications store themselves"
+            ));
+            opened = target.finish().await;
+        }
+        let Err(error) = opened else { continue };
         // A partition that is unavailable cannot be fenced. That must not keep the other topics closed.
         let stored = describe(client, name).await?.and_then(|stored| stored.import);
         if !stored.is_some_and(|import| import.is_finished) {

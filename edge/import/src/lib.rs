@@ -27,6 +27,7 @@ mod finish;
 mod follow;
 mod groups;
 mod importer;
+mod jumps;
 mod moment;
 mod quarantine;
 mod sasl;

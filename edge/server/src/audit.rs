@@ -312,7 +312,7 @@ impl Change {
             Step::ConfigureGroup { group, settings } => Self::new(Kind::ClusterConfigured, b"")
                 .with("group", to_bounded_string(group))
                 .with("settings", describe_changes(settings)),
-            Step::Finish => change(Kind::TopicAltered).with("importing", false),
+            Step::Finish | Step::ForceFinish => change(Kind::TopicAltered).with("importing", false),
             Step::Grow { total } => change(Kind::TopicAltered).with("partitions", *total),
             Step::Report { settings, .. } if !settings.0.is_empty() => {
                 change(Kind::TopicAltered).with("settings", describe_changes(settings))
@@ -322,7 +322,7 @@ impl Change {
             }
             Step::AddRules { rules, .. } => Self::for_rules(Kind::AclGranted, rules),
             Step::RemoveRules { rules, .. } => Self::for_rules(Kind::AclRevoked, rules),
-            Step::Create { .. } | Step::Ends | Step::Read { .. } => return None,
+            Step::Create { .. } | Step::Ends | Step::Read { .. } | Step::Jump { .. } => return None,
         })
     }
 

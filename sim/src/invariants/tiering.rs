@@ -282,7 +282,9 @@ impl Checker {
         }
         let export =
             Export::decode(topic.export.encode_restored(id, None, &restore::segments(&plan.rows, id)));
-        let state = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?.into_vnode();
+        let export = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?;
+        self.check_jump(export.clone(), manifest)?;
+        let state = export.into_vnode();
         let is_left_out = manifest.untiered.contains(&id);
         // A topic that is behind may have the settings of an earlier backup.
         ensure(!is_left_out || topic.is_behind || may_be_untiered(listed), "TIER-RESTORE", || {
@@ -294,6 +296,21 @@ impl Checker {
         // Only a topic that is behind may need its positions moved.
         self.check_prefix(id, &state, if is_complete { &backed_up } else { &state })?;
         Ok(Restored { state, batches: all, committed: commits.committed, backed_up, is_tiered, is_complete })
+    }
+
+    /// A restored topic gives out no offset that its original is known to have used.
+    fn check_jump(&self, mut export: Export, manifest: &Manifest) -> Result<(), Violation> {
+        export.jump(manifest.time);
+        let export = Export::decode(export.encode());
+        let export = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?;
+        let may_jump = export.topic().1.may_jump();
+        for (id, range) in export.ranges().filter(|(_, range)| may_jump && range.is_leaf()) {
+            let used = self.ends.get(&id);
+            ensure(Some(&range.sealed_end) > used, "TIER-RESTORE", || {
+                format!("{id:?} continues at {}, but has reached {used:?}", range.sealed_end)
+            })?;
+        }
+        Ok(())
     }
 
     fn check_prefix(&self, topic: TopicId, state: &Vnode, groups: &Vnode) -> Result<(), Violation> {

@@ -320,7 +320,10 @@ fn publish(
     export: Bytes,
     pages: u32,
 ) -> Outcome {
-    let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
+    let mut export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
+    if ctx.meta.cluster().version() >= Version::RELEASE_0_7 {
+        export.jump(ctx.rt.wall);
+    }
     let (topic, row) = export.topic();
     // The audit log records `name`.
     if row.name.as_str().as_bytes() != name {

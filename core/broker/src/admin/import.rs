@@ -18,7 +18,7 @@ use wire::response::KafkaGroup;
 use wire::{Payload, Reason};
 
 use super::census::Barriers;
-use super::promotion::FindPromoted;
+use super::promotion::{self, FindPromoted};
 use super::share_offsets::import::ImportedStarts;
 use super::topics::{self, Setup};
 use super::{Admin, Outcome, PENDING, acls, propose, ready, text};
@@ -136,7 +136,23 @@ impl Admin {
             }
             Op::Step(Step::Finish) => {
                 let (topic, _) = found?;
-                self.serve(id, move |job| super::promotion::promote(job, topic))
+                self.serve(id, move |job| promotion::promote(job, topic, Command::FinishImport { topic }))
+            }
+            Op::Step(Step::ForceFinish) => {
+                let (topic, _) = found?;
+                promotion::check_version(ctx, topic)?;
+                let next = ctx.meta.state_for(topic).continuation(topic, ctx.rt.wall);
+                let finish = Command::ForceFinishImport { topic, next };
+                self.serve(id, move |job| promotion::promote(job, topic, finish))
+            }
+            Op::Step(Step::Jump { partition, offsets })
+                if !offsets.is_empty() && offsets.end.is_bounded() =>
+            {
+                let (topic, _) = found?;
+                promotion::check_version(ctx, topic)?;
+                let chain = ctx.meta.state_for(topic).chain(topic, partition);
+                let range = chain.ok_or(Reason::NoSuchRange)?.leaf();
+                self.serve(id, move |job| promotion::jump(job, range, offsets))
             }
             Op::Step(Step::Grow { total }) => {
                 let command = growth_command(ctx, found?.0, total, topics::attribution(ctx, session))?;

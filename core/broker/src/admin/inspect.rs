@@ -135,7 +135,7 @@ fn range_info(
         key_end: range.span.end(),
         parents: range.parents.iter().map(|seq| seq.0).collect(),
         segments: count(segments),
-        records: bounds.committed.since(bounds.start),
+        records: vnode.used(id, bounds.start..bounds.committed),
         bytes,
     }
 }

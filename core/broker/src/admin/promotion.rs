@@ -5,14 +5,18 @@
 //! is fenced once its primary knows of the finish and has committed the importer's last batch, or once it is sealed.
 //!
 //! Producers need not wait. An imported batch is stored only at its own offset, so none can follow theirs.
+//!
+//! A forced finish also has the partitions jump. That seals their segments, so it is acknowledged only after the seals.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ::kafka::{Matcher, Pattern};
 use futures_util::future::join_all;
+use metadata::machine::Version;
 use metadata::vnode::Command;
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, NodeId, SegmentId, TopicId, TopicName, VnodeId};
+use types::{Codec, NodeId, Offset, RangeId, SegmentId, TopicId, TopicName, VnodeId};
 use wire::import::Guard;
 use wire::{Payload, Reason};
 
@@ -34,9 +38,41 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) async fn promote(job: Job, topic: TopicId) -> Outcome {
-    let result = job.propose(Command::FinishImport { topic }).await;
-    result.map_err(|error| retriable_if_stale(topics::reason(&TopicChange::Configure, error)))?;
+/// Fails unless the topic's vnode has the commands that make it jump.
+pub(super) fn check_version(ctx: &Context, topic: TopicId) -> Result<(), Reason> {
+    if ctx.meta.cluster().version() < Version::RELEASE_0_7 {
+        return Err(Reason::UpgradePending);
+    }
+    // The vnode follows a finalized cluster in a moment.
+    if ctx.meta.state_for(topic).version() < Version::RELEASE_0_7 {
+        return Err(Reason::Unavailable);
+    }
+    Ok(())
+}
+
+async fn propose(job: &Job, command: Command) -> Result<(), Reason> {
+    let result = job.propose(command).await;
+    result.map(drop).map_err(|error| retriable_if_stale(topics::reason(&TopicChange::Configure, error)))
+}
+
+/// Has a range of a mirror jump `offsets`, and waits until its primary has sealed the active segment for that.
+pub(super) async fn jump(job: Job, range: RangeId, offsets: Range<Offset>) -> Outcome {
+    let next = offsets.end;
+    propose(&job, Command::JumpImport { range, offsets }).await?;
+    let since = job.with(|ctx| ctx.rt.now).await;
+    while job.with(move |ctx| ctx.meta.state_for(range.topic).is_jump_due(range)).await {
+        if job.with(move |ctx| ctx.rt.now.since(since)).await >= WAIT_MAX {
+            return Err(Reason::Timeout);
+        }
+        job.sleep(RETRY_PAUSE).await;
+    }
+    let end = job.with(move |ctx| ctx.meta.state_for(range.topic).sealed_end_of(range)).await;
+    if end >= Some(next) { ready(Payload::Empty) } else { Err(Reason::OutOfOrder) }
+}
+
+/// `finish` is the command that opens the topic.
+pub(super) async fn promote(job: Job, topic: TopicId, finish: Command) -> Outcome {
+    propose(&job, finish).await?;
     // The topic is open now, so no later failure may claim that nothing has changed.
     let since = job.with(|ctx| ctx.rt.now).await;
     // The vnode may change its leader, and the topic its vnode.
@@ -134,7 +170,9 @@ impl Call for ListFenced {
 
 fn fenced_segments(deps: &Deps<'_>, topic: TopicId) -> Vec<SegmentId> {
     let active = active_segments(deps.ctx, topic).unwrap_or_default();
-    let open = active.keys().filter_map(|segment| deps.writer.range(segment.range)?.open());
+    let vnode = deps.ctx.meta.state_for(topic);
+    let staying = active.keys().filter(|segment| !vnode.is_jump_due(segment.range));
+    let open = staying.filter_map(|segment| deps.writer.range(segment.range)?.open());
     open.filter(|open| open.has_committed_all_imports()).map(|open| open.segment).collect()
 }
 

@@ -81,7 +81,12 @@ impl Inspections {
                 segments.take(if depth == Depth::Bounds { 1 } else { usize::MAX }).chain(last)
             })
             .filter(|(id, _)| is_in_page(id));
-        let infos = entries.map(|(id, segment)| info(id, segment));
+        let infos = entries.map(|(id, segment)| {
+            let later = segment.start..Offset(u64::MAX);
+            let shift = if depth == Depth::Bounds { vnode.jumped(id.range, later) } else { 0 };
+            let info = info(id, segment);
+            SegmentInfo { start: info.start + shift, end: info.end.map(|end| end + shift), ..info }
+        });
         let max = if depth == Depth::Verify { max.clamp(1, VERIFIED_MAX) } else { max };
         let budget = deps.ctx.rt.config.frame_bytes_max.saturating_sub(PAGE_OVERHEAD_BYTES);
         let (segments, more) = page::take_fitting(infos, max, budget, max_encoded_len)?;

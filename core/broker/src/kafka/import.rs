@@ -23,7 +23,8 @@ const READ_BYTES: usize = 1024 * 1024;
 /// The request's topic, if it comes from the request's source. After the import, the importer changes nothing.
 pub(crate) fn resolve<'a>(meta: &'a Catalog, request: &Request) -> Result<(TopicId, &'a Topic), Reason> {
     let topic = meta.resolve_for_kafka(&request.topic).map_err(|_| Reason::NoSuchTopic)?;
-    let is_harmless = matches!(request.op, Op::Step(Step::Ends | Step::Read { .. } | Step::Finish));
+    let is_harmless =
+        matches!(request.op, Op::Step(Step::Ends | Step::Read { .. } | Step::Finish | Step::ForceFinish));
     let is_allowed = topic.comes_from(&request.source) && (topic.is_importing() || is_harmless);
     if is_allowed { Ok((topic.id(), topic.row())) } else { Err(Reason::NotImporting) }
 }

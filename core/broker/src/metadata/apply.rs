@@ -444,6 +444,8 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::ReportImport { topic, changes, .. } if !changes.is_empty() => {
             InternalEvent::TopicConfigured(topic)
         }
+        Command::ForceFinishImport { topic, .. } => InternalEvent::JumpsDue(topic),
+        Command::JumpImport { range, .. } => InternalEvent::JumpsDue(range.topic),
         Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
         Command::BeginDeletion { topic, .. } => InternalEvent::TopicDeleting(topic),
         Command::Trash { topic, step: TrashStep::Purge { .. } } => {

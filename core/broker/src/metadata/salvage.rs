@@ -11,7 +11,7 @@ use metadata::vnode::{Command, Vnode};
 use raft::Image;
 use storage::raft_log::{SalvagedGroup, SalvagedLog};
 use types::collections::SortedMap;
-use types::{RaftIndex, SegmentId, TopicId, TopicName, VnodeId};
+use types::{Offset, RaftIndex, RangeId, SegmentId, TopicId, TopicName, VnodeId};
 
 use super::origin::Origin;
 use super::state_machine::{ReplicatedState, RestoreError};
@@ -150,6 +150,13 @@ impl SalvagedCatalog {
     pub fn partition_count(&self, topic: TopicId) -> Option<u32> {
         let rows = self.vnodes.values().filter_map(|vnode| vnode.stored(topic));
         rows.filter(|row| row.is_fixed()).map(|row| row.partition_count() as u32).max()
+    }
+
+    /// Where a range continues after a segment that ends at `end`, if its next one starts at `next`.
+    #[must_use]
+    pub fn after_jump(&self, range: RangeId, end: Offset, next: Offset) -> Offset {
+        let jump = self.vnodes.values().find_map(|vnode| vnode.jump_at(range, end));
+        jump.map_or(end, |jump| jump.end.min(next))
     }
 
     /// Whether the segment is known to be deleted or discarded. A damaged log proves neither.

@@ -132,7 +132,8 @@ impl Search {
         let Ok(topic) = deps.ctx.meta.resolve(self.topic) else { return };
         if let Some(end) = positions::separate_expired(topic, &mut self.positions, self.index) {
             let position = &mut self.positions[self.index];
-            self.missing = self.missing.saturating_add(end.since(position.next));
+            let expired = topic.vnode().used(topic.range_id(position.range), position.next..end);
+            self.missing = self.missing.saturating_add(expired);
             position.next = end;
         }
     }

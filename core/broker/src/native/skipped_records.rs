@@ -21,7 +21,10 @@ pub(crate) fn count_skips_at_start(
     let Ok(live) = ctx.meta.resolve(topic) else { return };
     let start = positions::resolve(&[], &[], &[live.full_span()]);
     let removed = live.row().unread_removed(&start);
-    let mut skips = Vec::from_iter(removed.map(|(from, to)| (from, Gap::expired(from.next..to))));
+    let expired = |from: SpanPosition, to: Offset| {
+        (from, Gap::expired(live.vnode(), live.range_id(from.range), from.next..to))
+    };
+    let mut skips = Vec::from_iter(removed.map(|(from, to)| expired(from, to)));
     for (id, range) in live.ranges() {
         let first = live.start_of(id.seq);
         if first > Offset::ZERO {
@@ -32,7 +35,7 @@ pub(crate) fn count_skips_at_start(
         for span in range.expired_keys.divide(range.span) {
             let to = live.start_of_keys(id.seq, span);
             if to > first {
-                skips.push((SpanPosition { range: id.seq, span, next: first }, Gap::expired(first..to)));
+                skips.push(expired(SpanPosition { range: id.seq, span, next: first }, to));
             }
         }
     }

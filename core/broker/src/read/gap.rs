@@ -31,16 +31,17 @@ pub(crate) struct Gap {
 impl Gap {
     /// The gap at `offsets`, which are in no segment.
     pub(crate) fn absent(vnode: &Vnode, range: RangeId, offsets: Range<Offset>) -> Self {
-        let all = Self::expired(offsets.clone());
+        let all = Self::expired(vnode, range, offsets.clone());
         let gaps = Gaps::between(vnode, range, offsets);
         let expired = all.expired.saturating_sub(gaps.offsets());
         Self { expired, lost: gaps.records, reserved: gaps.reserved, ..all }
     }
 
-    pub(crate) fn expired(offsets: Range<Offset>) -> Self {
+    /// Offsets that the range has jumped count as nothing.
+    pub(crate) fn expired(vnode: &Vnode, range: RangeId, offsets: Range<Offset>) -> Self {
         Self {
             next: offsets.end,
-            expired: offsets.end.since(offsets.start),
+            expired: vnode.used(range, offsets),
             lost: 0,
             reserved: 0,
             is_corrupt: false,

@@ -75,6 +75,8 @@ pub(crate) enum InternalEvent {
     RangesReplaced(Vec<RangeId>),
     /// A fixed topic has more ranges.
     PartitionsAdded(TopicId),
+    /// Ranges of this topic may wait for the seal of their active segment to jump.
+    JumpsDue(TopicId),
     SegmentRegistered(SegmentId),
     SegmentSealed(SegmentId),
     /// The range's ledger was opened, or has advanced.

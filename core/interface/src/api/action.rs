@@ -160,7 +160,7 @@ pub enum SealCause {
     Failure,
     /// The segment reached its age limit.
     Age,
-    /// The range was split or merged, or the topic was sealed.
+    /// The range was split or merged, its offsets jump, or the topic was sealed.
     Replaced,
     /// The range is moving to a different replica set.
     Moved,

@@ -31,6 +31,10 @@ pub enum Command {
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
     /// Opens an imported topic to producers. Idempotent.
     FinishImport { topic: TopicId } = 151,
+    /// Like `FinishImport`, and has each partition jump to `next`, unless the topic is compacted or was open already.
+    ForceFinishImport { topic: TopicId, next: types::Offset } = 270,
+    /// Has a range of a mirror jump to the end of `offsets`, if it ends within them. Idempotent.
+    JumpImport { range: RangeId, offsets: std::ops::Range<types::Offset> } = 271,
     /// Like `AddPartitions`, for a topic that is importing. Idempotent.
     GrowImport { topic: TopicId, total: u32, by: super::Attribution } = 152,
     /// Like `GrowImport`, and marks the added partitions as `GrowTopic` does.
@@ -228,6 +232,7 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> Version {
         match self {
+            Self::ForceFinishImport { .. } | Self::JumpImport { .. } => Version::RELEASE_0_7,
             Self::InsertTopic { export, .. }
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),

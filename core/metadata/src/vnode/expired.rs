@@ -146,7 +146,8 @@ impl Vnode {
         let mut walk = Walk::default();
         let mut total = 0_u128;
         let mut add = |at: SpanPosition, end: Offset, range: KeySpan| {
-            let offsets = u128::from(end.0.saturating_sub(at.next.0)) * u128::from(UNIT);
+            let used = self.used(RangeId { topic, seq: at.range }, at.next..end);
+            let offsets = u128::from(used) * u128::from(UNIT);
             total = total.saturating_add(offsets / u128::from((range.size() / at.span.size()).max(1)));
         };
         walk.extend(positions);

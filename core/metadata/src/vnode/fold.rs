@@ -100,7 +100,8 @@ impl Vnode {
             let is_misdated = rows.peek().and_then(|(_, next)| next.sealed_at()) < row.sealed_at();
             let is_at_remainder = awaits_rewrite.contains(&id)
                 || rows.peek().is_some_and(|(next, _)| awaits_rewrite.contains(next));
-            if !row.is_evicted() || row.lost() > 0 || has_aborts || is_misdated || is_at_remainder {
+            let ends_at_gap = row.lost() > 0 || self.jump_at(range, end).is_some();
+            if !row.is_evicted() || ends_at_gap || has_aborts || is_misdated || is_at_remainder {
                 runs.clear();
                 continue;
             }

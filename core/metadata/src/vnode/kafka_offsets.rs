@@ -245,6 +245,27 @@ impl GroupPositions {
         }
     }
 
+    pub(super) fn has_offset_in(&self, chain: Chain<'_>, offsets: &std::ops::Range<u64>) -> bool {
+        let offset = self.offset(chain).and_then(|committed| u64::try_from(committed.offset).ok());
+        offset.is_some_and(|offset| offsets.contains(&offset))
+    }
+
+    /// Moves a partition past offsets that have no record. That is no commit, so its metadata and order stay.
+    pub(super) fn move_to(&mut self, position: SpanPosition, offset: u64) {
+        if !overlay(&mut self.positions, &[position], limits::CURSOR_POSITIONS_MAX) {
+            return;
+        }
+        if let Some(share) = &mut self.share {
+            share.remove(position.span);
+        }
+        if let Some(kafka) = &mut self.kafka
+            && let Some((_, sent, order)) = kafka.last_overlapping(position.span).cloned()
+        {
+            kafka.remove(position.span);
+            kafka.insert(position.span, CommittedOffset { offset: offset.cast_signed(), ..sent }, order);
+        }
+    }
+
     /// The order of the partition's last commit, if that came from a Kafka client.
     fn kafka_order(&self, chain: Chain<'_>) -> Option<CommitOrder> {
         self.kafka.as_ref()?.last_overlapping(chain.span()).map(|(.., order)| *order)

@@ -226,7 +226,8 @@ impl Tables {
             self.narrow_positions(id);
         }
         for number in count..total {
-            self.add_range(id, Range::new(fixed_span(number), Vec::new()));
+            let added = self.add_range(id, Range::new(fixed_span(number), Vec::new()));
+            self.jump_added_partition(added);
         }
         self.assign_from(id, count, assignments);
         Ok(reply)

@@ -140,7 +140,7 @@ impl Tables {
     }
 
     pub(super) fn seal_with_lags(&mut self, seal: SealSegment, lagging: &[NodeId]) -> Result<Reply, Refusal> {
-        let reply = self.seal_segment(seal)?;
+        let reply = self.seal_and_jump(seal)?;
         for &node in lagging {
             if let Some(from) = self.segments.get(seal.segment).and_then(|row| row.lag_start(node)) {
                 self.change_lag(RangeReplica { range: seal.segment.range, node }, LagStep::Report(from));

@@ -19,7 +19,7 @@
 //! - M-5, M-9: only an undelete makes a sealed range active again. The values of a segment's seal never change.
 //! - M-6: the same log yields the same state, byte for byte. A refused command changes no table.
 //! - M-7, M-8: a range has at most one active segment, and none while an ancestor has one. Its segments are
-//!   contiguous up to `sealed_end`, except for offsets recorded as lost.
+//!   contiguous up to `sealed_end`, except for offsets recorded as lost or jumped.
 //! - A prepared segment follows an active one and has the range's highest segment number.
 //! - M-11, M-12, M-17: a fenced topic does not change. An export is inserted unmodified. Every topic is
 //!   within the vnode's token range unless it is migrating.
@@ -45,6 +45,7 @@ mod forced;
 mod group_deletion;
 mod holders;
 mod import;
+mod jumps;
 mod kafka_offsets;
 mod kind;
 mod lags;
@@ -331,6 +332,12 @@ impl Vnode {
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
             }
             Command::FinishImport { topic } => self.writable_tables(topic)?.finish_import(topic),
+            Command::ForceFinishImport { topic, next } => {
+                self.writable_tables(topic)?.force_finish_import(topic, next)
+            }
+            Command::JumpImport { range, offsets } => {
+                self.writable_tables(range.topic)?.jump_import(range, offsets)
+            }
             Command::TrimImport { topic, starts } => self.writable_tables(topic)?.trim_import(topic, &starts),
             Command::GrowImport { topic, total, by } => {
                 self.writable_tables(topic)?.grow_import(topic, total, by)
@@ -415,7 +422,7 @@ impl Vnode {
             Command::PrepareSegment(prepare) => {
                 self.writable_tables(prepare.segment.range.topic)?.prepare_segment(prepare)
             }
-            Command::SealSegment(seal) => self.writable_tables(seal.segment.range.topic)?.seal_segment(seal),
+            Command::SealSegment(seal) => self.writable_tables(seal.segment.range.topic)?.seal_and_jump(seal),
             Command::SetSegmentReplicas(set) => {
                 self.writable_tables(set.segment.range.topic)?.set_segment_replicas(set)
             }

@@ -34,7 +34,7 @@ pub struct Range {
     pub parents: Vec<RangeSeq>,
     /// Number of the next segment; only grows.
     pub next_segment_seq: SegmentSeq,
-    /// Exclusive end of the last sealed segment, including lost offsets. Kept when that segment is deleted.
+    /// Exclusive end of the last sealed segment, with any lost or jumped offsets after it. Outlasts that segment.
     pub sealed_end: Offset,
     /// The records below this offset are deleted for all keys, even if a segment still holds them. It exceeds
     /// `sealed_end` only while a segment is active.

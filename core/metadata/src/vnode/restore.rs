@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use types::collections::SortedMap;
 use types::{
-    GroupName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits,
+    GroupName, NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits,
 };
 
 use super::table::Table;
@@ -192,6 +192,7 @@ impl Export {
                 }
                 tables.segments.insert(*id, segment.clone());
             }
+            let sealed_end = tables.jumps.restore(&self.tables.jumps, original, range, sealed_end);
             tables.ranges.insert(
                 range,
                 Range {
@@ -218,6 +219,9 @@ impl Export {
                 // The cut may have left a part of a committed transaction.
                 tables.topics.update(topic, |it| it.deletions.outcomes.clear());
             }
+        }
+        for removed in self.tables.jumps.ranges().filter(|id| self.tables.ranges.get(*id).is_none()) {
+            tables.jumps.restore(&self.tables.jumps, removed, RangeId { topic, ..removed }, Offset(u64::MAX));
         }
         let row = tables.topics.get_mut(topic).expect("inserted above");
         row.deletions.purges = false;

@@ -57,6 +57,7 @@ impl Command {
             | Self::BeginDeletion { topic, .. }
             | Self::BindTopicPolicy { topic, .. }
             | Self::FinishImport { topic }
+            | Self::ForceFinishImport { topic, .. }
             | Self::GrowImport { topic, .. }
             | Self::GrowMirror { topic, .. }
             | Self::ReportImport { topic, .. }
@@ -75,6 +76,7 @@ impl Command {
             Self::SplitRange { range } | Self::ForceSplit { range } | Self::MergeRanges { a: range, .. } => {
                 Scope::Client(range.topic)
             }
+            Self::JumpImport { range, .. } => Scope::Client(range.topic),
             Self::ReleaseAssignments(release) => Scope::Client(release.topic),
             Self::ResetGroup(to) => Scope::Client(to.topic),
             Self::SetShareStarts(set) => Scope::Client(set.topic),

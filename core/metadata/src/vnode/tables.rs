@@ -11,6 +11,7 @@ use types::collections::SharedSort;
 use types::{RangeId, SegmentId, TopicId, limits};
 
 use super::automatic::AutoAssignments;
+use super::jumps::Jumps;
 use super::lags::Lags;
 use super::overlay::is_canonical;
 use super::pending_offsets::PendingOffsets;
@@ -63,6 +64,7 @@ macro_rules! tables {
             pub(super) fn decode(sections: &Sections) -> Result<Self, Error> {
                 let mut tables = Self::default();
                 $(read_table::<$table>(sections, &mut tables)?;)*
+                tables.check_contiguity()?;
                 tables.positions.read_floor_section(sections)?;
                 tables.read_share_section(sections)?;
                 tables.read_share_extension_section(sections)?;
@@ -117,6 +119,7 @@ tables! {
     pending_offsets: PendingOffsets,
     automatic: AutoAssignments,
     lags: Lags,
+    jumps: Jumps,
 }
 
 impl Tables {
@@ -251,7 +254,6 @@ impl Tables {
     }
 
     pub(super) fn decode_segments(&mut self, reader: &mut Reader) -> Result<(), Error> {
-        let mut last: Option<(RangeId, Option<types::Offset>)> = None;
         for row in reader.rows()? {
             let (id, segment): (SegmentId, Segment) = row?;
             let overflows = matches!(segment.state, SegmentState::Sealed(Sealed { length, lost, .. })
@@ -260,21 +262,13 @@ impl Tables {
                 return Err(Error::Inconsistent("invalid segment extent or replica set"));
             }
             let range = self.ranges.get(id.range).ok_or(Error::Inconsistent("a segment has no range"))?;
-            let contiguous = match last {
-                Some((range, end)) if range == id.range => end == Some(segment.start),
-                Some(_) | None => self.matches_sealed_end(last),
-            };
-            if !contiguous || !range.has_allocated(id.seq) || range.compaction().staged == Some(id.seq) {
+            if !range.has_allocated(id.seq) || range.compaction().staged == Some(id.seq) {
                 return Err(Error::Inconsistent("a segment does not fit its range"));
             }
-            last = Some((id.range, segment.next_start()));
             if segment.is_active() && segment.start != range.sealed_end {
                 return Err(Error::Inconsistent("an active segment does not start where its range ends"));
             }
             self.segments.insert(id, segment);
-        }
-        if !self.matches_sealed_end(last) {
-            return Err(Error::Inconsistent("a range does not end where its last segment does"));
         }
         let prepared_valid = |(id, range): (RangeId, &Range)| {
             let active = self.segments.active(id);
@@ -287,10 +281,23 @@ impl Tables {
         }
     }
 
-    /// Whether a range's last segment ends at its `sealed_end`. True for an active segment, which has no end.
-    fn matches_sealed_end(&self, last: Option<(RangeId, Option<types::Offset>)>) -> bool {
-        let Some((range, Some(end))) = last else { return true };
-        self.ranges.get(range).is_some_and(|range| range.sealed_end == end)
+    /// Checks that only jumps lie between a range's segments, and between the last one and its `sealed_end`.
+    fn check_contiguity(&self) -> Result<(), Error> {
+        let mut segments = self.segments.iter().peekable();
+        while let Some((id, segment)) = segments.next() {
+            let leads_to =
+                |start| segment.next_start().is_some_and(|end| self.jumps.lead(id.range, end, start));
+            if let Some((_, next)) = segments.peek().filter(|(next, _)| next.range == id.range) {
+                if !leads_to(next.start) {
+                    return Err(Error::Inconsistent("a segment does not fit its range"));
+                }
+            } else if !segment.is_active()
+                && !self.ranges.get(id.range).is_some_and(|range| leads_to(range.sealed_end))
+            {
+                return Err(Error::Inconsistent("a range does not end where its last segment does"));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn decode_positions(&mut self, reader: &mut Reader) -> Result<(), Error> {

@@ -14,7 +14,8 @@ pub enum Depth {
     Replicas = 1,
     /// Have each node read and verify its whole replica.
     Verify = 2,
-    /// List only each range's first and last segment, and query only the primary of an active one.
+    /// List only each range's first and last segment, and query only the primary of an active one. Their offsets are
+    /// raised by the range's later jumps, so that the bounds give both its next offset and the number that it retains.
     Bounds = 3,
 }
 

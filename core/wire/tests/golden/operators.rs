@@ -67,6 +67,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("MI3", import(Step::Report { report: Box::new(report), settings: settings() })),
         ("MI4", import(Step::AddRules { rules: vec![rule()], guard: guard() })),
         ("MI5", import(Step::RemoveRules { rules: vec![rule()], guard: guard() })),
+        ("MJ1", import(Step::ForceFinish)),
+        ("MJ2", import(Step::Jump { partition: 1, offsets: Offset(2)..Offset(9) })),
     ]
 }
 

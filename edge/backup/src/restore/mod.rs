@@ -1,6 +1,7 @@
 //! Restores a backup: checks it and the target, stages replicas, adds settings and users, and publishes topics.
 
 mod choose;
+mod offsets;
 mod plan;
 mod retention;
 mod share_groups;
@@ -77,6 +78,8 @@ pub struct Restored {
     pub records: u64,
     /// Whether `records` also counts those that compaction has removed.
     pub compacted: bool,
+    /// The topics whose new records get offsets above all that their originals may have used.
+    pub jumped_topics: usize,
     pub users: usize,
     pub policies: usize,
     pub warnings: Vec<String>,
@@ -122,9 +125,10 @@ pub async fn restore(
         tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
     }
     let records = prepared.records();
+    let jumped_topics = offsets::count_jumps(cluster, &prepared.backup, &mut prepared.warnings).await?;
     let Summary { id, topics, compacted, users, .. } = prepared.backup.summary();
     let Prepared { policies, warnings, .. } = prepared;
-    Ok(Restored { id, topics, records, compacted, users, policies: policies.len(), warnings })
+    Ok(Restored { id, topics, records, compacted, jumped_topics, users, policies: policies.len(), warnings })
 }
 
 /// Copies the records, and makes every check. It adds no setting, policy, user or topic.

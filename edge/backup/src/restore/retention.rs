@@ -10,7 +10,6 @@ use serde_json::Value;
 use types::NodeId;
 use types::collections::SortedMap;
 use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
-use wire::Payload;
 use wire::backup::{Expiry, Request, Response};
 use wire::request::SettingChanges;
 
@@ -28,11 +27,7 @@ pub(super) async fn check(
     settings: &SettingChanges,
     options: &RestoreOptions,
 ) -> Result<Vec<String>> {
-    let Payload::UpgradeStatus(status) = cluster.call(wire::Request::UpgradeStatus { stop: None }).await?
-    else {
-        return Err(Error::bad_response());
-    };
-    if Version(status.machine_version) < Version::FIRST {
+    if cluster.machine_version().await? < Version::FIRST {
         return Err(Error::Target(format!("the cluster {}", types::TOO_OLD)));
     }
     let mut target =

@@ -5,8 +5,8 @@ use types::collections::{SortedMap, SortedSet};
 use types::settings::{
     DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, KEY_ORDER, Settings, changes_need_release_0_6, is_true,
 };
+use wire::Reason;
 use wire::request::ConfigScope;
-use wire::{Payload, Reason};
 
 use crate::catalog::Backup;
 use crate::{Cluster, Error, Result};
@@ -94,11 +94,8 @@ fn lost_order(group: &str, cause: &str) -> Error {
 /// Fails if the restore needs share groups or a later machine version, and the cluster does not offer them yet.
 pub(super) async fn check_version(cluster: &Cluster, backup: &Backup<'_>, is_named: bool) -> Result<()> {
     let Some(user) = first_use(backup, is_named) else { return Ok(()) };
-    let Payload::UpgradeStatus(status) = cluster.call(wire::Request::UpgradeStatus { stop: None }).await?
-    else {
-        return Err(Error::bad_response());
-    };
-    let offered = Version(status.machine_version).max(Version::SHARE_GROUPS);
+    let version = cluster.machine_version().await?;
+    let offered = version.max(Version::SHARE_GROUPS);
     if let Some(newer) = backup.topics.values().find(|topic| topic.export.version() > offered) {
         let (_, row) = newer.export.topic();
         return Err(Error::Target(format!(
@@ -117,7 +114,7 @@ pub(super) async fn check_version(cluster: &Cluster, backup: &Backup<'_>, is_nam
              you have run `malachi upgrade finalize`; nothing was changed"
         )));
     }
-    if Version(status.machine_version) >= Version::SHARE_GROUPS {
+    if version >= Version::SHARE_GROUPS {
         return Ok(());
     }
     Err(Error::Target(format!(

@@ -279,13 +279,18 @@ pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
         print::json(&json!({ "restored": restored, "copied_bytes": bytes, "dry_run": dry_run }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let Restored { id, topics, records, compacted, users, policies, warnings } = restored;
+    let Restored { id, topics, records, compacted, jumped_topics, users, policies, warnings } = restored;
     let records = count_text(records, compacted);
     warnings.iter().for_each(|warning| print::note(&format_args!("warning: {}", print::printable(warning))));
     let verb = if dry_run { "would restore" } else { "restored" };
     print::line(&format_args!(
         "{verb} backup {id}: {topics} topics, {records} records, {users} users, {policies} policies"
     ))?;
+    if jumped_topics > 0 {
+        print::note(&format_args!(
+            "the offsets of {jumped_topics} topics jump, so that new records take none that a consumer may have stored"
+        ));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -163,6 +163,56 @@ async fn two_followers_survive_kills_and_change_nothing_after_the_promotion() {
     assert_eq!(parse(target.run("acl list --json")), json!([]));
 }
 
+#[test]
+fn standby_repeats_the_jump_of_a_restore_and_makes_its_own_only_by_force() {
+    let regions = Regions::new();
+    let Regions { source, target, .. } = &regions;
+    let _brokers = (source.start(), target.start());
+    let backup = source.dir.path().join("backup").display().to_string();
+    let produce = |fixture: &Fixture, topic: &str, value: &str| {
+        let file = fixture.dir.path().join("input");
+        std::fs::write(&file, value).unwrap();
+        fixture.run(&format!("produce {topic} -k k --file {}", file.display())).unwrap();
+    };
+    let offsets = |fixture: &Fixture, topic: &str| -> Vec<u64> {
+        let lines = fixture.run(&format!("consume {topic} --json --fail-on-loss")).unwrap();
+        let offset = |line: &str| parse(Ok(line.to_owned()))["offset"].as_str().unwrap().parse().unwrap();
+        lines.lines().map(offset).collect()
+    };
+    source.run("topic create old --partitions 1").unwrap();
+    produce(source, "old", "a");
+    source.run(&format!("backup create {backup}")).unwrap();
+    source.run("topic create compacted --partitions 1 --compact").unwrap();
+    produce(source, "compacted", "a");
+    for topic in ["forced", "planned"] {
+        source.run(&format!("restore {backup} --topic old --as {topic}")).unwrap();
+        produce(source, topic, "b");
+    }
+    regions.import("--topics forced|compacted").unwrap();
+    regions.import("--topics planned --finish --yes").unwrap();
+    assert_eq!(offsets(target, "forced"), offsets(source, "forced"));
+    produce(source, "forced", "lost");
+    let lost = offsets(source, "forced")[2];
+
+    // A restored mirror must be able to follow its source again.
+    let mirrors = target.dir.path().join("backup").display().to_string();
+    target.run(&format!("backup create {mirrors}")).unwrap();
+    target.run("topic delete forced --purge --force --yes").unwrap();
+    target.run(&format!("restore {mirrors} --topic forced")).unwrap();
+    regions.import("--topics forced").unwrap();
+    assert_eq!(offsets(target, "forced")[2], lost);
+    produce(source, "forced", "lost");
+
+    target.run("import force-finish --yes").unwrap();
+    for topic in ["forced", "planned", "compacted"] {
+        produce(target, topic, "new");
+    }
+    assert!(offsets(target, "forced")[3] > lost + 1);
+    assert_eq!(offsets(target, "planned")[2], offsets(source, "planned")[1] + 1);
+    assert_eq!(offsets(target, "compacted"), [0, 1]);
+    assert_eq!(regions.describe("forced")["range_list"][0]["records"], 4);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn source_that_loses_its_tail_and_grows_again_stops_only_that_topic() {
     let regions = Regions::new();

@@ -163,6 +163,18 @@ impl TopicImport {
         self.step(Step::Finish).await.map(drop)
     }
 
+    /// Like [`finish`](Self::finish), when the source is lost. The partitions of a topic without compaction continue
+    /// above all offsets that the source may have used.
+    pub async fn force_finish(&self) -> Result<(), Error> {
+        self.step(Step::ForceFinish).await.map(drop)
+    }
+
+    /// Like an [`append`](Self::append) without batches, for any number of offsets. They never count as records.
+    pub async fn jump(&self, partition: u32, offsets: Range<u64>) -> Result<(), Error> {
+        let offsets = Offset(offsets.start)..Offset(offsets.end);
+        self.step(Step::Jump { partition, offsets }).await.map(drop)
+    }
+
     async fn step(&self, step: Step) -> Result<Payload, Error> {
         self.client.call(Request::Import { target: self.target.clone(), step }).await
     }

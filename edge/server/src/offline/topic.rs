@@ -436,7 +436,9 @@ impl NodeData {
             if !is_damaged {
                 report.add_gap(Cause::Damaged, Some(reached), None);
             }
-        } else if successor_start.is_some_and(|next| reached < next) {
+        } else if successor_start
+            .is_some_and(|next| self.catalog.after_jump(report.id.range, reached, next) < next)
+        {
             report.add_gap(Cause::NotLocal, Some(reached), successor_start.filter(|_| !is_damaged));
         }
     }

@@ -214,11 +214,12 @@ impl World {
 fn check_segment_chains(state: &Vnode) -> Result<(), Violation> {
     for (topic, _) in state.topics() {
         for (range, listed) in state.ranges_of(topic) {
+            let after_jump = |end: Offset, next: Offset| end.plus(state.jumped(range, end..next));
             let mut end = None;
             let mut active = None;
             for (segment, listed) in state.segments_of(range) {
                 if let Some(end) = end {
-                    segments::follows(segment, listed.start, end)?;
+                    segments::follows(segment, listed.start, after_jump(end, listed.start))?;
                 }
                 segments::one_active(segment, active)?;
                 end = listed.next_start();
@@ -232,7 +233,8 @@ fn check_segment_chains(state: &Vnode) -> Result<(), Violation> {
                     format!("{segment} has the invalid replica set {:?}", listed.replicas)
                 })?;
             }
-            let end_mismatch = active.is_none() && end.is_some_and(|end| end != listed.sealed_end);
+            let end_mismatch = active.is_none()
+                && end.is_some_and(|end| after_jump(end, listed.sealed_end) != listed.sealed_end);
             ensure(!end_mismatch, "INV-7", || {
                 format!("{range:?} ends at {}, its last segment at {end:?}", listed.sealed_end)
             })?;

@@ -7,7 +7,8 @@ pub(super) mod import;
 pub(crate) mod leader;
 pub(crate) mod questions;
 
-use types::{GroupName, VnodeId};
+use metadata::vnode::{Chain, Link};
+use types::{GroupName, Offset, VnodeId};
 
 use self::leader::{Action, AtRow};
 use self::questions::{KindsOf, ShareGroupsOf};
@@ -138,8 +139,17 @@ async fn describe(job: &Job, vnode: VnodeId, key: GroupKey) -> Result<Progress, 
         // The topic may only have moved to another vnode.
         InspectReply::Refused(_) => return Err(Error::Unavailable),
     };
-    let partitions = statuses.into_iter().map(|status| {
-        (status.partition, PartitionProgress { start: status.start, finished: status.finished })
-    });
-    Ok(Progress { topic, partitions: partitions.collect() })
+    job.with(move |ctx| {
+        let vnode = ctx.meta.state_for(topic);
+        let partitions = statuses.into_iter().map(|status| {
+            // The group finishes a jump only when it gets there.
+            let links = vnode.chain(topic, status.partition).into_iter().flat_map(Chain::links);
+            let reached = status.frontier.max(status.start);
+            let ahead = |link: Link| vnode.jumped(link.range, link.range_offset(reached)..Offset(u64::MAX));
+            let finished = status.finished + links.map(ahead).sum::<u64>();
+            (status.partition, PartitionProgress { start: status.start, finished })
+        });
+        Ok(Progress { topic, partitions: partitions.collect() })
+    })
+    .await
 }

@@ -153,7 +153,10 @@ pub(crate) fn backlog(
         let id = topic.range_id(seq);
         let range = topic.range(seq)?;
         let backlog = RangeBacklog::new(seq, range.span, starts, stored(id));
-        let gaps = |offsets: &Range<Offset>| Gaps::between(topic.vnode(), id, offsets.clone()).offsets();
+        let gaps = |offsets: &Range<Offset>| {
+            let lost = Gaps::between(topic.vnode(), id, offsets.clone()).offsets();
+            lost + topic.vnode().jumped(id, offsets.clone())
+        };
         Some(RangeBacklog { gaps: (gaps(&backlog.partial), gaps(&backlog.full)), ..backlog })
     };
     starts.into_iter().filter_map(range_backlog).collect()

@@ -576,7 +576,8 @@ impl Measurement {
             let is_known = !topic.has_active_segment(id.seq)
                 || !deps.reader.is_watermark_stale(ctx, id, round)
                     && deps.reader.high_watermark(ctx, deps.writer, id).is_some();
-            is_known.then(|| deps.reader.bounds(ctx, deps.writer, id).committed.0)
+            let end = is_known.then(|| deps.reader.bounds(ctx, deps.writer, id).committed)?;
+            Some(topic.vnode().used(id, Offset::ZERO..end))
         };
         let add = |sum: u64, (id, _)| Some(sum.saturating_add(end_of(id)?));
         let committed_at = ctx.positions.committed_at(&ctx.meta, &self.key);

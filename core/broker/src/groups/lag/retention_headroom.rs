@@ -47,12 +47,14 @@ pub(super) fn retention_headroom_ms(
     let (count, bytes) = vnode.range_totals(range);
     let growth = growth_rate(segments());
     let share = (SEGMENTS_PER_TOPIC / vnode.leaf_count_of(range.topic).max(1)).max(SEGMENTS_PER_RANGE_MIN);
+    let unread_below = |end| vnode.used(range, consumer.next..end);
     if count <= share {
-        return forecast(with_sizes(segments(), bytes), growth, consumer, retention, now);
+        return forecast(with_sizes(segments(), bytes), growth, consumer, unread_below, retention, now);
     }
     let sealed = segments().next()?.start..segments().rev().find_map(Segment::end)?;
     let segment_at = |offset| Some(vnode.segment_at(range, offset)?.1);
-    forecast(sample(segment_at, sealed, bytes, consumer, share as u64), growth, consumer, retention, now)
+    let sampled = sample(segment_at, sealed, bytes, consumer, share as u64);
+    forecast(sampled, growth, consumer, unread_below, retention, now)
 }
 
 /// Milliseconds until a lag that grows at these `rates` is more than retention keeps.
@@ -105,6 +107,7 @@ fn forecast<'a>(
     segments: impl Iterator<Item = (&'a Segment, u64)>,
     growth: Option<u64>,
     consumer: Consumer,
+    unread_below: impl Fn(Offset) -> u64,
     retention: RetentionLimits,
     now: WallTime,
 ) -> Option<u64> {
@@ -135,7 +138,7 @@ fn forecast<'a>(
         if end <= consumer.next {
             continue;
         }
-        let left = u128::from(end.since(consumer.next)) * 1_000_000;
+        let left = u128::from(unread_below(end)) * 1_000_000;
         let read_in = consumer
             .commit_rate
             .filter(|commit_rate| *commit_rate > 0)
@@ -191,6 +194,7 @@ mod tests {
             with_sizes(segments.iter(), 4000),
             growth_rate(segments.iter()),
             Consumer { next: Offset(next), end: Offset(45), commit_rate },
+            |end| end.0 - next,
             retention,
             WallTime(now),
         )

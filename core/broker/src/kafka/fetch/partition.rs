@@ -307,6 +307,7 @@ impl Partition {
             }
             let step = match place {
                 Ok(place) => self.read(deps, totals, skips, place, resumed.take()),
+                Err(State::Failed(Error::OutOfRange)) if self.pass_jump(deps.ctx) => continue,
                 Err(State::Failed(Error::OutOfRange)) if self.pass_expired_replay(deps, skips) => continue,
                 Err(state) => break state,
             };
@@ -351,6 +352,17 @@ impl Partition {
         })
     }
 
+    /// Passes a jump below the first retained offset, and returns whether it has. The client would otherwise reset its
+    /// offset, by default to the end, although none of the records that it waits for has expired.
+    fn pass_jump(&mut self, ctx: &Context) -> bool {
+        let Ok(topic) = ctx.meta.resolve(self.asked.topic) else { return false };
+        let Some(chain) = topic.chain(self.asked.partition) else { return false };
+        let at = chain.position_at(self.next);
+        let Some(jump) = topic.vnode().jump_at(topic.range_id(at.range), at.next) else { return false };
+        self.next += jump.end.since(at.next);
+        true
+    }
+
     /// Moves to the first retained offset if retention has overtaken a replay. Returns whether it has.
     fn pass_expired_replay(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> bool {
         let topic = self.asked.topic;
@@ -361,7 +373,7 @@ impl Partition {
             |chain: &_| live.vnode().is_replayed(*chain, self.caller.allowance.user(), next..next + 1);
         let chain = live.chain(self.asked.partition).filter(|it| next < start && is_replayed(it));
         let Some(at) = chain.map(|chain| chain.position_at(next)) else { return false };
-        let gap = Gap::expired(at.next..Offset(at.next.0 + (start - next)));
+        let gap = Gap::expired(live.vnode(), live.range_id(at.range), at.next..at.next.plus(start - next));
         skips.log_skip(deps.ctx, (topic, None, None), SkipOrigin::Cursor, at, gap);
         self.next = start;
         true

@@ -202,7 +202,11 @@ impl CursorRead {
                 Ok(Found::Replaced) => self.enter_children(deps),
                 Ok(Found::Removed) => match self.scan.until {
                     // The scan was planned before the removal, and reads the later ranges by itself.
-                    Some(until) => self.skip(deps.ctx, skips, Gap::expired(position.next..until)),
+                    Some(until) => {
+                        let vnode = deps.ctx.meta.state_for(self.topic);
+                        let gap = Gap::expired(vnode, range, position.next..until);
+                        self.skip(deps.ctx, skips, gap);
+                    }
                     None => self.leave_removed_ranges(deps.ctx, skips),
                 },
                 Ok(Found::OverBudget) => break,
@@ -264,7 +268,9 @@ impl CursorRead {
             self.downloads.remove(&before.span);
             self.unavailable.remove(&(before.range, before.span));
         }
-        Some(Gap::expired(before.next..end?.min(self.scan.until.unwrap_or(Offset(u64::MAX)))))
+        let end = end?.min(self.scan.until.unwrap_or(Offset(u64::MAX)));
+        let range = RangeId { topic: self.topic, seq: before.range };
+        Some(Gap::expired(meta.state_for(self.topic), range, before.next..end))
     }
 
     /// Until when the read waits for the location, whatever wait the client has asked for.
@@ -515,7 +521,9 @@ impl CursorRead {
         let positions = positions::leave_removed(topic, &self.positions);
         self.restart_at(positions);
         for (from, to) in unread {
-            self.report_gap(ctx, skips, from, Gap::expired(from.next..to));
+            let range = RangeId { topic: self.topic, seq: from.range };
+            let gap = Gap::expired(ctx.meta.state_for(self.topic), range, from.next..to);
+            self.report_gap(ctx, skips, from, gap);
         }
     }
 

@@ -144,7 +144,8 @@ impl Reader {
         let by = self.stable(ctx, writer, range).filter(|stable| stable.is_current)?.oldest?;
         let bounds = self.bounds(ctx, writer, range);
         let from = by.first.max(bounds.start);
-        (from < bounds.committed).then(|| Withheld { by, from, offsets: bounds.committed.since(from) })
+        let offsets = ctx.meta.state_for(range.topic).used(range, from..bounds.committed);
+        (offsets > 0).then_some(Withheld { by, from, offsets })
     }
 
     /// `None` if the range is stable up to its high watermark, and has no aborted records.

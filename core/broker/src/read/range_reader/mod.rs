@@ -287,7 +287,7 @@ impl RangeReader {
         }
         let vnode = ctx.meta.state_for(range.topic);
         if let Some(row) = vnode.range(range).filter(|row| from < row.start) {
-            return Poll::Ready(Ok(Found::Gap(Gap::expired(from..row.start.min(until)))));
+            return Poll::Ready(Ok(Found::Gap(Gap::expired(vnode, range, from..row.start.min(until)))));
         }
         Poll::Ready(Ok(match self.watermarks.locate(ctx, writer, range, from) {
             Location::End if vnode.is_range_removed(range) => Found::Removed,

@@ -315,6 +315,37 @@ fn primary_that_misses_the_finish_loses_its_segment() {
 }
 
 #[test]
+fn primary_that_misses_a_forced_finish_gives_no_producer_an_offset_of_the_source() {
+    let (mut cluster, [primary, leader, _]) = with_three_roles();
+    cluster.hold(move |_, to, message| {
+        to == primary && matches!(message, Message::Raft(_) | Message::RaftBulk(_))
+    });
+    let finish = cluster.nodes[leader].send(step(Step::ForceFinish));
+    cluster.deliver_all();
+    let early = cluster.nodes[leader].send(produce("t", &["a"]));
+    cluster.deliver_all();
+    cluster.release();
+    assert_eq!(cluster.await_reply(leader, early), produced(1));
+    assert_eq!(cluster.await_reply(leader, finish), Reply::DONE);
+    let (offsets, _) = read(&mut cluster, leader);
+    assert!(offsets.len() == 2 && offsets[1] > WIDE, "{offsets:?}");
+    assert_eq!(values(&mut cluster), ["0", "a"]);
+}
+
+#[test]
+fn jump_of_an_importer_follows_only_the_records_before_it() {
+    let (mut cluster, [_, _, other]) = with_three_roles();
+    let jump = |from| step(Step::Jump { partition: 0, offsets: Offset(START + from)..Offset(START + WIDE) });
+    assert_eq!(cluster.call(other, jump(2)), failed(Reason::OutOfOrder));
+    assert_eq!(cluster.call(other, append(1..2, &[&[1]])), produced(1));
+    for _ in 0..2 {
+        assert_eq!(cluster.call(other, jump(2)), Reply::DONE);
+    }
+    assert_eq!(cluster.call(other, append(WIDE..WIDE + 1, &[&[WIDE]])), produced(1));
+    assert_eq!(read(&mut cluster, other).0, [0, 1, WIDE]);
+}
+
+#[test]
 fn finish_asks_again_if_its_call_to_the_leader_fails() {
     let (mut cluster, [.., other]) = with_three_roles();
     cluster.hold(move |from, _, message| from == other && matches!(message, Message::Job { .. }));

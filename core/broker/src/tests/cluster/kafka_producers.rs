@@ -294,8 +294,9 @@ fn pages_that_are_read_after_the_cut_add_no_later_batch() {
     export.add_producers(&page).unwrap();
     assert!(export.add_producers(&page).is_err(), "its keys do not ascend");
     let mut broker = restored(&mut original, &export, 1, 1000);
+    let next = state(&broker).sealed_end_of(broker.root_range()).unwrap().0;
     let offsets = [from(2, 0), from(1, 0), from(1, 1)].map(|request| offset(broker.call(request)));
-    assert_eq!(offsets, [1, 0, 2].map(Ok));
+    assert_eq!(offsets, [next, 0, next + 1].map(Ok));
 }
 
 #[test]
@@ -325,8 +326,9 @@ fn restored_topic_recognizes_exactly_the_batches_within_its_cut() {
             let mut broker = restored(&mut original, &export, segments, page_bytes);
             broker.advance(wait);
             let case = format!("{segments} segments, pages of {page_bytes} bytes, after {wait:?}");
-            assert_eq!(offset(broker.call(from(9, 0))), Ok(segments as u64), "{case}");
-            let last = if segments == 4 { 3 } else { 4 };
+            let jump = state(&broker).jump_at(broker.root_range(), types::Offset(segments as u64)).unwrap();
+            assert_eq!(offset(broker.call(from(9, 0))), Ok(jump.end.0), "{case}");
+            let last = if segments == 4 { 3 } else { jump.end.0 + 1 };
             let offsets = requests.clone().map(|request| offset(broker.call(request)));
             assert_eq!(offsets, [0, 1, 2, last].map(Ok), "{case}");
         }

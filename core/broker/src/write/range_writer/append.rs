@@ -53,6 +53,7 @@ impl RangeWriter {
         });
         self.rewind_if_ahead(env);
         self.roll_if_too_narrow(env, &request.records);
+        self.roll_before_jump(env, &request.records);
         if request.records.transaction.is_some() && self.may_start_tracking(&env.ctx.meta) {
             // A snapshot brings a ledger without an event, and this batch must not overtake those that waited.
             self.append_waiting(env);
@@ -76,6 +77,25 @@ impl RangeWriter {
             }
             WriterState::Stopped => env.complete(&request, Err(Error::Storage)),
             _ => self.await_segment(env, request),
+        }
+    }
+
+    /// Keeps producers out of a mirror's last segment after a forced promotion.
+    ///
+    /// The node that admitted them may know of the promotion before this one does. The seal then follows it in the Raft
+    /// log, and so makes the jump too.
+    fn roll_before_jump(&mut self, env: &mut Env<'_>, records: &Records) {
+        let topic = env.ctx.meta.stored(self.id.topic);
+        if records.import.is_none() && topic.is_some_and(|topic| topic.is_importing()) {
+            self.roll(env, SealCause::Replaced);
+        } else if topic.is_some_and(|topic| topic.origin.is_some()) {
+            self.roll_if_jump_is_due(env);
+        }
+    }
+
+    pub(super) fn roll_if_jump_is_due(&mut self, env: &mut Env<'_>) {
+        if env.ctx.meta.state_for(self.id.topic).is_jump_due(self.id) {
+            self.roll(env, SealCause::Replaced);
         }
     }
 

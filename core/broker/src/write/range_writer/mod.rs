@@ -221,6 +221,11 @@ impl Ranges {
                     self.update(ctx, id, RangeWriter::retire);
                 }
             }
+            E::JumpsDue(topic) => {
+                for id in self.ids_of(topic) {
+                    self.update(ctx, id, RangeWriter::roll_if_jump_is_due);
+                }
+            }
             E::TopicDeleted { topic, .. } => {
                 for id in self.ids_of(topic) {
                     let range = self.writers.remove(&id).expect("the range was just listed");

@@ -191,6 +191,7 @@ impl RangeWriter {
         env.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });
         self.compare_with_assignment(env, segment);
         self.rewind_if_ahead(env);
+        self.roll_if_jump_is_due(env);
         self.append_waiting(env);
         probe!("write: a segment opens in a retired range", !env.ctx.meta.is_range_active(self.id));
         // The range may have been split while the segment was being created.

@@ -61,6 +61,8 @@ impl Request {
                     | Step::SetShareStarts { .. }
                     | Step::ConfigureGroup { .. }
                     | Step::Finish
+                    | Step::ForceFinish
+                    | Step::Jump { .. }
                     | Step::Grow { .. }
                     | Step::Report { .. }
                     | Step::AddRules { .. }

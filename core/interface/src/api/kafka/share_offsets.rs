@@ -105,7 +105,7 @@ pub struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionProgress {
     pub start: u64,
-    /// The number of finished offsets above `start`.
+    /// The number of offsets above `start` that are finished, or that the partition has jumped.
     pub finished: u64,
 }
 

@@ -365,6 +365,7 @@ fn every_kind_of_command_has_golden_bytes() {
     let pinned = [
         commands(),
         super::lags::commands(),
+        super::jumps::commands(),
         kafka_commands(),
         compaction_commands(),
         other_commands(),

@@ -10,6 +10,7 @@ mod compaction;
 mod fuzz;
 mod golden;
 mod histories;
+mod jumps;
 mod kafka_offsets;
 mod lags;
 mod ledgers;

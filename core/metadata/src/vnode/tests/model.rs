@@ -171,6 +171,8 @@ impl Model {
             | Command::ChangeLags { .. }
             | Command::SealWithLags { .. }
             | Command::FinishImport { .. }
+            | Command::ForceFinishImport { .. }
+            | Command::JumpImport { .. }
             | Command::GrowImport { .. }
             | Command::GrowMirror { .. }
             | Command::ReportImport { .. }

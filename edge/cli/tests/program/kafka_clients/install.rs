@@ -10,13 +10,25 @@ const CONFLUENT_KAFKA: &str = "confluent-kafka==2.17.0";
 
 /// A JVM with the jars that `make test-kafka` uses. Needs the capabilities `java` and `python`.
 pub(crate) fn java() -> Command {
-    static WORDS: LazyLock<String> = LazyLock::new(|| {
-        let _lock = lock("kafka-jars");
-        run(Command::new("python3")
-            .args(["-B", "-c", r"import brokers; print(*brokers.java(), sep='\n')"])
-            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../compat")))
-    });
-    let mut words = WORDS.lines();
+    static WORDS: LazyLock<String> = LazyLock::new(|| install_jars("java"));
+    jvm(&WORDS)
+}
+
+/// Like [`java`], with Kafka Streams and its client.
+pub(crate) fn java_with_streams() -> Command {
+    jvm(&install_jars("java_with_streams"))
+}
+
+/// Returns the command of this function in `compat/brokers.py`, with one word in each line.
+fn install_jars(function: &str) -> String {
+    let _lock = lock("kafka-jars");
+    run(Command::new("python3")
+        .args(["-B", "-c", &format!(r"import brokers; print(*brokers.{function}(), sep='\n')")])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../compat")))
+}
+
+fn jvm(words: &str) -> Command {
+    let mut words = words.lines();
     let mut java = Command::new(words.next().unwrap());
     java.args(words);
     java

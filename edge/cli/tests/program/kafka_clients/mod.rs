@@ -124,6 +124,19 @@ fn running_groups_change_their_protocol_in_both_directions() {
 
 #[test]
 #[ignore = "needs python"]
+fn offsets_from_before_a_restore_skip_no_new_record() {
+    let fixture = Fixture::new().with("MALACHI_RETENTION_INTERVAL_MS", "50");
+    run(fixture, install::python().args(["-I", &format!("{SOURCES}/restored_offsets.py")]));
+}
+
+#[test]
+#[ignore = "needs java, python"]
+fn java_consumer_and_streams_with_its_old_state_continue_after_a_restore() {
+    run(Fixture::new(), install::java_with_streams().arg(format!("{SOURCES}/AfterRestore.java")));
+}
+
+#[test]
+#[ignore = "needs python"]
 fn running_producer_loses_nothing_in_a_restored_topic() {
     python(Fixture::new(), "restored_topic");
 }

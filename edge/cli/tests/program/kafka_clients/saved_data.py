@@ -79,7 +79,7 @@ def write_fixed():
         member.commit(offsets=[TopicPartition("fixed", 0, 3, "note")], asynchronous=False)
 
 
-def check_fixed():
+def check_fixed(is_restored: bool) -> None:
     for partition in [0, 1]:
         found = {
             message.offset(): (message.key(), message.value(), message.headers(), message.timestamp()[1])
@@ -90,7 +90,9 @@ def check_fixed():
     equal((position.offset, position.metadata), (3, "note"))
     shows("config get --topic fixed --json", "123456")
     produce("fixed --partition 1", ["new:record"])
-    equal(values("fixed", 1)[10], "record")
+    [(offset, value)] = list(values("fixed", 1).items())[10:]
+    equal(value, "record")
+    assert offset > 2**40 if is_restored else offset == 10, offset
 
 
 def write_elastic():
@@ -263,7 +265,7 @@ def check(archive, source):
         else:
             malachi(f"backup verify {source}")
             malachi("restore backup" if source == "backup" else f"restore {BUCKET} --take-over --yes")
-        check_fixed()
+        check_fixed(is_restored=source != "directory")
         check_elastic()
         check_compacted()
         check_transactions()

@@ -156,11 +156,15 @@ enum NextChunk {
     Expired,
 }
 
-/// Lost offsets hold no request. Stopping at them would refuse the first new requests after a lossy seal.
+/// Lost and jumped offsets hold no request. Stopping at them would refuse the first new requests that follow them.
 fn skip_lost_offsets(vnode: &Vnode, frontier: &Frontier) -> Offset {
-    let mut end = frontier.end;
+    let before_jump = |end: Offset| {
+        let jump = end.0.checked_sub(1).and_then(|last| vnode.jump_at(frontier.range, Offset(last)));
+        jump.map_or(end, |jump| jump.start)
+    };
+    let mut end = before_jump(frontier.end);
     for (_, segment) in vnode.segments_of(frontier.range).rev() {
-        end = segment.end().filter(|_| segment.next_start() == Some(end)).unwrap_or(end);
+        end = before_jump(segment.end().filter(|_| segment.next_start() == Some(end)).unwrap_or(end));
         if segment.start < end {
             break;
         }
