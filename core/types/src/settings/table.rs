@@ -81,6 +81,8 @@ pub const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 pub const LOCAL_RETENTION_MS: &str = "local.retention.ms";
 /// The size that each range keeps on the disks: an uploaded segment is evicted if this much remains without it.
 pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
+/// How long an empty Kafka group keeps its offsets.
+pub const KAFKA_GROUP_RETENTION_MS: &str = "kafka.group.retention.ms";
 /// Whether ranges split and merge by load.
 pub const AUTO_SPLIT: &str = "auto.split";
 /// The node attribute in which a segment's replicas should differ.
@@ -292,10 +294,11 @@ table! {
         .broker_name("log.index.interval.bytes")
         .for_brokers()
         .without_effect(),
-    native("kafka.group.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)
+    native(KAFKA_GROUP_RETENTION_MS, Kind::Millis(1, YEAR_MS), WEEK)
         .higher_is_safer()
         .for_cluster(variable("KAFKA_GROUP_RETENTION_MS", After("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
-            "Time after which an empty Kafka group is deleted with its offsets.",
+            "Time after which an empty Kafka group is deleted with its offsets. Unless you set this, it keeps them in \
+             each topic where it has unread records, while the table of groups is less than half full.",
         ))
         => kafka_group_retention: Duration,
     native("kafka.transactional.id.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)

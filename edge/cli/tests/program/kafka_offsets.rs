@@ -54,7 +54,7 @@ fn group_with_offsets_starts_an_added_partition_at_its_beginning_even_after_a_re
 }
 
 #[test]
-fn expiry_of_a_lagging_group_is_its_headroom_and_then_a_warning() {
+fn lagging_group_expires_only_under_a_chosen_retention_with_a_forecast_and_a_warning() {
     const WEEK_MS: u64 = 7 * 24 * 3_600_000;
     let (fixture, port) = with_kafka(Fixture::new().with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
     let broker = fixture.start();
@@ -62,6 +62,16 @@ fn expiry_of_a_lagging_group_is_its_headroom_and_then_a_warning() {
     ok(&fixture, "produce t --sample 3");
     commit(&mut connect(port), "g");
     let group = json(&fixture, "group describe t g");
+    assert_ne!(group["headroom_cause"], "offsets_expiry", "{group}");
+
+    broker.kill();
+    let fixture = fixture.with("MALACHI_KAFKA_GROUP_RETENTION_MS", &WEEK_MS.to_string());
+    let broker = fixture.start();
+    let mut group = serde_json::Value::Null;
+    wait_for("the forecast", || {
+        group = json(&fixture, "group describe t g");
+        group["headroom_cause"] == "offsets_expiry"
+    });
     for shown in [&group, &group["ranges"][0]] {
         assert!(shown["retention_headroom_ms"].as_u64().unwrap() <= WEEK_MS, "{group}");
         assert_eq!(shown["headroom_cause"], "offsets_expiry", "{group}");

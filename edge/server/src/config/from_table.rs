@@ -80,8 +80,10 @@ pub(super) fn started_with(values: &Values, environment: Environment) -> Setting
     let mut started = values.broker_config.clone().with(settings::CONNECTIONS_PER_ADDRESS, limit);
     for row in settings::ALL {
         let Some(variable) = row.variable else { continue };
-        // Setting this one to its default keeps the vnodes from growing to five members.
-        if row.name == settings::VNODE_REPLICAS && !values.is_set(variable.name) {
+        // Setting these to their defaults keeps the vnodes from growing to five members, and lets lagging groups expire.
+        let differs_if_set =
+            matches!(row.name, settings::VNODE_REPLICAS | settings::KAFKA_GROUP_RETENTION_MS);
+        if differs_if_set && !values.is_set(variable.name) {
             continue;
         }
         if let Some(text) = canonical_text(values, row.kind, variable) {

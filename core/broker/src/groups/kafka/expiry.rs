@@ -4,8 +4,13 @@
 //! commit, and the departure of the group's last member, are both older than the retention time. A position
 //! that the native protocol has ever written stays.
 //!
-//! A consumer with `auto.offset.reset=latest` then skips the group's lag. So the lag is measured first, and the time
-//! until the expiry is part of the group's headroom.
+//! A consumer with `auto.offset.reset=latest` would then skip the group's lag. So the lag is measured first, and a group
+//! that has one keeps its offsets, with two exceptions:
+//! - The operator has chosen the retention time.
+//! - The table of groups is *crowded*, which means half full. The oldest lagging groups then go, one at a time, until
+//!   it no longer is.
+//!
+//! In both cases, the time until the expiry is part of the group's headroom.
 
 use std::time::Duration;
 
@@ -13,7 +18,9 @@ use bytes::Bytes;
 use metadata::machine::Version;
 use metadata::vnode::{Command, ExpireGroup};
 use peer::message::group::GroupKey;
-use types::{GroupName, TopicId, VnodeId, WallTime};
+use types::collections::SortedSet;
+use types::settings::{KAFKA_GROUP_RETENTION_MS, Source};
+use types::{GroupName, TopicId, VnodeId, WallTime, limits};
 use wire::response::{GroupProgress, GroupState, Headroom};
 
 use super::serves_kafka;
@@ -28,16 +35,36 @@ const GROUPS_PER_STEP: usize = 256;
 /// An idle group is measured, and costs as much as this many others.
 const IDLE_GROUP_COST: usize = 4;
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
+/// The lagging groups that one search can evict from a crowded table. That takes less than the pause between two.
+const EVICTIONS_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(in crate::groups) struct Expiry {
     scan: Scan<(VnodeId, (GroupName, TopicId))>,
     queries_in_flight: usize,
+    /// Whether the search has visited all groups, so that only its evictions are left.
+    has_scanned: bool,
+    /// The oldest lagging groups that the search has found in a crowded table, with the time of their last commit.
+    evictable: SortedSet<(WallTime, GroupKey)>,
+    /// The one whose turn it is.
+    evicting: Option<GroupKey>,
 }
 
 impl Expiry {
     /// Returns the groups whose last commit is old enough. Each must lead to [`Self::on_answer`].
     pub(super) fn step(&mut self, ctx: &mut Context) -> Vec<GroupKey> {
+        let idle =
+            if self.has_scanned { Vec::from_iter(self.next_eviction(ctx)) } else { self.find_idle(ctx) };
+        self.queries_in_flight += idle.len();
+        let is_done = self.has_scanned && self.queries_in_flight == 0 && self.evictable.is_empty();
+        if is_done {
+            self.has_scanned = false;
+        }
+        ctx.rt.after(if is_done { expiry_interval(ctx) } else { STEP_INTERVAL }, GroupsTimer::KafkaExpiry);
+        idle
+    }
+
+    fn find_idle(&mut self, ctx: &Context) -> Vec<GroupKey> {
         let mut idle = Vec::new();
         let mut budget = GROUPS_PER_STEP.saturating_sub(self.queries_in_flight * IDLE_GROUP_COST);
         let groups = |after| {
@@ -50,7 +77,7 @@ impl Expiry {
                 },
             )
         };
-        let is_done = !(ctx.rt.is_serving() && serves_kafka(&ctx.meta))
+        self.has_scanned = !(ctx.rt.is_serving() && serves_kafka(&ctx.meta))
             || self.scan.step(&mut budget, groups, |(_, (group, topic)), ()| {
                 let key = GroupKey { topic, group };
                 if expired_commit(ctx, &key).is_none() {
@@ -59,9 +86,17 @@ impl Expiry {
                 idle.push(key);
                 Visit::Cost(IDLE_GROUP_COST)
             });
-        self.queries_in_flight += idle.len();
-        ctx.rt.after(if is_done { expiry_interval(ctx) } else { STEP_INTERVAL }, GroupsTimer::KafkaExpiry);
         idle
+    }
+
+    /// The group is measured again, because it may have got members since the scan.
+    fn next_eviction(&mut self, ctx: &Context) -> Option<GroupKey> {
+        if self.queries_in_flight > 0 {
+            return None;
+        }
+        let mut oldest_first = std::iter::from_fn(|| self.evictable.pop_first()).map(|(_, key)| key);
+        self.evicting = oldest_first.find(|key| is_crowded(ctx, key));
+        self.evicting.clone()
     }
 
     /// A group `is_abandoned` if it has no native members, and its Kafka coordinator has forgotten it. That happens
@@ -74,15 +109,22 @@ impl Expiry {
         lag: Option<u64>,
     ) {
         self.queries_in_flight -= 1;
+        let has_its_turn = self.evicting.take().is_some_and(|evicting| evicting == *key);
         // The end of a range is unknown, as after a restart. The next search decides, so no lag goes unreported.
         let Some(lag) = lag else { return };
-        if let Some(at) = expired_commit(ctx, key).filter(|_| is_abandoned) {
+        let Some(at) = expired_commit(ctx, key).filter(|_| is_abandoned) else { return };
+        if lag == 0 || has_its_turn || is_retention_chosen(ctx) {
             let topic = key.topic;
             let group = Bytes::copy_from_slice(key.group.as_bytes());
             let name = ctx.meta.topic_display_name(topic);
             let report = LogEvent::OffsetsExpired { topic: name, group: types::name::escape(&group), lag };
             let expire = ExpireGroup { topic, group, idle_since: WallTime(at.0.saturating_add(1)) };
             ctx.propose_as_leader(&Command::ExpireGroup(expire), ExpiryProposal(Box::new(report)));
+        } else if is_crowded(ctx, key) {
+            self.evictable.insert((at, key.clone()));
+            if self.evictable.len() > EVICTIONS_MAX {
+                self.evictable.pop_last();
+            }
         }
     }
 }
@@ -96,6 +138,21 @@ pub(crate) fn on_offsets_expired(
     if result.is_ok() {
         ctx.log(*report);
     }
+}
+
+/// A node that was started with the default's value declares it like one that was started without, so the node's own
+/// configuration counts too.
+fn is_retention_chosen(ctx: &Context) -> bool {
+    ctx.meta.defaults().get(KAFKA_GROUP_RETENTION_MS).source != Source::Default
+        || ctx.rt.config.started_with().get(KAFKA_GROUP_RETENTION_MS).is_some()
+}
+
+/// Whether the groups use half of what the key's topic may have. New groups are rationed from three quarters on.
+fn is_crowded(ctx: &Context, key: &GroupKey) -> bool {
+    ctx.positions.position_load(&ctx.meta, key).is_some_and(|(groups, bytes)| {
+        groups >= limits::GROUPS_PER_TOPIC_MAX as u64 / 2
+            || bytes >= ctx.rt.config.position_bytes_max as u64 / 2
+    })
 }
 
 fn expirable_since(meta: &Catalog, key: &GroupKey) -> Option<WallTime> {
@@ -113,13 +170,15 @@ pub(crate) fn forecasts_expiry(meta: &Catalog) -> bool {
 
 /// Whether the group loses its lag unless it has members, which only its Kafka coordinator knows. One that commits
 /// keeps its offsets even without members.
-pub(in crate::groups) fn may_lose_lag(meta: &Catalog, key: &GroupKey, progress: &GroupProgress) -> bool {
+pub(in crate::groups) fn may_lose_lag(ctx: &Context, key: &GroupKey, progress: &GroupProgress) -> bool {
+    let meta = &ctx.meta;
     let is_committing = matches!(progress.state, GroupState::Progressing | GroupState::FallingBehind);
     progress.lag > 0
         && !is_committing
         && forecasts_expiry(meta)
         && expirable_since(meta, key).is_some()
         && serves_kafka(meta)
+        && (is_retention_chosen(ctx) || is_crowded(ctx, key))
 }
 
 /// Sets the time until the offsets expire, for a group that has had no members of either protocol since
@@ -130,7 +189,7 @@ pub(in crate::groups) fn forecast_expiry(
     empty_since: Option<WallTime>,
     progress: &mut GroupProgress,
 ) {
-    let empty_since = empty_since.filter(|_| may_lose_lag(&ctx.meta, key, progress));
+    let empty_since = empty_since.filter(|_| may_lose_lag(ctx, key, progress));
     let offsets_ms = empty_since.zip(expirable_since(&ctx.meta, key)).map(|(empty_since, committed_at)| {
         let idle_ms = ctx.rt.wall.0.saturating_sub(empty_since.max(committed_at).0);
         (ctx.rt.config.settings().kafka_group_retention.as_millis() as u64).saturating_sub(idle_ms)

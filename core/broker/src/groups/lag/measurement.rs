@@ -445,7 +445,7 @@ impl LagTracker {
         measurement.settle_unread(ctx, topic);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, seen, has_native_members, .. } = measurement;
-        let may_expire = !has_native_members && may_lose_lag(&ctx.meta, &key, &assessment.progress);
+        let may_expire = !has_native_members && may_lose_lag(ctx, &key, &assessment.progress);
         if requester == LagRequester::Survey
             && let Some(tracked) = self.tracked.get(&key)
             && (tracked.is_mixed
@@ -512,7 +512,7 @@ impl LagTracker {
         );
         if let Some(tracked) = tracked {
             // The surveys ask the Kafka coordinator only about groups at risk, so its last answer would go stale.
-            if measurement.has_native_members || !may_lose_lag(&ctx.meta, key, &assessment.progress) {
+            if measurement.has_native_members || !may_lose_lag(ctx, key, &assessment.progress) {
                 tracked.empty_since = None;
             }
             forecast_expiry(ctx, key, tracked.empty_since, &mut assessment.progress);
