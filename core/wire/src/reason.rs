@@ -200,6 +200,10 @@ reasons! {
     /// The number of metadata shards (vnodes) is out of range.
     InvalidVnodeCount = "invalid_vnode_count", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 4096 vnodes.",
+    /// Kafka consumers are reading the topic as this group. They would skip or repeat records if another client moved
+    /// its offsets.
+    KafkaGroupActive = "kafka_group_active", Retry::AfterChange, Effect::None, closes: false =>
+        "Use another group name, or stop those consumers first. `malachi group describe TOPIC GROUP` lists them.",
     /// Every record of a compacted topic needs a key.
     KeyRequired = "key_required", Retry::Never, Effect::None, closes: false =>
         "Give each record a key, or produce to a topic that is not compacted.",

@@ -137,6 +137,7 @@ fn next_step(reason: Reason) -> &'static str {
             "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -` and only known settings. \
              Set `retention.read_max_age_ms` only with `retention.unread_max_age_ms`."
         }
+        Reason::KafkaGroupActive => "Use another group name, or stop those consumers first.",
         Reason::NotNextRecord => "Choose one of the group's next records.",
         Reason::PermissionDenied => {
             "Ask an administrator for a higher role or for an ACL entry on the topic and the consumer group."
@@ -212,9 +213,12 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         }
         R::NoSuchTransaction => ("transaction", StatusCode::NOT_FOUND),
         R::NoSuchGroup | R::NoSuchMember => ("group", StatusCode::NOT_FOUND),
-        R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups | R::WrongGroupKind => {
-            ("group", StatusCode::CONFLICT)
-        }
+        R::GroupActive
+        | R::KafkaGroupActive
+        | R::GroupReset
+        | R::NotNextRecord
+        | R::TooManyGroups
+        | R::WrongGroupKind => ("group", StatusCode::CONFLICT),
         R::InvalidBatch
         | R::InvalidCursor
         | R::InvalidRecordId

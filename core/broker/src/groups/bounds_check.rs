@@ -2,6 +2,7 @@
 //!
 //! The node that the client is connected to checks. It has usually served the records, so its cached high
 //! watermarks cover the positions and the request does not wait. Otherwise it asks the primaries.
+//! A commit also waits here for the decision of `kafka::guard`.
 //!
 //! Invariants:
 //! - A position is refused only by metadata and a high watermark that are newer than its request. If they
@@ -40,7 +41,11 @@ pub(super) struct BoundsChecks {
 /// The request that waits for a check.
 #[derive(Debug)]
 pub(super) enum Held {
-    Commit(Bytes),
+    Commit {
+        cursor: Bytes,
+        /// `None` until the guard has decided.
+        guard: Option<Result<(), Error>>,
+    },
     Reset(GroupOperation),
 }
 
@@ -129,6 +134,17 @@ impl BoundsChecks {
         self.due.extend(is_fresh.then_some(id));
     }
 
+    pub(super) fn on_guard(&mut self, id: RequestId, result: Result<(), Error>) {
+        let Some(Check { key, held: Held::Commit { guard, .. }, .. }) = self.waiting.get_mut(&id) else {
+            return;
+        };
+        *guard = Some(result);
+        let key = key.clone();
+        if self.first_in_line(id, &key) == Some(id) {
+            self.due.insert(id);
+        }
+    }
+
     pub(super) fn on_timer(&mut self, id: RequestId) {
         self.waiting.entry(id).and_modify(|check| check.is_backing_off = false);
         self.due.insert(id);
@@ -138,7 +154,7 @@ impl BoundsChecks {
 impl Check {
     /// Asks each primary once. One that does not answer only leaves the lag too low.
     fn awaits_watermarks(&mut self, deps: &mut Deps<'_>, id: RequestId) -> bool {
-        if matches!(self.held, Held::Commit(_)) || self.deadline <= deps.ctx.rt.now {
+        if matches!(self.held, Held::Commit { .. }) || self.deadline <= deps.ctx.rt.now {
             return false;
         }
         while self.queries_in_flight < limits::LAG_WATERMARK_RPCS_MAX
@@ -181,8 +197,10 @@ impl Groups {
         let bounds = &mut self.commits.bounds;
         bounds.due.extend(bounds.first_in_line(id, &key));
         match (held, result) {
-            (Held::Commit(cursor), Ok(())) => self.commits.resume(deps, &mut self.members, id, key, &cursor),
-            (Held::Commit(_), Err(error)) => self.commits.finish_commit(deps.ctx, id, Err(error)),
+            (Held::Commit { cursor, .. }, Ok(())) => {
+                self.commits.resume(deps, &mut self.members, id, key, &cursor)
+            }
+            (Held::Commit { .. }, Err(error)) => self.commits.finish_commit(deps.ctx, id, Err(error)),
             (Held::Reset(operation), Ok(())) => self.continue_reset(deps, id, key, operation),
             (Held::Reset(_), Err(error)) => deps.ctx.reply(id, Err(error.reason())),
         }
@@ -198,6 +216,9 @@ impl Groups {
         let Some(name) = deps.ctx.meta.topic_name(topic) else {
             return Some(Err(Error::Meta(MetadataError::NoSuchTopic)));
         };
+        if let Held::Commit { guard: pending_or_refused @ (None | Some(Err(_))), .. } = check.held {
+            return pending_or_refused;
+        }
         let is_past_end = |at: &SpanPosition| is_past_end(deps, topic, at, check.ticket);
         check.unproven.retain(|at| is_past_end(at) != Some(false));
         let seems_past_end = check.unproven.iter().any(|at| is_past_end(at) == Some(true));

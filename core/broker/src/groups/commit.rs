@@ -8,6 +8,7 @@
 //! - At most one coordinator proposes a commit. A call with an unknown outcome is not retried.
 //! - A commit is acknowledged once the local metadata includes it, so the next fetch starts after it.
 //!   A node that stores no positions need not wait, because its next fetch asks a member.
+//! - A client's commit is refused while Kafka members read the topic under the group's name.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use wire::{Payload, Reason};
 use super::Deps;
 use super::admission::check_group_names;
 use super::bounds_check::{BoundsChecks, Held, unproven_positions};
+use super::kafka::{Guarded, serves_kafka};
 use super::members::Members;
 use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::api::reply::Reply;
@@ -83,6 +85,8 @@ pub(super) enum Error {
     NotOwner,
     /// Too many commits are being forwarded to coordinators.
     Overloaded,
+    /// Kafka consumers are reading the topic as this group.
+    KafkaMembers,
     Meta(MetadataError),
 }
 
@@ -94,6 +98,7 @@ impl Error {
             Self::InvalidCursor | Self::Meta(MetadataError::Refused) => Reason::InvalidCursor,
             Self::NotOwner => Reason::NotOwner,
             Self::Overloaded => Reason::Overloaded,
+            Self::KafkaMembers => Reason::KafkaGroupActive,
             Self::Meta(MetadataError::GroupReset) => Reason::GroupReset,
             Self::Meta(MetadataError::TooManyGroups) => Reason::TooManyGroups,
             Self::Meta(MetadataError::WrongGroupKind) => Reason::WrongGroupKind,
@@ -372,8 +377,14 @@ fn propose_positions(
     }
     if let Some(bounds) = bounds {
         let unproven = unproven_positions(deps, &key, &positions);
-        if !unproven.is_empty() || bounds.first_in_line(id, &key).is_some() {
-            return bounds.hold(deps, (id, &key), unproven, Held::Commit(token.clone())).map(|()| true);
+        let is_guarded = serves_kafka(&deps.ctx.meta);
+        if is_guarded || !unproven.is_empty() || bounds.first_in_line(id, &key).is_some() {
+            let held = Held::Commit { cursor: token.clone(), guard: (!is_guarded).then_some(Ok(())) };
+            bounds.hold(deps, (id, &key), unproven, held)?;
+            if is_guarded {
+                members.guard.check(deps.ctx, &key, Guarded::Commit(id));
+            }
+            return Ok(true);
         }
     }
     if (member.is_some() || is_reset) && !matches!(origin, Origin::Peer(..)) {

@@ -18,6 +18,7 @@ use wire::Reason;
 
 use super::consumer_slots::ConsumerSlots;
 use super::coordinator::{Coordinator, Output};
+use super::kafka::Guard;
 use super::local_consumers::LocalConsumers;
 use super::remote_members::{CachedAssignment, Proxy, Waiter};
 use crate::api::action::{Action, LogEvent};
@@ -40,6 +41,8 @@ pub(super) struct Members {
     pub(super) slots: ConsumerSlots,
     /// The fetches of the local consumers.
     pub(super) fetches: Fetches,
+    /// Asks for the Kafka members, which this node does not know.
+    pub(super) guard: Guard,
 }
 
 /// What a member has been doing.
@@ -75,6 +78,7 @@ impl Members {
             coordinator: Coordinator::default(),
             proxy: Proxy::default(),
             local: LocalConsumers::default(),
+            guard: Guard::default(),
             fetches: Fetches::new(|id| ReadTag::Groups(GroupsRead::Fetch(id)), Barrier::DeferredGroupFetch),
             slots: ConsumerSlots::new(config.budget.consumers),
         }

@@ -42,6 +42,7 @@ use wire::request::Commit;
 use self::commit::{Committer, Error, commit_needs_fresh_metadata};
 use self::coordinator::Coordinator;
 use self::fetch::{group_fetch, leave_group, start_group_fetch};
+use self::kafka::Guarded;
 use self::lag::LagTracker;
 use self::members::Members;
 use self::offset_reset::{GroupOperation, ResetMode};
@@ -330,6 +331,7 @@ impl Groups {
             GroupsTimer::Positions(key) => request_positions(deps.ctx, key),
             GroupsTimer::Eviction => {
                 self.evict_fetched_positions(deps.ctx);
+                self.members.guard.forget_idle_groups(deps.ctx.rt.now);
                 self.streams.end_silent_streams(deps, &mut self.members);
                 self.streams.end_outdated_streams(deps, &mut self.members);
                 self.members.evict_silent_members(deps.ctx);
@@ -480,6 +482,8 @@ impl Groups {
                 self.on_released(deps, id, waiter, result);
             } else if let Some((id, resume)) = self.members.proxy.positions.refused.pop_front() {
                 self.resume(deps, id, resume, Err(Reason::Overloaded));
+            } else if let Some((request, result)) = self.members.guard.decided.pop_front() {
+                self.on_guarded(deps, request, result);
             } else if let Some(id) = self.commits.bounds.due.pop_first() {
                 self.continue_bounds_check(deps, id);
             } else if let Some(id) = self.streams.due.pop_front() {
@@ -501,6 +505,18 @@ impl Groups {
         let Some(name) = deps.ctx.meta.topic_name(key.topic) else { return };
         self.streams.reassign_streams(deps, &mut self.members, &mut self.commits, key);
         fetch::reassign_polls(deps, &mut self.members, &name, key);
+    }
+
+    fn on_guarded(&mut self, deps: &mut Deps<'_>, request: Guarded, result: Result<(), Error>) {
+        match (request, result) {
+            (Guarded::Commit(id), _) => self.commits.bounds.on_guard(id, result),
+            (Guarded::Stream(id, topic), Ok(())) => {
+                self.streams.on_admitted(deps, &mut self.members, id, topic)
+            }
+            (Guarded::Stream(id, _), Err(error)) => {
+                self.streams.end_stream(deps, &mut self.members, id, error.reason())
+            }
+        }
     }
 
     /// Retries or fails a request that waited for the coordinator. Leaving always succeeds.

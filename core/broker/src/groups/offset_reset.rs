@@ -198,11 +198,8 @@ impl Groups {
         key: GroupKey,
         operation: GroupOperation,
     ) {
-        let needs_kafka_members = serves_kafka(&deps.ctx.meta)
-            && !matches!(
-                operation,
-                GroupOperation::Lag { .. } | GroupOperation::Reset { mode: ResetMode::Missing, .. }
-            );
+        let needs_kafka_members =
+            serves_kafka(&deps.ctx.meta) && !matches!(operation, GroupOperation::Lag { .. });
         self.operations.insert(id, (key.clone(), operation, Ok(None)));
         match needs_kafka_members {
             true => query_kafka_group(deps.ctx, key, KafkaQuery::Operation(id)),
@@ -242,13 +239,14 @@ impl Groups {
         let topic = deps.ctx.meta.resolve(key.topic).map_err(|_| Reason::Unavailable)?;
         let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key).ok_or(Reason::Unavailable)?;
         let exists = !members.is_empty() || !committed.is_empty();
-        // An outage of the other coordinator's vnode must not hide a group that is known to exist.
-        let is_optional = exists
-            && matches!(operation, GroupOperation::Describe | GroupOperation::Next(_, Task::List { .. }));
+        let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
+        // An outage of the other coordinator's vnode must not hide a group that is known to exist, or stop new ones.
+        let is_optional = creates
+            || exists
+                && matches!(operation, GroupOperation::Describe | GroupOperation::Next(_, Task::List { .. }));
         let kafka = if is_optional { kafka.unwrap_or_default() } else { kafka? };
         let kafka = kafka.filter(|group| !group.members.is_empty());
         let exists = exists || kafka.is_some();
-        let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
         let is_share = deps.ctx.positions.is_share_group(&deps.ctx.meta, &key);
         match operation {
             // Before the other refusals, whose advice would not help. A dry run must fail too.

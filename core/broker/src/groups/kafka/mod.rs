@@ -5,6 +5,7 @@
 //! is left for positions. In turn, whatever depends on a group's members asks it for its own.
 
 mod expiry;
+mod guard;
 
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ use crate::runtime::{CallResult, Completion};
 
 pub(super) use expiry::{Expiry, forecast_expiry, may_lose_lag};
 pub(crate) use expiry::{expiry_interval, forecasts_expiry, has_expired, on_offsets_expired};
+pub(super) use guard::{Guard, Guarded};
 
 /// Metadata up to this size is never refused for lack of room. Kafka Streams commits a few bytes of it.
 const SMALL_METADATA_BYTES: usize = 64;
@@ -123,6 +125,7 @@ impl Groups {
         }
         match query {
             KafkaQuery::Owners => {}
+            KafkaQuery::Guard => self.members.guard.on_answer(ctx, &key, &kafka),
             KafkaQuery::Describe(id) => {
                 ctx.reply(
                     id,

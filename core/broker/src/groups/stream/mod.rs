@@ -30,6 +30,7 @@ use super::admission::check_group_names;
 use super::commit::Committer;
 use super::consumer_slots::ConsumerSlots;
 use super::coordinator::{first_key, is_fenced};
+use super::kafka::{Guarded, serves_kafka};
 use super::members::{MemberAssignment, Members, has_positions};
 use super::position_queries::Resume;
 use super::remote_members::Waiter;
@@ -69,6 +70,8 @@ struct Stream {
     progress: Option<StreamProgress>,
     /// The topic on which the group's positions were fetched for this stream.
     fetched: Option<TopicId>,
+    /// The topic on which the group was found to have no Kafka members.
+    admitted: Option<TopicId>,
     state: StreamState,
     /// Present in the state `Reading`, once the stream has started.
     read: Option<Box<CursorRead>>,
@@ -251,6 +254,9 @@ impl Streams {
             };
         };
         let key = GroupKey { topic, group: stream.group.clone() };
+        if stream.admitted != Some(topic) && serves_kafka(&deps.ctx.meta) {
+            return members.guard.check(deps.ctx, &key, Guarded::Stream(id, topic));
+        }
         if !deps.ctx.meta.holds_positions(topic) && stream.fetched != Some(topic) {
             return members.proxy.positions.wait(deps.ctx, &key, id, Resume::Stream);
         }
@@ -279,6 +285,17 @@ impl Streams {
             Ok(()) => self.continue_stream(deps, members, id),
             Err(reason) => self.end_stream(deps, members, id, reason),
         }
+    }
+
+    pub(super) fn on_admitted(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        topic: TopicId,
+    ) {
+        self.streams.entry(id).and_modify(|stream| stream.admitted = Some(topic));
+        self.start_stream(deps, members, id);
     }
 
     pub(super) fn on_positions_fetched(
@@ -619,6 +636,7 @@ fn open_stream(
         in_flight: 0,
         progress: None,
         fetched: None,
+        admitted: None,
         filled_by: None,
         state: StreamState::Reading,
         read: None,

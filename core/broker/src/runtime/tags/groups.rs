@@ -66,6 +66,8 @@ pub(crate) enum KafkaQuery {
     },
     /// The lag sweep wants to know which ranges share a member, or since when there is none.
     Owners,
+    /// Native streams and commits want to know whether the group has Kafka members.
+    Guard,
 }
 
 /// The result of a lag measurement.

@@ -333,6 +333,93 @@ fn expiry_of_a_lagging_group_is_forecast_from_its_last_member_and_then_reported(
     assert_eq!(Vec::from_iter(expiries), [36]);
 }
 
+/// Returns the groups whose offsets have expired, in that order, each with its lag.
+fn expire_idle_groups(cluster: &mut Cluster) -> Vec<(String, u64)> {
+    // One search makes the coordinator forget the group, and the next one finds its offsets.
+    cluster.advance(Duration::from_secs(1300));
+    let events = std::mem::take(&mut cluster.nodes[0].log_events);
+    Vec::from_iter(events.into_iter().filter_map(|event| match event {
+        LogEvent::OffsetsExpired { group, lag, .. } => Some((group, lag)),
+        _ => None,
+    }))
+}
+
+#[test]
+fn lagging_group_outlasts_the_retention_unless_the_table_is_crowded_or_an_operator_has_chosen_it() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut cluster = with_kafka_port(Cluster::with_nodes(1));
+    cluster.succeed(0, create("t"));
+    assert_eq!(cluster.call(0, produce("t", &["a", "b", "c"])), produced(3));
+    for (group, offset) in [("old", 1), ("newer", 2), ("done", 3)] {
+        assert_eq!(commit_offset(&mut cluster, group, offset), GroupReply::OffsetsChanged { partitions: 1 });
+        cluster.advance(Duration::from_secs(1));
+    }
+    cluster.nodes[0].wall.0 += 8 * DAY_MS;
+    assert_eq!(expire_idle_groups(&mut cluster), [("done".to_owned(), 0)]);
+    assert_eq!(offset_in(cluster.call(0, query("old", true))), Some(1));
+
+    let ctx = &mut cluster.nodes[0].node.ctx;
+    let key = crate::groups::GroupKey {
+        topic: ctx.meta.topic(&Bytes::from_static(b"t")).unwrap(),
+        group: group_name("old"),
+    };
+    let (_, bytes) = ctx.positions.position_load(&ctx.meta, &key).unwrap();
+    ctx.rt.config.position_bytes_max = 2 * bytes as usize;
+    assert_eq!(expire_idle_groups(&mut cluster), [("old".to_owned(), 2)]);
+
+    cluster.nodes[0].node.ctx.rt.config.set("kafka.group.retention.ms", 7 * DAY_MS);
+    assert_eq!(expire_idle_groups(&mut cluster), [("newer".to_owned(), 1)]);
+}
+
+#[test]
+fn no_node_lets_a_native_client_move_the_offsets_of_a_running_kafka_group() {
+    let (mut cluster, leader, group) = cluster_with_remote_coordinator();
+    let group: &'static str = group.leak();
+    let member = start_group(&mut cluster, group);
+    start_group(&mut cluster, "uncommitted");
+    let cursor = fetch_page(&mut cluster, 0, &Fetch { max: 1000, ..fetch("t") }).cursor;
+    for node in 0..=OUTSIDER {
+        assert_eq!(cluster.call(node, commit("t", group, &cursor)), failed(Reason::KafkaGroupActive));
+        let create = wire::Request::CreateGroup(wire::request::ResetGroup {
+            topic: name("t"),
+            group: name("uncommitted"),
+            cursor: None,
+            source_group: name(group),
+            force: false,
+            dry_run: false,
+        });
+        assert_eq!(cluster.call(node, create), failed(Reason::AlreadyExists));
+    }
+    assert_eq!(offset_in(cluster.call(leader, query(group, true))), Some(1));
+
+    let node = coordinator(&cluster, group);
+    ask(&mut cluster, node, request(group, GroupOp::Leave(vec![(member, None)])));
+    assert_eq!(cluster.call(OUTSIDER, commit("t", group, &cursor)), Reply::DONE);
+    assert!(offset_in(cluster.call(leader, query(group, true))) > Some(1));
+}
+
+#[test]
+fn silent_kafka_coordinator_stops_only_the_native_commits_that_may_be_a_kafka_groups() {
+    let (mut cluster, leader, group) = cluster_with_remote_coordinator();
+    let cursor = fetch_page(&mut cluster, 0, &Fetch { max: 1000, ..fetch("t") }).cursor;
+    assert_eq!(cluster.call(OUTSIDER, commit("t", "running", &cursor)), Reply::DONE);
+    let mut names = (0..100).map(|it| format!("n{it}"));
+    let new: &'static str = names.find(|it| coordinator(&cluster, it) != leader).unwrap().leak();
+    let group: &'static str = group.leak();
+    cluster.hold(|_, _, message| matches!(message, Message::KafkaGroup { .. }));
+    let cases = [
+        (OUTSIDER, "running", Reply::DONE),
+        (leader, new, Reply::DONE),
+        (leader, group, failed(Reason::Unavailable)),
+    ];
+    for (node, group, expected) in cases {
+        let id = cluster.nodes[node].send(commit("t", group, &cursor));
+        cluster.advance(Duration::from_millis(100));
+        cluster.time_out_held();
+        assert_eq!(cluster.await_reply(node, id), expected, "{group}");
+    }
+}
+
 /// Sends a commit of offset 2, and holds back its first or second attempt.
 fn delay_commit(cluster: &mut Cluster, group: &str, attempts: usize) {
     let node = coordinator(cluster, group);

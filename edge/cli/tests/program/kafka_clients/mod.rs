@@ -112,6 +112,12 @@ fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
 
 #[test]
 #[ignore = "needs python"]
+fn native_consumer_is_refused_while_a_kafka_group_has_members() {
+    python(Fixture::new(), "native_commits");
+}
+
+#[test]
+#[ignore = "needs python"]
 fn transaction_that_blocks_a_group_is_found_and_aborted() {
     python(Fixture::new().with("MALACHI_LAG_STALL_MS", "1000"), "blocked_group");
 }

@@ -463,6 +463,31 @@ def read_exactly_once(all_groups, writer, shares):
             member.commit(asynchronous=False)
 
 
+def native_commits() -> None:
+    """Each kind of Kafka group has read one record of nine, and keeps the other eight."""
+
+    def refused(line: str) -> None:
+        command = [os.environ["MALACHI"], *line.split()]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
+        assert done.returncode != 0 and not done.stdout and "Kafka consumers" in done.stderr, done
+
+    malachi("topic create t -p 1")
+    malachi("produce t", "read\n")
+    all_groups = [Group(name, settings | {"enable.auto.commit": False}) for name, settings in GROUPS.items()]
+    for group in all_groups:
+        group.join()
+    poll_until(all_groups, lambda it: it.read)
+    malachi("produce t", "unread\n" * 8)
+    for group in all_groups:
+        member = group.members[0]
+        refused(f"consume t -g {group.name} --from-end")
+        assert member.committed([TopicPartition("t", 0)], DEADLINE_SECONDS)[0].offset < 0
+        member.commit(group.read[0], asynchronous=False)
+        refused(f"consume t -g {group.name}")
+        member.close()
+        equal(malachi(f"consume t -g {group.name}"), "unread\n" * 8)
+
+
 def splits_and_merges():
     malachi("topic create t")
     writer = NativeWriter()
