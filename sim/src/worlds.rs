@@ -85,6 +85,7 @@ pub const SCENARIOS: &[World] = &[
     World("kafka-commit-across-epochs", records::kafka::scenarios::commit_across_epochs),
     World("kafka-unstored-generation", records::kafka::scenarios::unstored_generation),
     World("kafka-cut-off-node", records::kafka::scenarios::cut_off_node),
+    World("kafka-lost-records", records::kafka::scenarios::lost_records),
     World("kafka-lagging-follower", records::kafka::scenarios::lagging_follower),
     World("reassign-during-outage", records::kafka::operator::scenarios::reassign_during_outage),
     World("drain-during-outage", records::kafka::operator::scenarios::drain_during_outage),

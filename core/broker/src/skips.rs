@@ -6,8 +6,8 @@
 //! Invariants:
 //! - A skip is counted once per consumer group, and once for all readers without a group, however often it
 //!   repeats before a commit. If more records expire in between, only the new ones are added.
-//! - A Kafka client cannot be notified of lost records and names no group, so its loss is counted and logged per user.
-//! - Skipped corruption is reported to the reader every time, or stops it if `stop_at_loss` is set.
+//! - A Kafka client names no group, so the accepted losses that it passes are counted and logged per user.
+//! - A native reader is told of every loss that it passes.
 //! - The history is bounded, so a skip that was evicted from it is counted again.
 
 use std::collections::VecDeque;
@@ -104,7 +104,8 @@ impl SkipTracker {
         }
         let holder = ctx.meta.state_for(range.topic).segments_of(range).rfind(|(_, it)| it.start <= offset);
         if let Some((segment, _)) = holder {
-            let detail = "records are lost, and MALACHI_STOP_AT_DATA_LOSS or their group's key order stops consumers here".to_owned();
+            let detail =
+                "records are lost, and Kafka consumers stop here; see `malachi topic accept-loss`".to_owned();
             ctx.log(crate::api::action::LogEvent::ReadFailed { segment, offset, detail });
         }
     }

@@ -42,7 +42,7 @@ pub mod time;
 pub mod transaction;
 mod vectored;
 
-pub use accepted_loss::AcceptedLoss;
+pub use accepted_loss::{AcceptedLoss, LostOffsets, OpenGap};
 pub use backoff::Backoff;
 pub use codec::Codec;
 pub use compression::{Compression, Encoding};

@@ -396,6 +396,10 @@ operations! {
     182 "preview_configure" PreviewConfigure { scope: ConfigScope, settings: SettingChanges } -> Policies, Reads, ADMIN;
     /// Gives up unreadable records of a topic.
     183 "accept_loss" AcceptLoss { topic: Str, loss: types::AcceptedLoss } -> Empty, Writes, ADMIN;
+    /// Lists the first of a topic's gaps that no operator has accepted.
+    178 "list_gaps" ListGaps { topic: Str } -> Gaps, Reads;
+    /// Lets all readers pass gaps that `list_gaps` has returned.
+    179 "accept_gaps" AcceptGaps { topic: Str, gaps: Vec<types::LostOffsets> } -> Empty, Writes, ADMIN;
     /// Changes the named quotas of a user, a client id or an address, and keeps the others.
     184 "set_quota" SetQuota {
         entity: Box<types::quota::Entity>,
@@ -594,7 +598,7 @@ mod tests {
                 .chain([125, 126, 130, 131, 135, 136, 140, 141, 150])
                 .chain(151..=153)
                 .chain([156, 170, 171])
-                .chain(180..=185)
+                .chain(178..=185)
                 .chain(192..=196)
                 .chain(200..=202)
                 .chain(210..=214)

@@ -95,10 +95,10 @@ reasons! {
     ConsumersMaySkip = "consumers_may_skip", Retry::Never, Effect::None, closes: false =>
         "Stop the topic's Kafka consumers, repeat the command with `--force`, and start them again. They resume at \
          their committed offsets.",
-    /// The next records are lost, and the response cannot say so or `MALACHI_STOP_AT_DATA_LOSS` is set.
+    /// Records are lost, and no operator has accepted that.
     DataLoss = "data_loss", Retry::Never, Effect::None, closes: false =>
-        "See `malachi explain topic TOPIC`. Restore a replica, or move past the gap with `malachi group reset \
-         --to-time`.",
+        "See `malachi explain topic TOPIC`. Restore a replica, or give the records up with `malachi topic \
+         accept-loss TOPIC`.",
     /// Topic deletion is disabled.
     DeletionDisabled = "deletion_disabled", Retry::Never, Effect::None, closes: false =>
         "Allow it with `malachi config set delete.topic.enable=true`.",
@@ -249,9 +249,9 @@ reasons! {
     NoSuchGroup = "no_such_group", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi group list TOPIC`. If its consumers stop before their first commit, use `malachi group \
          create`.",
-    /// No object of the topic can have that round, or no segment has that token.
+    /// The topic has no such gap, no object of it can have that round, or no segment has that token.
     NoSuchLoss = "no_such_loss", Retry::Never, Effect::None, closes: false =>
-        "Take the round or the token from `malachi explain`.",
+        "Repeat `malachi topic accept-loss TOPIC`, or take the round or the token from `malachi explain`.",
     /// The consumer group has no native member of that name.
     NoSuchMember = "no_such_member", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi group describe TOPIC GROUP`. A Kafka member cannot be evicted; stop its process.",

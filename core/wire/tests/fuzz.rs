@@ -101,6 +101,11 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
             scope: wire::request::ConfigScope::Cluster,
             settings: wire::request::SettingChanges(vec![(a.unwrap_or_default(), b)]),
         },
+        ApiKey::ListGaps => Request::ListGaps { topic: a },
+        ApiKey::AcceptGaps => {
+            let lost = types::LostOffsets::new(types::RangeSeq(1), types::Offset(2)..types::Offset(5));
+            Request::AcceptGaps { topic: a, gaps: vec![lost] }
+        }
         ApiKey::AcceptLoss => {
             Request::AcceptLoss { topic: a, loss: types::AcceptedLoss::Objects { round: 7 } }
         }

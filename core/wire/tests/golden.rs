@@ -191,6 +191,11 @@ fn policies() {
         29,
         Request::AcceptLoss { topic: topic(), loss: types::AcceptedLoss::Objects { round: 7 } },
     );
+    let lost = types::LostOffsets::new(types::RangeSeq(1), types::Offset(2)..types::Offset(5));
+    check_request("CF5", 29, Request::ListGaps { topic: topic() });
+    check_request("CF6", 29, Request::AcceptGaps { topic: topic(), gaps: vec![lost] });
+    let gaps = Payload::Gaps(vec![types::OpenGap { lost, is_suspected: true }]);
+    check_response("CF7", 29, ApiKey::ListGaps, Response::Ok(gaps));
     check_request(
         "PS5",
         29,

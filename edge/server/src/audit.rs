@@ -453,6 +453,10 @@ impl Change {
                 Self::new(Kind::QuotaChanged, entity.to_string().as_bytes())
                     .with("settings", describe_changes(rates))
             }
+            Wire::AcceptGaps { topic, gaps } => {
+                let gaps = gaps.iter().map(|gap| format!("{}:{}-{}", gap.range.0, gap.start, gap.end));
+                Self::named(Kind::LossAccepted, topic).with("gaps", Vec::from_iter(gaps).join(","))
+            }
             Wire::AcceptLoss { topic, loss } => {
                 let action = Self::named(Kind::LossAccepted, topic);
                 match *loss {
@@ -562,6 +566,7 @@ impl Change {
             | Wire::DescribeConfig { .. }
             | Wire::PreviewConfigure { .. }
             | Wire::ListQuotas
+            | Wire::ListGaps { .. }
             | Wire::ListClients(_)
             | Wire::DescribeSetup { .. }
             | Wire::DescribeKafkaGroup { .. }

@@ -106,6 +106,7 @@ impl Host for World {
     fn logged(&mut self, id: NodeId, event: LogEvent) -> Result<(), Violation> {
         self.clock.log(|| format!("node {id} {event:?}"));
         self.records.loss.on_log_event(&event);
+        self.check_kafka_skip(id, &event)?;
         self.count_tiering_event(&event);
         match event {
             LogEvent::MetadataStopped { .. } | LogEvent::RaftReplicaLost { .. } => {

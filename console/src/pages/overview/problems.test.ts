@@ -8,10 +8,15 @@ const n2 = { ...n1, id: "2", name: "n2" };
 /** The problems of a healthy cluster after the given changes to its status and to the nodes' reports. */
 function problems(status: object, ...reports: object[]): string[] {
   const cluster: object = { nodes: [n1, n2], warnings: [], unregistered: [], ...status };
-  const report: object = { node: n1, disks: [], explanation: { cause: "alive" } };
+  const report: object = { node: n1, disks: [] };
+  const withDefaults = (changes: { explanation?: object }): object => ({
+    ...report,
+    ...changes,
+    explanation: { cause: "alive", facts: [], ...changes.explanation },
+  });
   return findProblems(
     cluster as Schema<"Cluster">,
-    reports.map((changes) => ({ ...report, ...changes }) as Schema<"NodeDetail">),
+    reports.map((changes) => withDefaults(changes) as Schema<"NodeDetail">),
   ).map(({ tone, title, effects = [] }) => [`${tone}: ${title}`, ...effects].join(" > "));
 }
 
@@ -33,6 +38,13 @@ test("a connected node can be sick, but a drain is no fault", () => {
       { node: n2, explanation: { verdict: "stalled", cause: "raft_log_failed" } },
     ),
   ).toEqual(["bad: n2: raft log failed", "info: n1: draining"]);
+});
+
+test("a loss that two nodes report has one card", () => {
+  const explanation = {
+    facts: [["lost_records", "topic t has lost 1 record(s) at offset 1 of partition 0"]],
+  };
+  expect(problems({}, { explanation }, { node: n2, explanation })).toEqual(["bad: Records are lost"]);
 });
 
 test("segments are summed over the nodes", () => {

@@ -56,6 +56,7 @@ export function findProblems(
   return [
     ...cards,
     ...symptoms,
+    ...ofLosses(reports),
     ...ofTier(tier),
     ...ofCluster(cluster, cluster.warnings.filter(isNews)),
   ].sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
@@ -103,6 +104,20 @@ function* ofNode(node: Schema<"Node">, report?: Schema<"NodeDetail">): Generator
       tone: "warn",
       detail: `the ${disk.directory} disk of ${node.name} has ${formatBytes(disk.free_bytes)} free of ${formatBytes(disk.total_bytes)}`,
       next: "shorten retention, grow the volume or add a node",
+    };
+  }
+}
+
+function* ofLosses(reports: Schema<"NodeDetail">[]): Generator<Problem> {
+  const facts = reports.flatMap(({ explanation }) => explanation.facts);
+  const losses = new Set(facts.filter(([name]) => name === "lost_records").map(([, text]) => text));
+  for (const loss of losses) {
+    yield {
+      tone: "bad",
+      title: "Records are lost",
+      detail: `${loss}. Kafka consumers stop there`,
+      next: "restore a replica, or give the records up with `malachi topic accept-loss TOPIC`",
+      to: "/topics",
     };
   }
 }

@@ -57,7 +57,7 @@ export function HealthNotice({ topic, row }: { topic: string; row: Row | undefin
   return (
     <Notice tone={offline > 0 ? "bad" : "warn"} title={counts.filter(Boolean).join(", ")}>
       {offline > 0
-        ? "Too many replicas are down to accept writes, or to serve every record. "
+        ? "Too many replicas are down to accept writes, or to serve every record, or records are lost. "
         : "A replica is down, behind or missing. "}
       {row.kind === "elastic" && "Ranges that a split or merge has replaced count too. "}
       <Link to={topicPath(topic, "segments")} underline="always">

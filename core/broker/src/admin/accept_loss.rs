@@ -1,17 +1,54 @@
-//! The admin request that gives up a topic's unreadable records.
+//! The admin requests that list and give up a topic's unreadable records.
 
-use metadata::vnode::Command;
-use types::{AcceptedLoss, TopicId};
-use wire::{Reason, Str};
+use metadata::machine::Version;
+use metadata::vnode::{Command, LossStep};
+use types::{AcceptedLoss, LostOffsets, OpenGap, RangeId, TopicId};
+use wire::{Payload, Reason, Str};
 
-use super::{Outcome, propose, resolve_topic};
+use super::{Outcome, propose, ready, resolve_topic};
 use crate::api::event::RequestId;
 use crate::context::Context;
-use crate::maintenance::compaction::loss_token;
+use crate::read::{Reader, loss_token, stops_at_losses};
 use crate::runtime::tags::admin::TopicChange;
 
 /// A restore names its uploads with the round that is this far ahead.
 const RESTORE_HORIZON_MS: u128 = 7 * 24 * 3600 * 1000;
+
+pub(crate) fn list_gaps(ctx: &Context, reader: &Reader, topic: &Str) -> Outcome {
+    let mut gaps = reader.open_gaps(&ctx.meta, resolve_topic(&ctx.meta, topic)?);
+    gaps.truncate(OpenGap::LIST_MAX);
+    ready(Payload::Gaps(gaps))
+}
+
+/// Refuses offsets that are not lost, because their acceptance would hide a later loss.
+pub(crate) fn accept_gaps(
+    ctx: &mut Context,
+    reader: &Reader,
+    id: RequestId,
+    topic: &Str,
+    offsets: Vec<LostOffsets>,
+) -> Outcome {
+    let topic = resolve_topic(&ctx.meta, topic)?;
+    let vnode = ctx.meta.state_for(topic);
+    if !stops_at_losses(&ctx.meta) {
+        return Err(Reason::UpgradePending);
+    }
+    // The vnode follows a finalized cluster in a moment.
+    if vnode.version() < Version::RELEASE_0_7 {
+        return Err(Reason::Unavailable);
+    }
+    let open = reader.open_gaps(&ctx.meta, topic);
+    // A retry after a lost reply finds its gaps accepted.
+    let is_lost = |lost: &LostOffsets| {
+        open.binary_search_by_key(lost, |gap| gap.lost).is_ok()
+            || vnode.is_loss_recorded(RangeId { topic, seq: lost.range }, lost.offsets())
+    };
+    if offsets.len() > OpenGap::LIST_MAX || !offsets.iter().all(is_lost) {
+        return Err(Reason::NoSuchLoss);
+    }
+    let command = Command::ChangeLosses { topic, step: LossStep::Accepted, offsets };
+    propose(ctx, id, &command, TopicChange::Configure)
+}
 
 pub(crate) fn serve(ctx: &mut Context, id: RequestId, topic: &Str, loss: AcceptedLoss) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;

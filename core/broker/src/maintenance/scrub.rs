@@ -20,6 +20,7 @@ use types::{Instant, SegmentId};
 use crate::api::maintenance_config::{LogEvent, ScrubResult};
 use crate::context::Context;
 use crate::metadata::Catalog;
+use crate::runtime::InternalEvent;
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceTimer};
 
 /// Maximum number of replicas queued for a priority check.
@@ -154,7 +155,10 @@ impl Scrubber {
             Err(error) => Some(error.to_string()),
         };
         match finding {
-            None => self.record_ok(ctx, segment),
+            None => {
+                self.record_ok(ctx, segment);
+                ctx.emit(InternalEvent::VerificationPassed(segment, records, bytes));
+            }
             Some(finding) => self.record_damage(ctx, segment, finding),
         }
     }

@@ -1,17 +1,11 @@
 //! Offsets that can never be read, and why.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 
-use metadata::vnode::Vnode;
-use types::{Offset, RangeId, SegmentId};
+use metadata::vnode::{LossState, Vnode};
+use types::{Offset, RangeId};
 
-use super::Reader;
-use crate::metadata::Catalog;
 use crate::write::Gaps;
-
-/// Maximum number of corrupt offset spans remembered.
-const CORRUPT_SPANS_MAX: usize = 256;
 
 /// Consecutive offsets without records, counted by cause. Records that are merely unreachable are no gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +18,10 @@ pub(crate) struct Gap {
     pub(crate) lost: u64,
     /// Reserved after a lost segment whose end is unknown. Few or none of them held records.
     pub(crate) reserved: u64,
-    /// Whether the lost records are in a batch that no replica can decode, and that no operator has given up.
+    /// Whether the lost records are in a batch that no replica can decode, and whose upload no operator has given up.
     pub(crate) is_corrupt: bool,
+    /// Set for a loss that a read has met, once the upgrade to release 0.7 is finalized.
+    pub(crate) state: Option<LossState>,
 }
 
 impl Gap {
@@ -45,6 +41,7 @@ impl Gap {
             lost: 0,
             reserved: 0,
             is_corrupt: false,
+            state: None,
         }
     }
 
@@ -55,6 +52,7 @@ impl Gap {
             lost: offsets.end.since(offsets.start),
             reserved: 0,
             is_corrupt: false,
+            state: None,
         }
     }
 
@@ -62,37 +60,10 @@ impl Gap {
     pub(crate) fn is_loss(self) -> bool {
         self.lost > 0 || self.reserved > 0
     }
-}
 
-/// Offset spans that are corrupt in every replica, oldest first. Kept for diagnostics.
-#[derive(Debug, Default)]
-pub(super) struct CorruptSpans(VecDeque<(SegmentId, Offset, Offset)>);
-
-impl CorruptSpans {
-    pub(super) fn insert(&mut self, segment: SegmentId, from: Offset, to: Offset) {
-        if self.0.contains(&(segment, from, to)) {
-            return;
-        }
-        if self.0.len() >= CORRUPT_SPANS_MAX {
-            self.0.pop_front();
-        }
-        self.0.push_back((segment, from, to));
-    }
-}
-
-impl Reader {
-    pub(crate) fn record_corruption(&mut self, segment: SegmentId, from: Offset, to: Offset) {
-        self.ranges.corrupt.insert(segment, from, to);
-    }
-
-    /// The known corrupt spans of `range`, as (segment, start, exclusive end).
-    pub(crate) fn corrupt_spans(
-        &self,
-        meta: &Catalog,
-        range: RangeId,
-    ) -> impl Iterator<Item = (SegmentId, Offset, Offset)> {
-        let spans = self.ranges.corrupt.0.iter().copied();
-        spans.filter(move |(segment, ..)| segment.range == range && meta.contains_segment(*segment))
+    /// Whether it is a loss that no operator has accepted. That stops every reader which cannot report it.
+    pub(crate) fn is_open_loss(self) -> bool {
+        self.is_loss() && self.state != Some(LossState::Accepted)
     }
 }
 

@@ -17,6 +17,7 @@ mod end_check;
 mod gap;
 pub(crate) mod high_watermark;
 mod long_poll;
+mod loss;
 mod partial_batch_cache;
 mod range_reader;
 mod readahead;
@@ -51,6 +52,7 @@ pub(crate) use empty_intervals::EmptyInterval;
 pub(crate) use gap::Gap;
 pub(crate) use high_watermark::stable::{Stable, Withheld};
 pub(crate) use long_poll::Keys;
+pub(crate) use loss::{loss_token, may_remove_lost, recorded_gaps, stops_at_losses};
 pub(crate) use range_reader::Found;
 pub(crate) use range_reader::batches::Batches;
 pub(crate) use range_reader::budget::Metering;
@@ -149,6 +151,12 @@ impl Reader {
                 self.resume_fsynced_searches(ctx, writer);
                 self.revalidate_watermarks(ctx, writer, [segment.range]);
             }
+            E::VerificationPassed(segment, records, _) => {
+                if let Some(start) = ctx.meta.segment(*segment).map(|row| row.start) {
+                    let end = Offset(start.0.saturating_add(*records));
+                    self.ranges.losses.on_readable(ctx, *segment, start..end);
+                }
+            }
             E::LedgerChanged(range) => self.revalidate_watermarks(ctx, writer, [*range]),
             E::TopicCreated(name) | E::TopicTrashed(_, name) => self.wake_readers(ctx, name),
             E::TopicDeleted { topic, name, .. } => {
@@ -186,6 +194,7 @@ impl Reader {
                     self.check_invariants();
                 }
                 self.ranges.tick();
+                self.ranges.losses.retry(ctx);
             }
             ReadTimer::LongPoll(tag) => self.end_waits(ctx, vec![tag], ReadOutcome::TimedOut),
             ReadTimer::Search(tag) => self.resume_search(ctx, writer, tag, false),

@@ -80,18 +80,36 @@ impl TestBroker {
 }
 
 #[test]
-fn lost_records_stop_a_consumer_or_are_counted() {
+fn lost_records_stop_a_consumer_until_their_loss_is_accepted() {
     let mut broker = broker_with_sealed_segment();
     broker.corrupt_batch(2, 80);
-    broker.node.ctx.rt.config.set("stop.at.data.loss", true);
-    let results = [0, 4].map(|offset| broker.fetch_partition(offset).map(|(count, next, _)| (count, next)));
-    assert_eq!(results, [Ok((4, 4)), Err(Error::Storage)]);
-    assert_eq!(
-        broker.log_events.iter().filter(|it| format!("{it:?}").contains("STOP_AT_DATA_LOSS")).count(),
-        1
-    );
-    broker.node.ctx.rt.config.set("stop.at.data.loss", false);
+    let results =
+        [0, 4, 4].map(|offset| broker.fetch_partition(offset).map(|(count, next, _)| (count, next)));
+    assert_eq!(results, [Ok((4, 4)), Err(Error::Lost), Err(Error::Lost)]);
+    assert_eq!(broker.log_events.iter().filter(|it| format!("{it:?}").contains("accept-loss")).count(), 1);
+    assert_eq!(broker.skipped_offsets(), []);
+    let intact = types::LostOffsets::new(types::RangeSeq(0), types::Offset(4)..types::Offset(7));
+    let too_much = wire::Request::AcceptGaps { topic: name("t"), gaps: vec![intact] };
+    assert_eq!(broker.call(too_much), failed(Reason::NoSuchLoss));
+    assert_eq!(accept_gaps(|request| broker.call(request)), 1);
     assert_eq!((broker.fetch_partition(4), broker.skipped_offsets()), (Ok((5, 11, 11)), vec![(4, 6)]));
+
+    let withdraw = wire::Request::AcceptLoss { topic: name("t"), loss: types::AcceptedLoss::Nothing };
+    assert_eq!(broker.call(withdraw), Reply::DONE);
+    assert_eq!(broker.fetch_partition(4), Err(Error::Lost));
+}
+
+pub(super) fn open_gaps(reply: Reply) -> Vec<types::OpenGap> {
+    let Reply::Ok(wire::Payload::Gaps(gaps)) = reply else { panic!("{reply:?}") };
+    gaps
+}
+
+/// Does what `malachi topic accept-loss t` does, and returns the number of gaps.
+pub(super) fn accept_gaps(mut call: impl FnMut(wire::Request) -> Reply) -> usize {
+    let open = open_gaps(call(wire::Request::ListGaps { topic: name("t") }));
+    let gaps = open.iter().map(|gap| gap.lost).collect();
+    assert_eq!(call(wire::Request::AcceptGaps { topic: name("t"), gaps }), Reply::DONE);
+    open.len()
 }
 
 #[test]
@@ -99,6 +117,8 @@ fn each_user_that_skips_lost_records_is_logged_once() {
     use crate::api::maintenance_config::LogEvent::Skipped;
     let mut broker = broker_with_sealed_segment();
     broker.corrupt_batch(2, 80);
+    assert_eq!(broker.fetch_partition(4), Err(Error::Lost));
+    accept_gaps(|request| broker.call(request));
     let users = [true, false].map(|admin| Permissions { admin, produce: false, consume: true });
     for user in users.into_iter().chain(users) {
         let request = kafka_fetch(&[at(&broker, 4)], 0);
@@ -117,6 +137,9 @@ fn search_summarizes_only_a_segment_that_it_has_read_completely() {
         let mut broker = broker_with_sealed_segment();
         if !is_intact {
             broker.corrupt_batch(2, 80);
+            let stopped = api::Reply::Offsets { results: vec![Err(Error::Lost)], leader_epoch: 0 };
+            assert_eq!(broker.call(list(Target::Time(1 << 60))), stopped.into());
+            accept_gaps(|request| broker.call(request));
         }
         assert_eq!(broker.first_segment().summary(), None);
         assert_eq!(

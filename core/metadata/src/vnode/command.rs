@@ -54,6 +54,8 @@ pub enum Command {
     Recall { topic: TopicId } = 180,
     /// Gives up unreadable records of a topic.
     AcceptLoss { topic: TopicId, loss: types::AcceptedLoss } = 181,
+    /// Records that offsets are lost, readable again or given up. Skips those that are not retained. Idempotent.
+    ChangeLosses { topic: TopicId, step: super::LossStep, offsets: Vec<types::LostOffsets> } = 250,
     /// Like `DeleteSegment`, unless the topic's limits may have changed since retention decided on it.
     ExpireSegment { segment: SegmentId, basis: ExpiryBasis } = 28,
     /// Voids the expiries that were decided before a policy or the cluster's retention changed.
@@ -246,6 +248,7 @@ impl Command {
             | Self::LockRecords(_)
             | Self::EndLocks(_)
             | Self::ReleaseAssignments(_) => Version::RELEASE_0_6,
+            Self::ChangeLosses { .. } => Version::RELEASE_0_7,
             _ => Version::FIRST,
         }
     }

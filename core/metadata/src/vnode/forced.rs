@@ -222,6 +222,7 @@ impl Vnode {
             self.tables.recover_mark(id.range.topic, found, inventory.now);
         }
         self.mark_recovered_growth(&surviving);
+        self.tables.accept_recovered_gaps(&surviving, self.version);
         contradictions
     }
 

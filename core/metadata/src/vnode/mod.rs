@@ -53,6 +53,7 @@ mod layout;
 mod ledger;
 mod life;
 mod live;
+mod losses;
 mod lost_swaps;
 mod migration;
 mod name_epoch;
@@ -126,6 +127,7 @@ pub use layout::Layout;
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use life::{Former, Life, LifeProgress};
 pub use live::{Absent, Live};
+pub use losses::{LossState, LossStep};
 pub use migration::{Export, Migration, MigrationId, PartId};
 pub use name_epoch::UsedNames;
 pub use overview::TopicOverview;
@@ -356,6 +358,9 @@ impl Vnode {
             Command::Configure { topic, changes, basis } => self.configure(topic, changes, basis),
             Command::Recall { topic } => self.recall(topic),
             Command::AcceptLoss { topic, loss } => self.accept_loss(topic, loss),
+            Command::ChangeLosses { topic, step, offsets } => {
+                self.writable_tables(topic)?.change_losses(topic, step, &offsets)
+            }
             Command::ExpireSegment { segment, basis } => self.expire_segment(segment, basis),
             Command::PoliciesChanged => {
                 self.policy_epoch = self.policy_epoch.saturating_add(1);

@@ -75,6 +75,7 @@ impl Vnode {
             tables.recover_mark(topic, found, survivor.now);
         }
         tables.rewind_positions(replicas);
+        tables.accept_recovered_gaps(&source.tables, self.version);
         self.tables.extend(tables);
         true
     }

@@ -85,6 +85,7 @@ impl Command {
 
             Self::Trash { topic, .. }
             | Self::ChangeLags { topic, .. }
+            | Self::ChangeLosses { topic, .. }
             | Self::Assign { topic, .. }
             | Self::AssignAutomatically { topic, .. }
             | Self::RemoveRanges { topic, .. } => Scope::Upkeep(*topic),

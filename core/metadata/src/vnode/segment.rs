@@ -279,6 +279,7 @@ impl Tables {
                 return Err(Refusal::LedgerBehind);
             }
             self.forget_aborts(id.range, end);
+            self.losses.expire(id.range, end);
             self.expire_ancestors(id.range);
         }
         let segment = self.segments.remove(id).expect("looked up above");

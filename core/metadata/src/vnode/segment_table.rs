@@ -24,6 +24,8 @@ pub(super) struct Segments {
     /// Has an entry for exactly the ranges that have segments.
     by_range: OrdMap<RangeId, RangeSegments>,
     active: OrdSet<SegmentId>,
+    /// The segments that lost offsets follow.
+    before_gaps: OrdSet<SegmentId>,
     totals: TotalsByTopic,
     /// Has an entry for exactly the nodes in some replica set.
     by_node: SortedMap<NodeId, TotalsByTopic>,
@@ -174,6 +176,27 @@ impl Segments {
         ids.map(|id| (*id, self.get(*id).expect("an indexed segment exists")))
     }
 
+    /// The lost offsets between segments, sorted.
+    pub(super) fn gaps(&self) -> impl Iterator<Item = (RangeId, std::ops::Range<Offset>)> {
+        self.before_gaps.iter().map(|id| self.gap_after(*id))
+    }
+
+    /// Like [`gaps`](Self::gaps), for one topic.
+    pub(super) fn gaps_of(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, std::ops::Range<Offset>)> {
+        self.before_gaps_of(topic).map(|id| self.gap_after(id))
+    }
+
+    fn before_gaps_of(&self, topic: TopicId) -> impl Iterator<Item = SegmentId> {
+        let first = SegmentId { range: RangeId { topic, seq: types::RangeSeq(0) }, seq: SegmentSeq(0) };
+        self.before_gaps.range(first..).copied().take_while(move |id| id.range.topic == topic)
+    }
+
+    fn gap_after(&self, id: SegmentId) -> (RangeId, std::ops::Range<Offset>) {
+        let segment = self.get(id).expect("an indexed segment exists");
+        let end = segment.end().expect("only a seal loses offsets");
+        (id.range, end..end.plus(segment.lost()))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.totals.sum.count
     }
@@ -256,6 +279,7 @@ impl Segments {
             self.by_node.entry(*node).or_default().add(id.range.topic, Totals::of(&segment));
         }
         self.active.extend(segment.is_active().then_some(id));
+        self.before_gaps.extend((segment.lost() > 0).then_some(id));
         let segments = self.by_range.entry(id.range).or_default();
         segments.totals.add(Totals::of(&segment));
         let before = segments.holders.digest();
@@ -275,6 +299,7 @@ impl Segments {
             self.by_range.remove(&id.range);
         }
         self.active.remove(&id);
+        self.before_gaps.remove(&id);
         self.totals.subtract(id.range.topic, Totals::of(&segment));
         for node in &segment.replicas {
             let totals = self.by_node.entry(*node).or_default();
@@ -306,6 +331,7 @@ impl Table for Segments {
     fn copy_topic(&mut self, from: &Self, topic: TopicId) {
         let Some(totals) = from.totals.topics.get(&topic) else { return };
         self.totals.add(topic, *totals);
+        self.before_gaps.extend(from.before_gaps_of(topic));
         for (node, totals) in &from.by_node {
             if let Some(totals) = totals.topics.get(&topic) {
                 self.by_node.entry(*node).or_default().add(topic, *totals);
@@ -325,6 +351,9 @@ impl Table for Segments {
             if let Some((id, _)) = segments.active(*range) {
                 self.active.remove(&id);
             }
+        }
+        for id in Vec::from_iter(self.before_gaps_of(topic)) {
+            self.before_gaps.remove(&id);
         }
         self.totals.remove(topic);
         self.by_node.retain(|_, totals| {

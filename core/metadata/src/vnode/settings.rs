@@ -106,6 +106,9 @@ impl Vnode {
             AcceptedLoss::Objects { round } => accepted.round = Some(round),
             AcceptedLoss::Batches { token } => accepted.token = Some(token),
         }
+        if loss == AcceptedLoss::Nothing {
+            self.tables.losses.withdraw_acceptances(topic);
+        }
         Ok(Reply::TopicAltered)
     }
 

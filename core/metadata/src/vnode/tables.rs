@@ -13,6 +13,7 @@ use types::{RangeId, SegmentId, TopicId, limits};
 use super::automatic::AutoAssignments;
 use super::jumps::Jumps;
 use super::lags::Lags;
+use super::losses::Losses;
 use super::overlay::is_canonical;
 use super::pending_offsets::PendingOffsets;
 use super::position::{GroupPositions, Positions};
@@ -119,6 +120,7 @@ tables! {
     pending_offsets: PendingOffsets,
     automatic: AutoAssignments,
     lags: Lags,
+    losses: Losses,
     jumps: Jumps,
 }
 

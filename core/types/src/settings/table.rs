@@ -506,8 +506,8 @@ table! {
     group(SHARE_SESSION_MS, POSITIVE, "45000").broker_name("group.share.session.timeout.ms"),
     native("stop.at.data.loss", Kind::Boolean, "false").higher_is_safer()
         .for_cluster(variable("STOP_AT_DATA_LOSS", After("REPLICATION_GROUP_COMMIT_INTERVAL_MS"),
-            "Fails reads with `data_loss` at records that no replica has intact, instead of skipping and \
-             reporting them. Use it if some clients cannot receive that report. Set it on every node.",
+            "Stops native readers with `data_loss` at lost records until `malachi topic accept-loss`, like Kafka \
+             consumers. Otherwise they report the loss and go on. Set it on every node.",
         ))
         => stop_at_loss: bool,
     native("tier.backup.interval.ms", Kind::Millis(1, YEAR_MS), "300000")

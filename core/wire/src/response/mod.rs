@@ -155,6 +155,8 @@ pub enum Payload {
     UserDetails(UserDetailsPage),
     /// Storage policies, as JSON text.
     Policies(Bytes),
+    /// A topic's gaps that no operator has accepted. More may follow a full list.
+    Gaps(Vec<types::OpenGap>),
     /// All quotas.
     Quotas(types::quota::Quotas),
     /// The largest clients.

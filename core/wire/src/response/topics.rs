@@ -64,7 +64,8 @@ pub struct TopicHealth {
     pub replication_factor: u8,
     /// Ranges that lack a replica, and are not offline.
     pub under_replicated_ranges: u32,
-    /// Ranges that accept no writes or have unreadable records, because too many replicas are down.
+    /// Ranges that accept no writes or have unreadable records, because too many replicas are down or a loss is not
+    /// accepted.
     pub offline_ranges: u32,
 }
 

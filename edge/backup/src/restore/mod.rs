@@ -1,6 +1,7 @@
 //! Restores a backup: checks it and the target, stages replicas, adds settings and users, and publishes topics.
 
 mod choose;
+mod losses;
 mod offsets;
 mod plan;
 mod retention;
@@ -247,12 +248,15 @@ async fn prepare<'a>(
     for ((_, topic), scan) in backup.labeled().into_iter().zip(scans) {
         let policy = policy_of(&topic.export).and_then(|name| existing.get(name).or(policies.get(name)));
         let placement = Placement::new(&topic.export, policy, &additions.first);
+        let accepted = losses::accepted(cluster, backup.manifest.origin, topic, &scan.damaged).await?;
         let mut plan =
             Plan::new(cluster, topic.export.clone(), is_named, ids(topic), scan.rows, placement).await?;
         plan.commits = rewind.as_ref().and_then(|rewind| rewind.commits(topic));
+        plan.accepted = accepted;
         if destination.is_some() {
             plan.drop_replicas(policy);
         }
+        warnings.extend(losses::warning(&plan)?);
         largest = plan.export()?.len().max(largest);
         // A smaller batch is limited by the node's memory, and not by its frame size.
         if scan.batch_bytes_max > types::limits::KAFKA_BATCH_BYTES_MAX + REQUEST_OVERHEAD_BYTES {

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::Value;
 use types::collections::SortedSet;
 use types::settings::{Binding, Defaults, MIN_INSYNC_REPLICAS, REPLICAS};
-use types::{Codec as _, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{Codec as _, LostOffsets, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
 use wire::request::SettingChanges;
@@ -135,6 +135,8 @@ pub(super) struct Plan {
     pub(super) rows: Vec<Row>,
     /// Set if the topic is cut by time: the transactions that commit if that leaves them open.
     pub(super) commits: Option<SortedSet<TransactionKey>>,
+    /// The losses at which no consumer of the restored topic stops.
+    pub(super) accepted: Vec<LostOffsets>,
     /// Whether the topic is trashed in the backup, and the operator has asked for it by name.
     undeletes: bool,
 }
@@ -154,7 +156,18 @@ impl Plan {
         let settings = row.settings.clone();
         let undeletes = row.is_trashed() && is_named;
         let name = if undeletes { row.name.to_string() } else { row.label(original.topic().0) };
-        Ok(Self { name, original, id, policy, settings, placement, rows, commits: None, undeletes })
+        Ok(Self {
+            name,
+            original,
+            id,
+            policy,
+            settings,
+            placement,
+            rows,
+            commits: None,
+            accepted: Vec::new(),
+            undeletes,
+        })
     }
 
     /// Sends the records to the target's location, unless tiering is off. The upload replaces each `remote`.
@@ -191,7 +204,11 @@ impl Plan {
 
     /// The part of the topic's metadata that must fit in one request.
     pub(super) fn export(&self) -> Result<Bytes> {
-        Ok(self.restored(&self.original.clone().without_producers())?.encode())
+        Ok(self.restored_export()?.encode())
+    }
+
+    pub(super) fn restored_export(&self) -> Result<Export> {
+        self.restored(&self.original.clone().without_producers())
     }
 
     fn restored(&self, original: &Export) -> Result<Export> {
@@ -201,6 +218,7 @@ impl Plan {
         let mut export = Export::decode(bytes).map_err(|_| invalid())?;
         let now = crate::wall_time(std::time::SystemTime::now());
         export.set_settings(self.settings.clone());
+        export.accept_losses(&self.accepted);
         export.restart_trash_period(now);
         if self.undeletes {
             export.undelete(now).map_err(|_| invalid())?;

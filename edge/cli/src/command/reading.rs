@@ -69,7 +69,8 @@ pub(super) struct ReadArgs {
     /// its append time
     #[arg(long, value_name = "ID", conflicts_with_all = ["from_beginning", "from_end"])]
     from_id: Option<String>,
-    /// Fail, instead of warning and going on, if unread records were removed by retention or are damaged
+    /// Stop and fail at unread records that retention has removed or that are lost. By default the command warns
+    /// and goes on, and fails in the end only after a loss that `topic accept-loss` has not accepted
     #[arg(long)]
     fail_on_loss: bool,
     #[command(flatten)]
@@ -109,6 +110,8 @@ pub(super) struct Reading<'a> {
     decoding: Option<Box<Decoding>>,
     /// Set while received records wait to be printed. If a signal arrives then, they must not be committed.
     has_unprinted: bool,
+    /// The first topic in which the reader has passed a loss that no operator has accepted.
+    damaged_topic: Option<String>,
 }
 
 enum Outcome {
@@ -138,7 +141,16 @@ impl<'a> Reading<'a> {
         );
         output.caption(&print::printable(&heading))?;
         let pipe = Pipe::of_stdout().filter(|_| args.group.is_some() && args.exec.is_none());
-        Ok(Self { args, client, output, pipe, kinds: Kinds::default(), decoding, has_unprinted: false })
+        Ok(Self {
+            args,
+            client,
+            output,
+            pipe,
+            kinds: Kinds::default(),
+            decoding,
+            has_unprinted: false,
+            damaged_topic: None,
+        })
     }
 
     /// A consumer with the common flags applied.
@@ -311,7 +323,10 @@ impl<'a> Reading<'a> {
                     }
                 }
                 (Event::CaughtUp, _) => {}
-                (event, _) => report(&self.client, consumer.topic(), &event).await,
+                (event, _) => {
+                    report(&self.client, consumer.topic(), &event).await;
+                    self.note_loss(consumer.topic(), &event).await;
+                }
             }
             // Notice a signal even if the next event is ready.
             tokio::task::yield_now().await;
@@ -322,6 +337,16 @@ impl<'a> Reading<'a> {
         Ok(())
     }
 
+    /// A loss counts as accepted only if the broker says that the topic has no other kind.
+    async fn note_loss(&mut self, topic: &str, event: &Event) {
+        if self.damaged_topic.is_none()
+            && matches!(event, Event::Lost(loss) if loss.cause == client::LossCause::Damage)
+            && !self.client.list_gaps(topic).await.is_ok_and(|gaps| gaps.is_empty())
+        {
+            self.damaged_topic = Some(topic.to_owned());
+        }
+    }
+
     fn finish(mut self, outcome: anyhow::Result<Outcome>) -> anyhow::Result<ExitCode> {
         let count = self.output.written();
         match outcome {
@@ -329,6 +354,10 @@ impl<'a> Reading<'a> {
             Ok(Outcome::Stopped) => self.output.caption(&format!("Stopped. consumed={count}"))?,
             Err(error) if output::is_closed_pipe(&error) => {}
             Err(error) => return Err(error),
+        }
+        if let Some(topic) = &self.damaged_topic {
+            let cause = format!("topic {topic} has lost records, which the output lacks");
+            return Err(failure::error(client::Reason::DataLoss, cause));
         }
         Ok(ExitCode::SUCCESS)
     }

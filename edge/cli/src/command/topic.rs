@@ -75,7 +75,8 @@ pub(crate) enum Command {
     Purge(trash::Purge),
     /// Give up records that cannot be read any more, so that readers and compaction go on without them
     ///
-    /// `malachi explain` shows the round or the token. First try to restore the object or a replica.
+    /// Lists the topic's gaps, at which Kafka consumers stop, and accepts them all. A loss that is found later stops
+    /// them again. First try to restore a replica or the object, or to start the nodes that are down.
     AcceptLoss(super::accept_loss::Args),
 }
 

@@ -35,7 +35,7 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
         let output = fixture.command(&[command, &["--port", &port]].concat()).output().unwrap();
         let [stdout, stderr] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         assert!(
-            output.status.success() && stdout.contains("third") && !stdout.contains("econd"),
+            !output.status.success() && stdout.contains("third") && !stdout.contains("econd"),
             "{output:?}"
         );
         assert!(stderr.contains("warning: topic t: 1 unread record was lost"), "{output:?}");
@@ -65,6 +65,8 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
         assert!(!output.status.success() && stderr.contains("data_loss"), "{output:?}");
     }
     wait_told(&fixture, "explain range t 0", &["data_loss"]);
+    fixture.run("topic accept-loss t --yes").unwrap();
+    assert_eq!(fixture.run("consume t").unwrap(), "first\nthird\nfourth\n");
 }
 
 /// Runs a broker that writes one batch per value to a new segment of the topic `t`.
@@ -80,6 +82,15 @@ pub(crate) fn write_segment(fixture: &Fixture, values: &[&str]) {
     drop(raw);
     crate::state_log::wait_for_meta_files(fixture);
     assert!(broker.stop().success());
+}
+
+/// Accepts the losses of the topic `t` as they are found, until `consume` succeeds with all of `values`.
+fn wait_read_after_accepting(fixture: &Fixture, values: &[&str]) {
+    crate::process::wait_for("the intact records", || {
+        let accepted = fixture.run("topic accept-loss t --yes --no-direct-routing");
+        let output = accepted.and_then(|_| fixture.run("consume t --no-direct-routing"));
+        output.is_ok_and(|output| values.iter().all(|value| output.contains(value)))
+    });
 }
 
 /// Writes a sealed and an active segment, and returns their directories.
@@ -136,8 +147,8 @@ fn destroyed_copy_meta_is_rebuilt_from_the_log() {
         let mut raw = RawClient::logged_in(&fixture, "admin");
         raw.request(1, &raw::produce("t", &[segment]));
         assert!(raw.reply().ok);
-        wait_told(&fixture, "consume t", &["first", "second", segment]);
         wait_told(&fixture, "explain range t 0", &["possibly none"]);
+        wait_read_after_accepting(&fixture, &["first", "second", segment]);
         broker.kill();
     }
 }
@@ -152,7 +163,7 @@ fn broker_rebuilds_a_lost_copy_meta_before_it_seals_the_segment() {
         let mut broker = fixture.start();
         ["malachi_server::log_events", "rebuilt a corrupt"].into_iter().for_each(|it| broker.allow_log(it));
         wait_told(&fixture, "explain range t 0", &["possibly none"]);
-        wait_told(&fixture, "consume t", &["first", "second"]);
+        wait_read_after_accepting(&fixture, &["first", "second"]);
     }
 }
 
@@ -167,7 +178,13 @@ fn deleted_segment_is_a_gap_until_its_files_return() {
             let mut broker = fixture.start();
             broker.allow_log("malachi_server::log_events");
             wait_told(&fixture, "consume t --fail-on-loss", &[expected]);
-            wait_told(&fixture, "consume t", &["second"]);
+            let is_restored = expected == "first";
+            crate::process::wait_for("the loss to begin or end", || {
+                fixture.run("topic accept-loss t").is_ok() == is_restored
+            });
+            let consumed = fixture.cli("consume t").output().unwrap();
+            assert!(String::from_utf8_lossy(&consumed.stdout).contains("second"), "{consumed:?}");
+            assert_eq!(consumed.status.success(), is_restored, "{consumed:?}");
             assert!(broker.stop().success());
         }
     }
@@ -189,6 +206,6 @@ fn drained_node_hands_over_a_segment_with_a_lost_batch() {
         malachi(&a.fixture, "admin", &["cluster", "drain", "a", "--shrink"]).is_ok()
     });
     wait_told(&b.fixture, "explain node a", &["holds no vnodes or replicas"]);
-    wait_told(&b.fixture, "consume t", &["first", "last"]);
+    wait_read_after_accepting(&b.fixture, &["first", "last"]);
     wait_told(&b.fixture, "consume t --fail-on-loss", &["records_lost"]);
 }

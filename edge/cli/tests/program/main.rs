@@ -90,6 +90,8 @@ mod loadtest;
 #[cfg(feature = "server")]
 mod local_cluster;
 #[cfg(feature = "server")]
+mod lost_records;
+#[cfg(feature = "server")]
 mod lost_zone;
 #[cfg(feature = "server")]
 mod mirror;

@@ -42,6 +42,7 @@ fn only_replica_loses_exactly_its_damaged_batches() {
     let mut broker = fixture.start();
     broker.allow_log("malachi_server::log_events");
     wait_for("both losses to be logged", || broker.output().matches("records lost: no intact").count() == 2);
+    assert!(fixture.run("topic accept-loss t --yes").unwrap().contains("2 gap(s)"));
     let output = malachi(&fixture, "admin", &["consume", "t"]).unwrap();
     let read = output.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| word.starts_with("batch"));
     assert!(read.eq((0..79).filter(|batch| *batch != 3).flat_map(values)), "{output}");

@@ -44,6 +44,20 @@ impl Client {
         self.call_empty(Request::SetQuota { entity: Box::new(entity), rates, dry_run: false }).await
     }
 
+    /// The first [`types::OpenGap::LIST_MAX`] gaps of a topic at which Kafka consumers stop.
+    pub async fn list_gaps(&self, topic: &str) -> Result<Vec<types::OpenGap>, Error> {
+        let Payload::Gaps(gaps) = self.call(Request::ListGaps { topic: text(topic) }).await? else {
+            return Err(unexpected_payload());
+        };
+        Ok(gaps)
+    }
+
+    /// Lets all readers pass gaps that [`Self::list_gaps`] has returned, and compaction remove them.
+    pub async fn accept_gaps(&self, topic: &str, gaps: &[types::OpenGap]) -> Result<(), Error> {
+        let gaps = gaps.iter().map(|gap| gap.lost).collect();
+        self.call_empty(Request::AcceptGaps { topic: text(topic), gaps }).await
+    }
+
     /// Gives up unreadable records of a topic, so that readers, compaction and recalls go on without them.
     pub async fn accept_loss(&self, topic: &str, loss: types::AcceptedLoss) -> Result<(), Error> {
         self.call_empty(Request::AcceptLoss { topic: text(topic), loss }).await

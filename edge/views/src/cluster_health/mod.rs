@@ -1,5 +1,5 @@
 //! The rule of `malachi cluster health` and `malachi cluster wait`: every node is ready, every Raft voter is in sync,
-//! and every segment has its replicas.
+//! every segment has its replicas, and every loss of records is accepted.
 //!
 //! - What is not known counts as a problem. A node is up only if it has just answered for itself, because the failure
 //!   detector needs seconds to notice a crash or a pause.
@@ -27,6 +27,13 @@ use crate::raft_health::{GroupHealth, all_groups};
 pub const READY_FACT: &str = "ready";
 /// The value of [`READY_FACT`] for a node that serves clients.
 pub const READY: &str = "yes";
+
+/// The fact that names a topic with a loss that no operator has accepted.
+pub(crate) const LOSS_FACT: &str = "lost_records";
+pub(crate) const LOSS_FIX: &str = "restore a replica or run `malachi topic accept-loss TOPIC`";
+/// Like [`LOSS_FACT`], until the upgrade to release 0.7 is finalized.
+pub(crate) const OLDER_LOSS_FACT: &str = "older_lost_records";
+pub(crate) const OLDER_LOSS_EFFECT: &str = "Kafka consumers will stop there once the upgrade is finalized";
 
 /// The facts that a node sends only while it has a fault that another node's absence would make worse.
 const FAULT_FACTS: [&str; 4] = ["view", "no_quorum", "not_loaded", "relayed"];
@@ -76,6 +83,8 @@ pub enum Cause {
     SegmentsUnavailable,
     /// Segments lack a complete replica.
     UnderReplicated,
+    /// Records are lost or may be, and no operator has accepted that.
+    RecordsLost,
     /// Nothing is known to be wrong, but the cluster has changed since the previous observation.
     Changing,
 }
@@ -115,6 +124,7 @@ impl Observation {
         self.judge_nodes(&mut health);
         self.judge_raft_groups(&mut health);
         self.judge_segments(&mut health);
+        self.judge_losses(&mut health);
         health
     }
 
@@ -253,6 +263,17 @@ impl Observation {
             && !self.answers().all(|(node, own)| self.has_counted_its_vnodes(node.node, own))
         {
             health.add(Cause::Changing, "some metadata has a new leader, or is not upgraded yet");
+        }
+    }
+
+    fn judge_losses(&self, health: &mut Health) {
+        let all = |fact| BTreeSet::from_iter(self.answers().flat_map(|(_, own)| facts(own, fact)));
+        for loss in all(LOSS_FACT) {
+            health
+                .add(Cause::RecordsLost, format!("{loss}; Kafka consumers stop there until you {LOSS_FIX}"));
+        }
+        for loss in all(OLDER_LOSS_FACT) {
+            health.warnings.push(format!("{loss}; {OLDER_LOSS_EFFECT}"));
         }
     }
 

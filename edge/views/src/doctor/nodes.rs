@@ -11,6 +11,8 @@ use super::Session;
 use crate::checkup::Status::{Fail, Unknown, Warn};
 use crate::checkup::{CHECKS, Check, Finding, NodeReport};
 use crate::cluster::{NodeDetail, NodeNames};
+use crate::cluster_health::{LOSS_FACT, LOSS_FIX, OLDER_LOSS_EFFECT, OLDER_LOSS_FACT};
+use crate::explain::facts;
 use crate::{cluster_health, lossy};
 
 /// How long to wait for measurements in progress.
@@ -94,6 +96,13 @@ fn health(node: &ClusterNode, explanation: &Explanation, names: &NodeNames) -> V
             let fix = "bring back the missing nodes; `malachi segment ls TOPIC` shows the replicas";
             check.add(status, format!("{count} segment(s) are {state}"), fix);
         }
+    }
+    for loss in facts(explanation, LOSS_FACT) {
+        check.add(Fail, format!("{loss}; Kafka consumers stop there"), LOSS_FIX);
+    }
+    for loss in facts(explanation, OLDER_LOSS_FACT) {
+        let fix = "right after `malachi upgrade finalize`, run `malachi topic accept-loss TOPIC`";
+        check.add(Warn, format!("{loss}; {OLDER_LOSS_EFFECT}"), fix);
     }
     check.or_pass("up and serving")
 }

@@ -66,6 +66,11 @@ impl Loss {
         self.destroys_segments || self.bytes_max.is_some()
     }
 
+    /// Whether a segment was destroyed, or sealed with reserved offsets.
+    pub(super) fn has_had_gap(&self) -> bool {
+        !self.destroyed.is_empty() || !self.torn_topics.is_empty()
+    }
+
     pub(super) fn configure(&self, config: &mut Config) {
         if self.bytes_max.is_some() {
             config.set_limit("retention.range.bytes", self.bytes_max);

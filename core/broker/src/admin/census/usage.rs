@@ -1,7 +1,7 @@
 //! The questions about what depends on one node.
 
 use metadata::cluster::NodeState;
-use metadata::vnode::{Segment, Vnode};
+use metadata::vnode::{LossState, Segment, Vnode};
 use types::collections::SortedMap;
 use types::{Codec, NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 use wire::Reason;
@@ -197,10 +197,19 @@ fn usage(ctx: &Context, state: &Vnode, node: NodeId, range: RangeId, segment: &S
     let is_active = segment.is_active();
     let needed = if is_active { quorum::seal_count(set.len()) } else { 1 };
     let is_prepared = is_active && state.prepared_segment(range).is_some_and(|(_, set)| set.contains(&node));
+    // Removing a silent witness accepts the loss that it might have disproved, which only a forced removal may do.
+    let is_awaited = |gap: std::ops::Range<types::Offset>| {
+        !ctx.rt.liveness.is_up(node)
+            && state.doubt_at(range, gap.start).is_some_and(|doubt| doubt.witnesses.contains(&node))
+            && state.state_of_gaps(ctx.meta.cluster(), range, gap) == LossState::Suspected
+    };
+    let is_witness = segment.lost() > 0
+        && crate::read::stops_at_losses(&ctx.meta)
+        && segment.end().is_some_and(|end| is_awaited(end..end.plus(segment.lost())));
     Usage {
         at_risk: (set.contains(&node) && set.iter().filter(remains).count() < needed).into(),
         replicas: set.contains(&node).into(),
-        prepared: is_prepared.into(),
+        prepared: (is_prepared || is_witness).into(),
         primary: (is_active && set.first() == Some(&node)).into(),
     }
 }

@@ -10,7 +10,7 @@ use types::{RangeId, Terms, VnodeId, readable};
 use wire::response::{GroupProgress, GroupState, HeadroomCause, KeyOrder, ShareGroup, Verdict};
 
 use super::cause::{Cause, Facts, join_names};
-use super::gaps::cause_of_stopped_reads;
+use super::gaps::{cause_of_loss, cause_of_stopped_reads};
 use super::transaction::cause_of_pending_scan;
 use super::view::View;
 use super::{kafka_group, key_order, share_group};
@@ -160,8 +160,12 @@ impl Evidence<'_> {
     /// Unreadable records after a position. They are only a fact while the group is not seen to stop at them.
     fn stopped_reads(&self, facts: &mut Facts) -> Option<Cause> {
         let id = |at: &SpanPosition| RangeId { topic: self.key.topic, seq: at.range };
-        let gap =
-            self.positions().iter().find_map(|at| cause_of_stopped_reads(self.view, id(at), at.next))?;
+        let is_kafka = self.is_share || matches!(self.kafka, Ok(Some(_)));
+        let cause_at = |at: &SpanPosition| {
+            let loss = cause_of_loss(self.view, id(at), at.next, is_kafka);
+            loss.or_else(|| cause_of_stopped_reads(self.view, id(at), at.next))
+        };
+        let gap = self.positions().iter().find_map(cause_at)?;
         if matches!(self.measured.assessment.movement, GroupState::Stalled | GroupState::Unknown) {
             return Some(gap);
         }

@@ -67,8 +67,7 @@ pub(super) fn unreadable_record(order: &KeyOrder) -> Option<Cause> {
         describe_unreadable(order.unreadable?)
     );
     let next = "the read is retried; if this lasts, run `malachi explain topic` and `malachi segment verify` on the \
-         topic. If no replica can be restored, stop the workers and move the group past those records with \
-         `kafka-share-groups.sh --reset-offsets`";
+         topic. If no replica can be restored, give those records up with `malachi topic accept-loss`";
     Some(Cause::stalled("key_unreadable", text, next))
 }
 

@@ -358,6 +358,7 @@ fn local_failures(view: &View<'_>, facts: &mut Facts) -> LocalFailures {
     facts.push(("segments_under_replicated", view.maintenance.repair().under_replicated().to_string()));
     facts.push(("segments_repairing", view.maintenance.repair().repairing().to_string()));
     facts.extend(super::redundancy::facts(view.ctx));
+    facts.extend(super::gaps::open_gap_facts(view));
     let names =
         [["log_disk_total_bytes", "log_disk_free_bytes"], ["raft_disk_total_bytes", "raft_disk_free_bytes"]];
     for ([total, free], space) in names.into_iter().zip(view.observations.space) {

@@ -18,7 +18,7 @@ use super::cause::Cause;
 use super::closing::cause_of_closing;
 use super::compaction::explain_compaction;
 use super::faults::{FREE_SPACE, local_disk_cause, sickness};
-use super::gaps::cause_of_stopped_reads;
+use super::gaps::{cause_of_loss, cause_of_stopped_reads};
 use super::mirror::explain_mirror;
 use super::range_facts::{describe_limit, facts_of_range};
 use super::transaction::{cause_of_refused_transactions, cause_of_unstable_records};
@@ -67,6 +67,9 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let cause = cause.outranked_by(placement, &mut facts);
     let compaction = explain_compaction(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(compaction, &mut facts);
+    // A compaction that has stalled at the loss says more about it.
+    let loss = cause_of_loss(view, id, types::Offset::ZERO, true).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(loss, &mut facts);
     let reassignment = explain_assignment(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(reassignment, &mut facts);
     let import = explain_mirror(view, id, &mut facts).filter(|_| cause.is_progressing());

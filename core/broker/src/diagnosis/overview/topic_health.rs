@@ -10,6 +10,7 @@ use wire::response::{TopicHealth, TopicHealthStatus};
 use crate::context::Context;
 use crate::diagnosis::redundancy::{self, Redundancy};
 use crate::metadata::nodes;
+use crate::read::{recorded_gaps, stops_at_losses};
 
 /// The check of one topic after another. A topic with many ranges takes several steps.
 #[derive(Debug, Default)]
@@ -69,23 +70,31 @@ impl<'a> Inspector<'a> {
             Some(last) => &mut self.state.ranges_after(Some(last)).take_while(|(id, _)| id.topic == topic),
             None => &mut self.state.ranges_of(topic),
         };
+        let meta = &self.ctx.meta;
+        let gaps = if stops_at_losses(meta) { recorded_gaps(meta, topic) } else { Vec::new() };
         for (id, range) in ranges {
             if *budget == 0 {
                 return None;
             }
             *budget -= 1;
-            self.check(id, range, &mut scan.findings, budget);
+            let has_gap = gaps.binary_search_by_key(&id.seq, |gap| gap.lost.range).is_ok();
+            self.check(id, range, has_gap, &mut scan.findings, budget);
             scan.last = Some(id);
         }
         Some(self.conclude(&std::mem::take(scan).findings))
     }
 
-    fn check(&self, id: RangeId, range: &Range, findings: &mut Findings, budget: &mut usize) {
+    /// A gap that nobody has accepted stops consumers, and so counts as offline.
+    fn check(&self, id: RangeId, range: &Range, has_gap: bool, findings: &mut Findings, budget: &mut usize) {
         let redundancy = Redundancy::of(self.ctx, self.state, id);
         let mut is_short = redundancy.is_under_replicated();
         if range.is_leaf() {
             findings.factor = findings.factor.max(redundancy.wanted);
             is_short |= self.assigned_nodes(id).iter().any(|node| self.is_missed(*node));
+        }
+        if has_gap {
+            findings.offline += 1;
+            return;
         }
         if let Some(holders) = self.state.holders(id) {
             let down = holders.nodes().filter(|node| !self.is_up(*node)).count();

@@ -8,7 +8,7 @@ mod sessions;
 mod stragglers;
 mod time_search;
 
-use metadata::vnode::{Chain, Link, Live};
+use metadata::vnode::{Chain, Link, Live, LossState};
 use types::collections::SortedMap;
 use types::{Offset, TopicId, TopicName};
 use wire::Reason;
@@ -25,7 +25,7 @@ use crate::budget::Limits;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::payload::Projection;
-use crate::read::Metering;
+use crate::read::{Gap, Metering};
 use crate::runtime::tags::read::{KafkaRead, ReadError, ReadOutcome};
 use crate::runtime::{InternalEvent, VnodeResult};
 use crate::skips::SkipTracker;
@@ -251,6 +251,16 @@ pub(crate) fn start_of(topic: Live<'_>, chain: Chain<'_>) -> u64 {
 fn projection(topic: Live<'_>, chain: Chain<'_>, link: Link, from: Offset) -> Projection {
     let range = topic.range(link.range.seq).expect("a link has its row");
     Projection { base: link.base, from, selected: chain.span(), stored: range.span, hash: topic.key_hash }
+}
+
+/// The error of a Kafka reader that has reached `gap`, unless it may pass.
+fn error_at(ctx: &Context, gap: Gap) -> Option<Error> {
+    match gap.state {
+        Some(LossState::Accepted) => None,
+        Some(LossState::Suspected) => Some(Error::Storage),
+        Some(LossState::Certain) => Some(Error::Lost),
+        None => (gap.is_loss() && ctx.rt.config.settings().stop_at_loss).then_some(Error::Storage),
+    }
 }
 
 impl From<ReadError> for Error {

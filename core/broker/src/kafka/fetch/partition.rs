@@ -1,7 +1,8 @@
 //! Reads one partition of a fetch along its chain of ranges, within the fetch's byte limits.
 //!
 //! Invariants:
-//! - `next` passes an offset only if its batch is in the reply, or if no record can ever be read there.
+//! - `next` passes an offset only if its batch is in the reply, or if no record can ever be read there. A client
+//!   cannot be told of lost records, so it passes those only once an operator has accepted their loss.
 //! - A fetch that does not continue the previous one reads nothing until the metadata is confirmed. A node that
 //!   has missed a split would deliver a moved key's later records without its earlier ones.
 
@@ -14,7 +15,7 @@ use types::cursor::SpanPosition;
 use types::settings::{Defaults, FETCH_BYTES};
 use types::{KeySpan, Offset, RangeId, RangeSeq, limits};
 
-use super::{projection, start_of};
+use super::{error_at, projection, start_of};
 use crate::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch};
 use crate::api::maintenance_config::SkipOrigin;
 use crate::context::Context;
@@ -240,9 +241,10 @@ impl Partition {
         self.next > self.asked.offset
     }
 
-    fn stops_at(&self, ctx: &Context, gap: Gap) -> bool {
-        (gap.is_loss() && ctx.rt.config.settings().stop_at_loss)
-            || (gap.is_corrupt && self.stops_at_corruption)
+    /// Before the upgrade is finalized, an ordered share group stops at a corrupt batch that other readers pass.
+    fn error_at(&self, ctx: &Context, gap: Gap) -> Option<Error> {
+        let blocks_keys = self.stops_at_corruption && gap.is_corrupt && gap.is_open_loss();
+        error_at(ctx, gap).or(blocks_keys.then_some(Error::Storage))
     }
 
     fn is_complete(&self) -> bool {
@@ -440,11 +442,11 @@ impl Partition {
         };
         ControlFlow::Break(match result {
             Ok(Found::Batches(batches)) => return self.take(deps, totals, place, batches),
-            Ok(Found::Gap(gap)) if self.stops_at(deps.ctx, gap) => {
-                skips.log_stop(deps.ctx, range, from);
-                State::Failed(Error::Storage)
-            }
             Ok(Found::Gap(gap)) => {
+                if let Some(error) = self.error_at(deps.ctx, gap) {
+                    skips.log_stop(deps.ctx, range, from);
+                    return ControlFlow::Break(State::Failed(error));
+                }
                 let at = SpanPosition { range: range.seq, span: selected, next: from };
                 let user = gap.is_loss().then(|| self.caller.allowance.user().to_owned());
                 skips.log_skip(deps.ctx, (range.topic, None, user), SkipOrigin::Cursor, at, gap);

@@ -304,11 +304,11 @@ impl Scan {
                         .examine(deps.ctx, caller, batches, move |batches| scan.examine_some(batches, best));
                     return Poll::Pending;
                 }
-                Found::Gap(gap) if gap.is_loss() && deps.ctx.rt.config.settings().stop_at_loss => {
-                    return Poll::Ready(Err(Error::Storage));
-                }
                 // An operator may yet restore lost records, so they must not be left out of a summary.
                 Found::Gap(gap) => {
+                    if let Some(error) = super::error_at(deps.ctx, gap) {
+                        return Poll::Ready(Err(error));
+                    }
                     *has_passed_loss |= gap.is_loss();
                     (self.unread.start, self.summary) = (gap.next, None);
                 }

@@ -131,9 +131,10 @@ impl Scans {
                 Poll::Ready(Ok(Found::Gap(gap)))
                     if gap.is_loss() && is_restorable(&deps.ctx.meta, range, scan.next) =>
                 {
-                    // An operator who has readers stop at a loss may yet bring the markers back.
+                    // An operator who has all readers stop at a loss may yet bring the markers back.
                     let may_be_plain = scan.is_provisional && scan.tracker.open.is_empty();
-                    if !deps.ctx.rt.config.settings().stop_at_loss || may_be_plain {
+                    let waits = gap.is_open_loss() && deps.ctx.rt.config.settings().stop_at_loss;
+                    if !waits || may_be_plain {
                         scan.tracker.aborts.insert_unscanned(scan.next..gap.next);
                         (scan.next, scan.loss_end) = (gap.next, gap.next);
                     }

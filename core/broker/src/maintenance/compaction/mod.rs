@@ -34,7 +34,7 @@ use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::MaintenanceTimer;
 
 pub(crate) use pass::Input;
-pub(crate) use plan::{Backlog, describe_stall, loss_token};
+pub(crate) use plan::{Backlog, describe_stall};
 
 /// A stalled range is retried after at most this many scan intervals.
 const RETRY_INTERVALS_MAX: u32 = 64;
@@ -202,7 +202,14 @@ impl Compactor {
 
     fn is_backing_off(&self, ctx: &Context, range: RangeId) -> bool {
         let stall = ctx.meta.state_for(range.topic).range(range).and_then(|row| row.compaction().stall);
-        let is_resolved = matches!(stall, Some(Stall::Damaged { segment, .. }) if plan::is_loss_accepted(&ctx.meta, segment));
+        let is_resolved = match stall {
+            Some(Stall::Damaged { segment, offset }) => crate::read::may_remove_lost(
+                &ctx.meta,
+                segment,
+                offset..types::Offset(offset.0.saturating_add(1)),
+            ),
+            _ => false,
+        };
         !is_resolved && self.retries.get(&range).is_some_and(|retry| retry.at > ctx.rt.now)
     }
 

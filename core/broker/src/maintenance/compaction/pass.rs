@@ -16,7 +16,7 @@ use std::time::Duration;
 use metadata::vnode::{Command, CompactionStep, Refusal, Replacement, Segment, Stall};
 use storage::format::batch::{Batch, Seed};
 use storage::store::{Reply, Request};
-use types::collections::SortedSet;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
 
 use super::erasure::Erasure;
@@ -29,6 +29,7 @@ use crate::context::Context;
 use crate::metadata::nodes;
 use crate::payload::has_unknown_outcome;
 use crate::payload::{KeyMap, Rewriter, Rules};
+use crate::read::may_remove_lost;
 use crate::replica::{Attempts, Source, Verdict, largest_batch_bytes, shrink_reservation};
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
@@ -102,7 +103,8 @@ pub(super) struct Pass {
     /// Where the current dry run or replacement began.
     checkpoint: Option<(Offset, Rewriter)>,
     output: Option<Output>,
-    left_out: SortedSet<SegmentId>,
+    /// Each with the lost offsets for which it was left out, if that was the cause.
+    left_out: SortedMap<SegmentId, Option<std::ops::Range<Offset>>>,
     /// Why the first of those was left out.
     stall: Option<Stall>,
     suspect: Option<NodeId>,
@@ -177,7 +179,7 @@ impl Pass {
             work: Some(work),
             checkpoint: None,
             output: None,
-            left_out: SortedSet::new(),
+            left_out: SortedMap::new(),
             stall: None,
             suspect,
             freed_bytes: 0,
@@ -268,7 +270,9 @@ impl Pass {
             let found = vnode.segment_at(self.current, next).filter(|(_, row)| self.covers(row));
             let Some((id, row)) = found.filter(|_| !is_mapping || next < self.dirty.end) else {
                 if is_mapping {
-                    self.left_out.retain(|id| !plan::is_loss_accepted(&ctx.meta, *id));
+                    self.left_out.retain(|id, lost| {
+                        !lost.clone().is_some_and(|lost| may_remove_lost(&ctx.meta, *id, lost))
+                    });
                     self.remaining.push(self.range);
                     if !self.dirty.is_empty() {
                         self.remaining.extend(plan::ancestors(vnode, self.range));
@@ -289,9 +293,9 @@ impl Pass {
             if row.is_folded() && !self.only_aborts {
                 return Progress::Interrupted;
             } else if row.is_folded() {
-                self.left_out.insert(id);
+                self.left_out.insert(id, None);
             }
-            if self.left_out.contains(&id) {
+            if self.left_out.contains_key(&id) {
                 self.work().next = row.end().expect("it is sealed");
                 self.work().rewriter.iter_mut().for_each(Rewriter::skip);
                 continue;
@@ -327,7 +331,7 @@ impl Pass {
     ) -> Option<(SegmentId, Segment)> {
         let vnode = ctx.meta.state_for(id.range.topic);
         let (id, next) = vnode.segments_of_from(SegmentId { seq: id.seq.next(), ..id }).next()?;
-        let follows = Some(next.start) == last.end() && self.covers(next) && !self.left_out.contains(&id);
+        let follows = Some(next.start) == last.end() && self.covers(next) && !self.left_out.contains_key(&id);
         let compacts = !self.only_aborts && self.erasure.is_none();
         (follows && compacts && plan::should_merge(ctx, id.range.topic, bytes, [first, last, next]))
             .then(|| (id, next.clone()))
@@ -420,7 +424,7 @@ impl Pass {
     fn on_lost(&mut self, ctx: &mut Context, resumes: Offset) -> Progress {
         let &Reading { segment, .. } = self.reading.as_ref().expect("a segment is being read");
         let offset = self.work().next;
-        let is_accepted = plan::is_loss_accepted(&ctx.meta, segment);
+        let is_accepted = may_remove_lost(&ctx.meta, segment, offset..resumes);
         // The map must not skip a batch, which could be readable again when the segment is rewritten.
         if let Some(row) = ctx.meta.segment(segment).filter(|_| is_accepted && self.work().rewriter.is_some())
         {
@@ -436,13 +440,14 @@ impl Pass {
             self.open(segment, row, offset.plus(count.into()));
             return self.append(ctx, batches);
         }
+        self.left_out.insert(segment, Some(offset..resumes));
         self.leave_out(ctx, segment, Stall::Damaged { segment, offset })
     }
 
     fn leave_out(&mut self, ctx: &mut Context, segment: SegmentId, stall: Stall) -> Progress {
         self.reading = None;
         self.stall.get_or_insert(stall);
-        self.left_out.insert(segment);
+        self.left_out.entry(segment).or_insert(None);
         self.start_over(ctx)
     }
 

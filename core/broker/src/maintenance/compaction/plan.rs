@@ -163,17 +163,6 @@ pub(super) fn producer_search_start(vnode: &Vnode, id: RangeId, dirty_start: Off
     start
 }
 
-/// It covers the segment's revision, so an operator's consent does not extend to a later loss.
-pub(crate) fn loss_token(segment: types::SegmentId) -> u32 {
-    crc32fast::hash(&segment.to_bytes())
-}
-
-/// Whether an operator has given up the lost batches of this segment.
-pub(super) fn is_loss_accepted(meta: &Catalog, segment: types::SegmentId) -> bool {
-    let topic = meta.stored(segment.range.topic);
-    topic.and_then(|row| row.accepted_losses.token) == Some(loss_token(segment))
-}
-
 pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
     vnode.range(id)?;
     let aborts = vnode.settled_transactions(id).into_iter().flat_map(|(_, aborts)| aborts);
@@ -240,10 +229,10 @@ pub(crate) fn describe_stall(meta: &Catalog, stall: Stall) -> (String, &'static 
             format!(
                 "no replica of {} has a usable batch at offset {offset} (loss token {})",
                 place(segment),
-                loss_token(segment)
+                crate::read::loss_token(segment)
             ),
-            "tombstones are kept until you restore a replica, or give up the segment's lost records (which may \
-             include restored transactions) with \
+            "tombstones are kept and Kafka consumers stop until you restore a replica, or give up the segment's \
+             lost records (which may include restored transactions) with \
              `malachi topic accept-loss TOPIC --loss-token TOKEN`",
         ),
         Stall::Unreachable { segment } if meta.segment(segment).is_some_and(Segment::is_evicted) => (

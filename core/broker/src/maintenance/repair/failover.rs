@@ -516,11 +516,16 @@ impl SealJob {
             ctx.rt.log(LogEvent::Repair(RepairLogEvent::UnconfirmedEnd { segment, end, nodes }));
         }
         let missing = self.sealing.missing_evidence(decision.end);
-        if decision.is_lossy && !missing.silent.is_empty() {
+        // A removed node never testifies. As a witness, it shows that an operator has given up its records.
+        let mut witnesses = missing.silent;
+        let is_given_up = |node: &&NodeId| ctx.is_node_gone(**node) && !witnesses.contains(node);
+        let removed = Vec::from_iter(entry.replicas.iter().filter(is_given_up).copied());
+        witnesses.extend(removed);
+        if decision.is_lossy && !witnesses.is_empty() {
             let doubt = Doubt {
                 segment,
                 end: decision.end,
-                witnesses: missing.silent,
+                witnesses,
                 confirmations_needed: missing.confirmations as u64,
                 unknown_ends: missing.unknown_ends as u64,
             };

@@ -231,7 +231,7 @@ impl PatchJob {
         let segment = self.segment;
         if let Some(resumes_at) = hole.lost_end {
             ctx.log(LogEvent::RecordsLost { segment, end: self.next, resumes_at });
-            reader.record_corruption(segment, self.next, resumes_at);
+            reader.record_loss(ctx, segment, self.next..resumes_at);
             (self.next, self.found_loss) = (resumes_at, true);
         } else {
             (self.next, self.may_retry) = (hole.end, true);

@@ -535,7 +535,7 @@ impl CursorRead {
     }
 
     fn skip(&mut self, ctx: &mut Context, skips: &mut SkipTracker, gap: Gap) {
-        if gap.is_loss() && (self.stops_at_loss || ctx.rt.config.settings().stop_at_loss) {
+        if gap.is_open_loss() && (self.stops_at_loss || ctx.rt.config.settings().stop_at_loss) {
             return self.fail_range(Reason::DataLoss);
         }
         self.report_gap(ctx, skips, self.positions[self.index], gap);

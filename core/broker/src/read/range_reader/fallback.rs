@@ -1,6 +1,6 @@
 //! Falls back to the other sources when a read fails, and acts on the [`Verdict`].
 //!
-//! Readers skip lost records. The metadata keeps their segment, so files that an operator restores are served again.
+//! The metadata keeps the segment of lost records, so files that an operator restores are served again.
 
 use std::collections::VecDeque;
 

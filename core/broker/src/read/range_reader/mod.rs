@@ -26,9 +26,10 @@ use self::batches::{Batches, stored_bytes};
 use self::budget::ReadBudget;
 use self::fallback::{MissingReplicas, StoreFailure, start_replica_read};
 use super::end_check::{EndChecks, EndWaiter};
-use super::gap::{CorruptSpans, Gap, end_of_expired};
+use super::gap::{Gap, end_of_expired};
 use super::high_watermark::locate::Location;
 use super::high_watermark::{WatermarkWaiter, Watermarks};
+use super::loss::Findings;
 use super::partial_batch_cache::PartialBatchCache;
 use super::readahead::{Key, Readahead};
 use super::shared_reads::SharedReads;
@@ -84,6 +85,11 @@ impl Reader {
         if let Poll::Ready(Ok(Found::Batches(batches))) = result {
             let stable = self.ranges.stable_for(ctx, writer, caller, range);
             result = Poll::Ready(visible_part(batches, stable, at));
+        }
+        if let Poll::Ready(Ok(Found::Gap(gap))) = &mut result
+            && gap.is_loss()
+        {
+            self.ranges.losses.judge(ctx, range, at.from, gap);
         }
         match &result {
             Poll::Pending => self.ranges.suspend(caller.tag, at),
@@ -143,7 +149,7 @@ pub(super) struct RangeReader {
     budget: ReadBudget,
     /// The callers whose batches a task examines, each with the result once that has arrived.
     findings: SortedMap<ReadTag, Option<decode::Findings>>,
-    pub(super) corrupt: CorruptSpans,
+    pub(super) losses: Findings,
     pub(super) end_checks: EndChecks,
     pub(super) watermarks: Watermarks,
 }
@@ -179,7 +185,7 @@ impl RangeReader {
             partial_batches: PartialBatchCache::new(limits.read_cache_bytes),
             budget: ReadBudget::new(limits),
             findings: SortedMap::new(),
-            corrupt: CorruptSpans::default(),
+            losses: Findings::default(),
             end_checks: EndChecks::default(),
             watermarks: Watermarks::default(),
         }
@@ -447,6 +453,9 @@ impl RangeReader {
         let is_prefetch = self.readahead.on_completed(key) && tags.is_empty();
         if let Ok(batches) = &result {
             self.budget.on_batches_read(key.0.range.topic, batches);
+            if let Some(last) = batches.last() {
+                self.losses.on_readable(ctx, key.0, key.1..last.header.end_offset());
+            }
             let bytes = stored_bytes(batches);
             if self.shared_reads.suits(bytes)
                 && let Some(end) = self.readable_until(ctx, writer, key)
@@ -513,7 +522,6 @@ impl RangeReader {
                 if to <= from {
                     return Some(Err(ReadError::Storage));
                 }
-                self.corrupt.insert(segment, from, to);
                 let remote = ctx.meta.segment(segment).and_then(|row| row.remote.as_deref());
                 let is_given_up = remote.is_some_and(|it| ctx.meta.accepts_loss_in(segment.range.topic, it));
                 let is_corrupt = is_corrupt && !is_given_up;

@@ -69,6 +69,8 @@ struct Failure {
     error: String,
     /// Whether a reader has learned of it.
     is_taken: bool,
+    /// Whether the only copy of the records is missing or corrupt.
+    is_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -208,6 +210,12 @@ impl RemoteReader {
     /// Where and why a recent read of the range failed.
     pub(crate) fn last_failure(&self, range: RangeId) -> Option<(Offset, &str)> {
         self.failures.get(&range).map(|failure| (failure.offset, failure.error.as_str()))
+    }
+
+    /// The ranges whose readers have lately stopped at a missing or corrupt object, each with its error.
+    pub(crate) fn lost_objects(&self) -> impl Iterator<Item = (RangeId, &str)> {
+        let losses = self.failures.iter().filter(|(_, failure)| failure.is_loss);
+        losses.map(|(range, failure)| (*range, failure.error.as_str()))
     }
 
     /// True once for each recent failure at `from`. A slow reader polls only after the failed claim has expired.
@@ -428,6 +436,9 @@ impl RemoteReader {
         let has_replicas = !row.is_evicted();
         let event = |error| TierLog::Damaged { segment, error, has_replicas };
         self.report(rt, segment, offset, error.clone(), event);
+        if let Some(failure) = self.failures.get_mut(&segment.range) {
+            failure.is_loss = !has_replicas;
+        }
         Attempt::failed(storage_error(error))
     }
 
@@ -444,7 +455,10 @@ impl RemoteReader {
             rt.log(LogEvent::Tier(event(error.clone())));
         }
         if self.failures.len() < EXPLAINED_MAX {
-            self.failures.insert(segment.range, Failure { at: rt.now, offset, error, is_taken: false });
+            self.failures.insert(
+                segment.range,
+                Failure { at: rt.now, offset, error, is_taken: false, is_loss: false },
+            );
         }
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::calls::{Keys, KeysReply, ReadKeys};
 use crate::api::kafka::fetch::{self, Fetch, Idle, PartitionData, PartitionFetch};
+use crate::api::kafka::share::Partition;
 use crate::api::session::Session;
 use crate::share_groups::Job;
 
@@ -57,7 +58,13 @@ async fn read(job: &Job, request: &ReadKeys, login: Session, is_committed: bool)
     else {
         return None;
     };
-    let PartitionData { frames, next, bounds, span, .. } = fetched.partitions.pop()?.ok()?;
+    let result = fetched.partitions.pop()?;
+    if matches!(result, Err(fetch::Error::Lost)) {
+        let ReadKeys { key, holder, partition: number, .. } = request.clone();
+        let partition = Partition { topic: key.topic, number };
+        job.with_env(move |env| env.share.sessions.on_keys_lost(&key.group, &holder, partition)).await;
+    }
+    let PartitionData { frames, next, bounds, span, .. } = result.ok()?;
     let start = request.start.max(bounds.start);
     let end = next.min(request.end).min(frames.end_within(DECODED_BYTES_MAX));
     if span != request.span || end <= request.start || count_max == 0 {

@@ -29,7 +29,7 @@ use super::calls::{Action, EndSession, Holder, Settle, Settlement};
 use super::ordered::calls::MemberLeft;
 use super::{Deps, Job, ShareGroups};
 use crate::api::event::{ConnectionId, RequestId};
-use crate::api::kafka::share::{Error, Member, Reply, Request};
+use crate::api::kafka::share::{Error, Member, Partition, Reply, Request};
 use crate::api::session::Session;
 use crate::budget::{Account, Charge, Pool, Table};
 use crate::context::Context;
@@ -77,6 +77,8 @@ struct Entry {
     topics: SortedSet<TopicId>,
     /// The calls that would return the offsets of its last fetch, until that is concluded.
     undelivered: Vec<Settle>,
+    /// Where its reads of keys have met lost records since its last fetch, which the next one reports.
+    stopped: SortedSet<Partition>,
     /// Those in progress.
     jobs: usize,
     is_ending: bool,
@@ -158,6 +160,14 @@ impl Sessions {
         let member = Member { group: group.clone(), id: holder.member.clone() };
         let entry = self.connections.get(&ConnectionId(holder.connection))?.get(&member)?;
         (entry.holder == *holder).then(|| entry.login.clone())
+    }
+
+    /// The leader of an ordered group locks nothing beyond keys that it cannot read, so no read of records would fail.
+    pub(super) fn on_keys_lost(&mut self, group: &GroupName, holder: &Holder, partition: Partition) {
+        let member = Member { group: group.clone(), id: holder.member.clone() };
+        if let Some(entry) = self.entry(&Key { connection: ConnectionId(holder.connection), member }) {
+            entry.stopped.insert(partition);
+        }
     }
 
     fn entry(&mut self, key: &Key) -> Option<&mut Entry> {
@@ -252,6 +262,7 @@ impl Sessions {
             next_claim: Claim { session: ctx.rt.random() as u64, number: 0 },
             topics: SortedSet::new(),
             undelivered: Vec::new(),
+            stopped: SortedSet::new(),
             jobs: 0,
             is_ending: false,
             closer: None,

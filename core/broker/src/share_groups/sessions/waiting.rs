@@ -174,11 +174,28 @@ impl Sessions {
                 Step::Reply => {
                     // The state may be ahead of its events.
                     self.check_topics(deps.ctx, id);
-                    deps.ctx.reply(id, Reply::Acquired(self.fetches[&id].result()));
+                    let result = self.result_of(id);
+                    deps.ctx.reply(id, Reply::Acquired(result));
                     self.remove_fetch(deps, jobs, id);
                 }
             }
         }
+    }
+
+    fn result_of(&mut self, id: RequestId) -> share::Acquired {
+        let mut result = self.fetches[&id].result();
+        let key = self.fetches[&id].key.clone();
+        let stopped = self.entry(&key).map(|entry| std::mem::take(&mut entry.stopped));
+        for partition in stopped.into_iter().flatten() {
+            let is_asked = |(topic, it): &(_, share::Readable)| {
+                (*topic, it.partition) == (partition.topic, partition.number)
+            };
+            if result.asked.iter().any(is_asked) && result.locked.iter().all(|it| it.partition() != partition)
+            {
+                result.failed.entry(partition).or_insert(Error::Lost);
+            }
+        }
+        result
     }
 
     fn ask(&mut self, deps: &mut Deps<'_>, jobs: &mut Jobs, seat: Seat) {

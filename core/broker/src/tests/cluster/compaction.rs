@@ -482,10 +482,7 @@ fn frequent_passes_keep_only_the_latest_headers_of_a_producer() {
 
 fn accept_loss(cluster: &mut Cluster) {
     cluster.wait_until("the stall shows", |it| state(&it.nodes[0]).stall.is_some());
-    let report = as_explanation(cluster.call(0, explain_range(0)));
-    let token = text(&report.text).split("token ").nth(1).and_then(|it| it.split(')').next());
-    let token = token.unwrap_or_else(|| panic!("{report:?}")).parse().unwrap();
-    assert_eq!(cluster.call(0, accept_token(token)), Reply::DONE);
+    assert_eq!(kafka_fetch::accept_gaps(|request| cluster.call(0, request)), 1);
 }
 
 fn accept_token(token: u32) -> wire::Request {
@@ -507,7 +504,8 @@ fn lost_batch_goes_only_with_the_token_of_its_segment() {
     let loss = types::AcceptedLoss::Batches { token: 1 };
     cluster.nodes[0].apply_command(&Command::AcceptLoss { topic: damaged.range.topic, loss });
     set(cluster, CLEANUP_POLICY, "compact");
-    accept_loss(cluster);
+    cluster.wait_until("the stall shows", |it| state(&it.nodes[0]).stall.is_some());
+    assert_eq!(cluster.call(0, accept_token(crate::read::loss_token(damaged))), Reply::DONE);
     cluster.wait_until("the tombstone expires", |it| state(&it.nodes[0]).expired.0 == 5);
     settle(cluster);
     assert_eq!(cluster.read_all(0, "t"), ["a1", "c1"]);
@@ -542,7 +540,7 @@ fn aborted_batch_that_returns_after_the_scan_stays_a_loss() {
         let request = reads::Request::Fetch(reads::Fetch { is_committed, ..all });
         kafka_fetch::results(cluster.call(0, request))[0].map(|(count, ..)| count)
     });
-    assert_eq!(counts, [Err(reads::Error::Storage), Ok(2)]);
+    assert_eq!(counts, [Err(reads::Error::Lost), Ok(2)]);
     let vnode = cluster.nodes[0].node.ctx.meta.state_for(segment.range.topic);
     let exported = ledgers::exported(vnode, segment.range, 2);
     assert!(matches!(exported, crate::metadata::recovery::Outcome::Unknown(..)));

@@ -384,7 +384,7 @@ fn stop_at_loss_holds_only_the_readers_before_a_sealed_gap() {
             let request = reads::Request::Fetch(reads::Fetch { is_committed: true, ..all });
             results(cluster.call(0, request))[0].map(|(count, ..)| count)
         });
-        assert_eq!(counts, [Ok(u32::from(is_commit)), Err(reads::Error::Storage), Ok(1)]);
+        assert_eq!(counts, [Ok(u32::from(is_commit)), Err(reads::Error::Lost), Ok(1)]);
     }
 }
 

@@ -449,6 +449,7 @@ fn node_with_replicas_is_removed_only_by_force() {
 
 #[test]
 fn range_resumes_after_its_only_replica_is_force_removed() {
+    use crate::tests::kafka_fetch;
     let mut cluster = Cluster::with_nodes(3);
     cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.set("replication.factor", 1));
     assert_eq!(cluster.call(2, create("t")), Reply::DONE);
@@ -471,9 +472,11 @@ fn range_resumes_after_its_only_replica_is_force_removed() {
     let Reply::Ok(Payload::GroupLag(lag)) = cluster.call(other, lag) else { panic!("no lag") };
     assert_eq!(lag.records, 1, "reserved offsets are not records");
     let cannot_report = Request::Fetch(crate::Fetch { stops_at_loss: true, ..fetch("t") });
-    assert_eq!(cluster.call(other, cannot_report), failed(Reason::DataLoss));
-    cluster.nodes[other].node.ctx.rt.config.set("stop.at.data.loss", true);
-    assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::DataLoss));
+    let Reply::Fetched(fetched) = cluster.call(other, cannot_report) else { panic!("no page") };
+    assert_eq!(Page::decode(fetched).values, ["c"], "the removal has accepted its gap");
+    assert_eq!(kafka_fetch::open_gaps(cluster.call(other, wire::Request::ListGaps { topic: name("t") })), []);
+    let from_start = kafka_fetch::kafka_fetch(&[kafka_fetch::at(&cluster.nodes[other], 0)], 0);
+    assert!(matches!(kafka_fetch::results(cluster.call(other, from_start))[..], [Ok((1, ..))]));
 }
 
 #[test]

@@ -120,6 +120,7 @@ fn missing_or_corrupt_object_is_an_error_until_it_is_back() {
         }
         let node = &mut cluster.nodes[0];
         assert_eq!(results(node.call(kafka_fetch(&[at(node, 0)], 0))), [Err(Error::Storage)]);
+        assert_eq!(node.node.ctx.replicas.remote.lost_objects().count(), 1, "the cluster is not healthy");
         let stream = node.subscribe(Membership { member: None, ..member("g", "") }, 9, 9);
         assert_eq!(node.ended_streams.pop(), Some((stream, Reason::ObjectUnreadable)));
         assert_eq!(node.log_events.iter().filter(|it| format!("{it:?}").contains(&path)).count(), 1);

@@ -175,6 +175,7 @@ fn kafka_producer_and_consumer_continue_across_the_gap() {
             .map(|(first, value)| offset(cluster.call(primary, numbered(first, &[value]))));
         assert_eq!(replies, [Ok(0), Err(WrongSequence), Ok(next), Ok(next), Ok(next + 1)]);
         // A consumer that had read `b` is at offset 2, inside the gap.
+        assert_eq!(crate::tests::kafka_fetch::accept_gaps(|request| cluster.call(primary, request)), 1);
         for from in [1, 2] {
             let request = kafka_fetch(&[at(&cluster.nodes[primary], from)], 0);
             assert_eq!(results(cluster.call(primary, request)), [Ok((2, next + 2, next + 2))]);
@@ -210,6 +211,15 @@ fn with_gap_after_torn_write(nodes: usize, is_late_torn: bool) -> (Cluster, [usi
     cluster.wait_until("the seal", |cluster| cluster.segments(primary, "t")[0].1.lost() > 0);
     assert_eq!(cluster.call(primary, produce("t", &["c"])), produced(1));
     assert!(reports_missing_records(&mut cluster, primary));
+    let counts = [0, 1].map(|from| {
+        let request = kafka_fetch(&[at(&cluster.nodes[primary], from)], 0);
+        results(cluster.call(primary, request))[0].map(|(count, ..)| count)
+    });
+    assert_eq!(
+        counts,
+        [Ok(1), Err(crate::api::kafka::fetch::Error::Storage)],
+        "a suspected loss is retriable"
+    );
     (cluster, [primary, late])
 }
 

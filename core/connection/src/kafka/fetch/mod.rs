@@ -408,6 +408,8 @@ fn code_of(error: Error) -> ErrorCode {
         Error::Denied => ErrorCode::TopicAuthorizationFailed,
         Error::OutOfRange => ErrorCode::OffsetOutOfRange,
         Error::Storage => ErrorCode::KafkaStorageError,
+        // Clients pass this one on to the application, and keep their position.
+        Error::Lost => ErrorCode::CorruptMessage,
         Error::NotDeletable => ErrorCode::PolicyViolation,
     }
 }

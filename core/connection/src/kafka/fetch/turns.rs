@@ -26,7 +26,7 @@ impl Outcome {
                 let end = if is_committed { data.stable } else { data.bounds.end };
                 (offset < end).then_some(Self::LeftOut)
             }
-            Err(Error::Unavailable | Error::Storage) => Some(Self::LeftOut),
+            Err(Error::Unavailable | Error::Storage | Error::Lost) => Some(Self::LeftOut),
             Err(_) => None,
         }
     }

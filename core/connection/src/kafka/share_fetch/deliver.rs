@@ -190,7 +190,8 @@ impl<'a> Fetching<'a> {
     fn set_aside(&mut self, partition: Partition, failure: Option<Failure>) {
         self.wanted.remove(&partition);
         self.failed.extend(failure.map(|failure| (partition, failure)));
-        self.needs_pause |= failure.is_none_or(Failure::is_transient);
+        // A client repeats its fetch at once, and a loss lasts until an operator acts.
+        self.needs_pause |= failure.is_none_or(|it| it.is_transient() || it == Failure::LOST);
         self.limits.deadline = self.limits.deadline.min(self.cx.now().plus(ERROR_WAIT));
     }
 

@@ -17,6 +17,9 @@ impl Failure {
         "the user's share sessions fill their memory on this node",
     );
 
+    pub(super) const LOST: Self =
+        Self::new(ErrorCode::CorruptMessage, "records are lost; see `malachi topic accept-loss`");
+
     pub(super) const fn new(code: ErrorCode, message: &'static str) -> Self {
         Self { code, message: Some(message) }
     }
@@ -60,6 +63,7 @@ impl Failure {
                 ErrorCode::InvalidRecordState,
                 "the group's share.renew.acknowledge.enable is false",
             ),
+            Error::Lost => Self::LOST,
             Error::Full => Self::SESSION_LIMIT,
             Error::Unsupported => Self::new(
                 ErrorCode::UnsupportedVersion,
@@ -83,6 +87,7 @@ impl Failure {
         match error {
             fetch::Error::OutOfRange => None,
             fetch::Error::Storage => Some(ErrorCode::KafkaStorageError.into()),
+            fetch::Error::Lost => Some(Self::LOST),
             fetch::Error::Denied => Some(Self::of_fetch(Error::Denied)),
             _ => Some(Self::of_fetch(Error::Unavailable)),
         }

@@ -122,7 +122,7 @@ pub struct Fetch {
     pub is_committed: bool,
     /// Otherwise it neither counts toward the consume quota nor waits for it, and no metric counts it as consumed.
     pub is_metered: bool,
-    /// Whether a batch that is corrupt in every replica fails the read, whatever `stop.at.data.loss` is.
+    /// Whether a batch that is corrupt in every replica fails the read even before the upgrade is finalized.
     pub stops_at_corruption: bool,
 }
 
@@ -295,8 +295,10 @@ pub enum Error {
     NoSuchPartition,
     Denied,
     OutOfRange,
-    /// No replica can read the records.
+    /// No replica can read the records now, or they may be lost. A retry may succeed.
     Storage,
+    /// The records are lost, and no operator has accepted that.
+    Lost,
     /// The topic is only compacted, or the records share a range with those of another partition.
     NotDeletable,
 }

@@ -78,6 +78,7 @@ pub fn payload(reply: super::Reply) -> Result<Payload, Reason> {
         Error::NoSuchPartition => Reason::NoSuchRange,
         Error::OutOfRange => Reason::PositionBeyondEnd,
         Error::Storage => Reason::Storage,
+        Error::Lost => Reason::DataLoss,
         Error::Denied | Error::NotDeletable => Reason::PermissionDenied,
         Error::Unavailable | Error::Unresolved | Error::Split => Reason::Unavailable,
     };

@@ -202,6 +202,8 @@ pub enum Error {
     /// The member does not hold one of the offsets, and nothing has changed in the partition.
     NotHeld,
     RenewalDisabled,
+    /// The partition's next records are lost, and no operator has accepted that.
+    Lost,
     /// The user has no memory left for a new session.
     Full,
     /// The cluster is not finalized at a version that has share groups.

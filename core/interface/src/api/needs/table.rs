@@ -111,6 +111,8 @@ fn of_wire(request: &R) -> Needs<'_> {
             about(topic, Access::DeleteTopic).and(Access::NotDenied(Create)).in_trash()
         }
         R::AcceptLoss { topic, .. } => on_settings(AlterConfigs, topic).and(Access::NotDenied(Delete)),
+        R::AcceptGaps { topic, .. } => on_settings(AlterConfigs, topic).and(Access::NotDenied(Delete)),
+        R::ListGaps { topic } => on_topic(Describe, topic).reported(KnownTopic),
 
         // Settings and policies.
         R::AlterTopic { topic, .. } => on_settings(AlterConfigs, topic),

@@ -366,6 +366,7 @@ fn every_kind_of_command_has_golden_bytes() {
         commands(),
         super::lags::commands(),
         super::jumps::commands(),
+        super::losses::commands(),
         kafka_commands(),
         compaction_commands(),
         other_commands(),

@@ -14,6 +14,7 @@ mod jumps;
 mod kafka_offsets;
 mod lags;
 mod ledgers;
+mod losses;
 mod migrations;
 mod model;
 mod overlay;

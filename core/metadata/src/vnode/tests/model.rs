@@ -162,6 +162,7 @@ impl Model {
             Command::Configure { .. }
             | Command::Recall { .. }
             | Command::AcceptLoss { .. }
+            | Command::ChangeLosses { .. }
             | Command::SetPin { .. }
             | Command::Assign { .. }
             | Command::AssignAutomatically { .. }

@@ -75,6 +75,7 @@ pub(crate) fn run(config: DrillConfig) {
         let target = rig.pick_target(&mut random);
         fault.inject(&mut rig, &load, target, random.between(1000, 3000));
     }
+    rig.assert_no_gaps();
     rig.finish(load, "Disks", config);
 }
 

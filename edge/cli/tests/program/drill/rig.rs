@@ -267,6 +267,14 @@ impl<const N: usize> Rig<N> {
         convergence_problem(&Vec::from_iter(nodes.iter().map(|index| &self.nodes[*index])))
     }
 
+    /// Checks that Kafka consumers would stop nowhere in the workload's topics.
+    pub(crate) fn assert_no_gaps(&self) {
+        for topic in &self.topics {
+            let gaps = self.runtime.block_on(async { self.nodes[0].admin().await.list_gaps(topic).await });
+            assert_eq!(gaps.unwrap(), [], "{topic} has gaps");
+        }
+    }
+
     /// What `explain balance` says, unless that is that no move would help.
     pub(crate) fn imbalance(&self) -> Option<String> {
         let explained = self.runtime.block_on(async { self.nodes[0].admin().await.explain_balance().await });

@@ -65,6 +65,7 @@ pub(crate) fn run(config: DrillConfig) {
         }
     }
     run_full_volume(&mut rig, &load);
+    rig.assert_no_gaps();
     rig.finish(load, "Storage", config);
 }
 

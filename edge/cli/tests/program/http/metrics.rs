@@ -226,7 +226,8 @@ fn damage_is_counted_once_whether_a_restart_or_a_read_finds_it() {
     broker.allow_log("malachi_server::log_events");
     expect_series(&fixture, r#"storage_integrity_failures_total{reason="bad_crc"} 1"#);
     for topic in ["sealed", "active", "sealed"] {
-        malachi(&fixture, "admin", &["consume", topic]).unwrap();
+        let error = malachi(&fixture, "admin", &["consume", topic]).unwrap_err();
+        assert!(error.contains(topic), "{error}");
     }
     expect_series(&fixture, r#"storage_integrity_failures_total{reason="bad_crc"} 2"#);
 }

@@ -218,6 +218,7 @@ impl World {
                     }
                     None => world.on_batches(index, offset, data)?,
                     Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => {}
+                    Some(ErrorCode::CorruptMessage) => world.on_stopped_at_loss(data)?,
                     Some(ErrorCode::OffsetOutOfRange) => {
                         world.skip_expired(index, node, data.partition_index)?
                     }
@@ -314,6 +315,7 @@ impl World {
                 match ErrorCode::try_from_code(found.error_code) {
                     None => then(world, found),
                     Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => Ok(()),
+                    Some(ErrorCode::CorruptMessage) => world.on_stopped_at_loss(found),
                     Some(_) => unexpected(found),
                 }
             },

@@ -17,6 +17,7 @@ pub mod balance;
 pub mod compaction;
 mod consumer;
 mod fetch_session;
+mod gaps;
 pub(super) mod impatient;
 mod member;
 pub mod namesakes;
@@ -69,6 +70,7 @@ pub(in crate::cluster) struct Kafka {
     consumers: Vec<Consumer>,
     groups: Vec<Group>,
     fetch_sessions: SortedMap<(Client, NodeId), fetch_session::FetchSession>,
+    gaps: gaps::Gaps,
     impatient: impatient::Impatient,
     transactions: transactions::Transactions,
     namesakes: Option<namesakes::Namesakes>,
@@ -245,11 +247,13 @@ impl World {
 
     /// Lets one producer and one consumer act, and sometimes the operator.
     pub(in crate::cluster) fn kafka_tick(&mut self) -> Checked {
+        if self.records.kafka.is_closed {
+            return Ok(());
+        }
+        self.accept_open_gaps()?;
         let rng = &mut self.records.rng;
         let kafka = &self.records.kafka;
-        if kafka.is_closed {
-            return Ok(());
-        } else if kafka.compaction.is_some() {
+        if kafka.compaction.is_some() {
             return self.compaction_tick();
         } else if kafka.balance.is_some() {
             return self.balance_tick();

@@ -333,6 +333,34 @@ pub fn unstored_generation(seed: u64, options: Options) -> Outcome {
     })
 }
 
+/// Every replica of a segment is damaged. The consumers stop there, and go on once an operator accepts the loss.
+pub fn lost_records(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_leader, follower, .. }| {
+        world.records.loss.destroys_segments = true;
+        if seed % 4 >= 2 {
+            // The segment is then sealed before it is damaged.
+            world.split_partition(topic_leader)?;
+        }
+        world.run_until(world.clock.now + 3 * SECOND)?;
+        world.destroy_random_segment()?;
+        world.boot_all();
+        world.wait(World::convergence_blocker)?;
+        world.write_all_keys(topic_leader)?;
+        // Damage to different batches loses none.
+        world.run_consumers(&[READER], follower, "the reader", |world| {
+            let seen = &world.records.kafka.groups[0].progress.seen;
+            world.records.kafka.gaps.stops >= 3 || world.records.model.required(0).is_subset(seen)
+        })?;
+        world.repeat_until("the consumers", |world| {
+            world.accept_open_gaps()?;
+            for index in [READER, MEMBER, OTHER_MEMBER] {
+                world.run_kafka_consumer(index, follower)?;
+            }
+            Ok(world.find_unconsumed().is_none())
+        })
+    })
+}
+
 /// A reader's node is isolated, is in a minority, or withdraws. Like a real client, whose metadata comes from that
 /// node, the reader stays until its connection fails.
 pub fn cut_off_node(seed: u64, options: Options) -> Outcome {

@@ -16,7 +16,7 @@ use crate::process::raw::{RawClient, text};
 
 const STOPPED: &[(Denied, &str)] = &[
     (Topic(Create), "create_topic create_topic_with create_fixed_topic undelete_topic"),
-    (Topic(Delete), "delete_topic force_delete_topic purge_topic accept_loss"),
+    (Topic(Delete), "delete_topic force_delete_topic purge_topic accept_loss accept_gaps"),
     (Topic(Write), "produce produce_batch produce_partition produce_idempotent produce_after produce_routed"),
     (Topic(Write), "new_producer"),
     (Topic(Read), "fetch fetch_batches fetch_compressed fetch_span fetch_record seek_time seek_record"),
@@ -31,9 +31,9 @@ const STOPPED: &[(Denied, &str)] = &[
         Topic(Describe),
         "describe_topic routes list_groups list_segments explain describe_group list_partitions",
     ),
-    (Topic(Describe), "delete_topic force_delete_topic purge_topic"),
+    (Topic(Describe), "delete_topic force_delete_topic purge_topic list_gaps"),
     (Topic(DescribeConfigs), "describe_setup describe_config get_policy preview_retention"),
-    (Topic(AlterConfigs), "alter_topic configure bind_topic_policy accept_loss"),
+    (Topic(AlterConfigs), "alter_topic configure bind_topic_policy accept_loss accept_gaps"),
     (Group(Read), "fetch subscribe open_stream commit leave_group"),
     (Group(Read), "create_group reset_group reset_partition skip_record evict_member"),
     (Group(Describe), "describe_group describe_kafka_group group_lag group_progress next_records explain"),

@@ -114,6 +114,7 @@ impl World {
                 }
                 None => return world.on_partition_read(client, offset, data),
                 Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => return Ok(()),
+                Some(ErrorCode::CorruptMessage) => return world.on_stopped_at_loss(data),
                 Some(ErrorCode::OffsetOutOfRange) if world.compaction().has_retention => {}
                 Some(_) => return unexpected(data),
             }

@@ -141,6 +141,10 @@ pub(super) fn role(key: ApiKey) -> Role {
             ];
             Wire::AcceptLoss { topic: to.name(), loss: world.pick(&losses) }
         }),
+        Key::AcceptGaps => native(1, |_, to| {
+            let offsets = types::LostOffsets::new(types::RangeSeq(0), Offset(0)..Offset(1));
+            Wire::AcceptGaps { topic: to.name(), gaps: vec![offsets] }
+        }),
         Key::ChangeNode => native(12, |world, _| world.node_change()),
         Key::Reshard => native(3, |world, _| Wire::Reshard { to: world.pick(&[1, 2, 3, 4]), dry_run: false }),
         Key::Rebalance => native(2, |_, _| Wire::Rebalance { dry_run: false }),
@@ -239,6 +243,7 @@ pub(super) fn role(key: ApiKey) -> Role {
         }
         Key::ListPartitions => harmless(|_, to| Wire::ListPartitions { topic: to.name(), from: 0, max: 0 }),
         Key::DescribeLayout => harmless(|_, to| Wire::DescribeLayout { topic: to.name() }),
+        Key::ListGaps => harmless(|_, to| Wire::ListGaps { topic: to.name() }),
         Key::DescribeSetup => harmless(|_, to| Wire::DescribeSetup { topic: to.name() }),
         Key::DescribeConfig => harmless(|world, to| Wire::DescribeConfig { scope: world.pick_scope(to) }),
         Key::ListGroups => harmless(|_, to| Wire::ListGroups { topic: to.name(), after: None, max: 0 }),

@@ -260,6 +260,7 @@ impl World {
                 self.summary.readers_out_of_range += 1;
                 return Ok(());
             }
+            Some(ErrorCode::CorruptMessage) => return self.on_stopped_at_loss(data),
             Some(error) if error.is_retriable() => return Ok(()),
             Some(_) => return unexpected(data),
         }

@@ -106,6 +106,7 @@ impl World {
             partitions.iter().try_for_each(|data| match ErrorCode::try_from_code(data.error_code) {
                 None => world.on_committed_records(index, data),
                 Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => Ok(()),
+                Some(ErrorCode::CorruptMessage) => world.on_stopped_at_loss(data),
                 Some(ErrorCode::OffsetOutOfRange) => world.skip_expired_records(index, data),
                 Some(_) => unexpected(data),
             })

@@ -220,5 +220,5 @@ fn explain_names_the_record_whose_key_cannot_be_read() {
         assert_eq!(it.deliver("a", 100), []);
         it.measured_state();
     }
-    it.expect_cause("key_unreadable");
+    it.expect_cause("data_loss");
 }

@@ -285,6 +285,7 @@ impl World {
         for (partition, row) in rows {
             match ErrorCode::try_from_code(row.error_code) {
                 None => self.on_share_records(pending, partition, row)?,
+                Some(ErrorCode::CorruptMessage) => self.on_stopped_at_loss(row)?,
                 Some(error) if error.is_retriable() => self.on_share_error(pending.worker),
                 Some(_) => return unexpected(row),
             }
