@@ -69,7 +69,8 @@ test("a reset that leaves the lag as it is shows what it skips and repeats", asy
   await expect(dialog).toContainText("the group skips 50 records and repeats 50 records");
   await expect(dialog).toContainText("the lag goes from 150 to 150");
   await capture(page, "reset");
-  await button(dialog, "Cancel").click();
+  await confirm(page, "Reset");
+  await expect(page.getByText("Position reset: the group skips 50 records and repeats 50")).toBeVisible();
   await page.getByRole("button", { name: /^Delete/ }).click();
   await expect(dialog).toContainText("skips 150 unread records");
   await capture(page, "delete-group");

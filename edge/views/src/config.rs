@@ -86,6 +86,8 @@ pub struct Risk {
 #[derive(Clone, Copy, Debug)]
 enum Trigger {
     Lowered,
+    /// For a limit whose default has exceptions, which any value of an operator ends.
+    LoweredOrFirstSet,
     Raised,
     Cleared,
 }
@@ -118,8 +120,8 @@ const RISKS: [Risk; 9] = [
     Risk {
         scope: Scope::Cluster,
         name: "kafka.group.retention.ms",
-        trigger: Trigger::Lowered,
-        effect: "the offsets of empty Kafka groups are deleted sooner",
+        trigger: Trigger::LoweredOrFirstSet,
+        effect: "the offsets of empty Kafka groups are deleted sooner, even if they have unread records",
     },
     Risk {
         scope: Scope::Cluster,
@@ -159,21 +161,22 @@ impl LiveConfig {
         let amount = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
         let is_triggered = |risk: &Risk| {
             self.old_and_new(risk.name, changes).is_some_and(|(old, new)| match risk.trigger {
-                Trigger::Lowered => amount(new) < amount(old),
-                Trigger::Raised => amount(new) > amount(old),
-                Trigger::Cleared => new.is_empty() && !old.is_empty(),
+                Trigger::LoweredOrFirstSet if old.source == ConfigSource::Default => true,
+                Trigger::Lowered | Trigger::LoweredOrFirstSet => amount(new) < amount(&old.value),
+                Trigger::Raised => amount(new) > amount(&old.value),
+                Trigger::Cleared => new.is_empty() && !old.value.is_empty(),
             })
         };
         RISKS.into_iter().filter(|risk| risk.scope == scope && is_triggered(risk)).collect()
     }
 
-    fn old_and_new<'a>(&'a self, name: &str, changes: &'a Changes) -> Option<(&'a str, &'a str)> {
+    fn old_and_new<'a>(&'a self, name: &str, changes: &'a Changes) -> Option<(&'a ConfigValue, &'a str)> {
         let current = self.settings.iter().find(|setting| setting.name == name)?;
         let new = match changes.get(name)? {
             Some(value) => value.as_str(),
             None if !matches!(current.source, ConfigSource::Cluster | ConfigSource::Group) => return None,
             None => current.overridden.as_deref().unwrap_or(settings::definition(name)?.default),
         };
-        Some((&current.value, new))
+        Some((current, new))
     }
 }

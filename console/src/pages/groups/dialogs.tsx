@@ -1,4 +1,5 @@
 import { Checkbox, NativeSelect, TextInput } from "@mantine/core";
+import { notifications } from "@mantine/notifications";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { useNavigate } from "react-router";
@@ -144,7 +145,11 @@ export function ResetGroup({ path, group, onClose }: Props) {
   });
   const reset = useMutation({
     mutationFn: () => send({ ...target, force }),
-    meta: { success: "Position reset" },
+    // Records may have arrived since the preview.
+    onSuccess({ effect }) {
+      const message = effect ? `Position reset: ${describeEffect(effect)}` : "Position reset";
+      notifications.show({ message, withCloseButton: false, withBorder: true });
+    },
   });
   return (
     <Confirm
@@ -170,15 +175,18 @@ export function ResetGroup({ path, group, onClose }: Props) {
   );
 }
 
+function describeEffect({ skipped, repeated, exact }: Schema<"ResetEffect">): string {
+  const count = (records: number) => `${exact || !records ? "" : "about "}${plural(records, "record")}`;
+  return `the group skips ${count(skipped)} and repeats ${count(repeated)}`;
+}
+
 function Preview({ lag_before, lag_after, effect }: Schema<"GroupReset">) {
-  const count = (records: number) =>
-    `${effect?.exact || !records ? "" : "about "}${plural(records, "record")}`;
   return (
     <Notice
       tone={effect?.skipped === 0 ? "info" : "warn"}
       title={
         effect
-          ? `Preview: the group skips ${count(effect.skipped)} and repeats ${count(effect.repeated)}`
+          ? `Preview: ${describeEffect(effect)}`
           : "This node cannot tell how many records the group skips"
       }
     >

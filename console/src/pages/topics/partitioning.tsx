@@ -30,7 +30,8 @@ const CHANGES = {
   unpin: {
     label: "Unpin topic",
     confirm: "Unpin",
-    effect: "Its ranges can split and merge again. Kafka transactions can then no longer commit its offsets.",
+    effect:
+      "Its ranges can split and merge again. Kafka transactions can then no longer commit its offsets, and a Kafka consumer without a group can miss records after a split.",
   },
   grow: {
     label: "Add partitions",

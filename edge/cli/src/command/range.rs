@@ -173,7 +173,8 @@ async fn split(args: Split) -> anyhow::Result<()> {
 pub(super) fn confirm_split(consent: Consent, topic: &str, setup: &TopicSetup) -> anyhow::Result<()> {
     if setup.kind == TopicKind::Elastic && setup.partitions == 1 {
         consent.confirm_permanent(&format!(
-            "Once \"{topic}\" has split, Kafka producers can never write to it, even if its ranges merge again."
+            "Once \"{topic}\" has split, Kafka producers can never write to it, even if its ranges merge again. A \
+             running Kafka consumer without a group can miss the records of the keys that move."
         ))?;
     }
     Ok(())

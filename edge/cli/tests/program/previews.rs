@@ -111,6 +111,10 @@ fn removing_what_has_kept_records_asks_first() {
     ok(fixture, "config unset retention.undefined.policy.ms");
     ok(fixture, "policy delete forever --force");
 
+    refused(fixture, "config set kafka.group.retention.ms=30d", &["even if they have unread records"]);
+    ok(fixture, "config set kafka.group.retention.ms=30d --yes");
+    ok(fixture, "config set kafka.group.retention.ms=40d");
+
     ok(fixture, "config set --group jobs errors.deadletterqueue.topic.name=dead");
     let line = "config unset --group jobs errors.deadletterqueue.topic.name";
     refused(fixture, line, &["dead records are discarded", "requires --yes"]);

@@ -118,7 +118,8 @@ export function RangePanel({ topic, kind, isPinned, range, ranges, onSelect }: P
         >
           <div>
             Two new ranges each take half of the key hashes {describeKeys(range)}.{" "}
-            {splitting.force ? FORCED_EFFECT : EFFECT}
+            {splitting.force ? FORCED_EFFECT : EFFECT} A running Kafka consumer without a group can miss the
+            new records of one half.
           </div>
           {isFirstSplit && (
             <Notice tone="warn" title="Kafka producers will be refused for good">
