@@ -73,11 +73,7 @@ pub(super) async fn run(Args { target, key, dry_run, consent }: Args) -> anyhow:
     } else if !asks {
         print::note(&effect);
     }
-    if !unstable.is_empty() {
-        print::note(&format_args!(
-            "warning: partitions {unstable:?} were searched only up to an open transaction; repeat this once it ends"
-        ));
-    }
+    super::tombstones::warn_of_unstable(&unstable);
     Ok(())
 }
 

@@ -49,6 +49,7 @@ mod segment;
 mod server;
 mod subscribe;
 mod tier;
+mod tombstones;
 mod topic;
 mod transaction;
 mod trash;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::backup::{self, command, ok, refused};
 use crate::http::client::{Http, with_console};
 use crate::http::records::RECORDS;
-use crate::process::{Broker, Fixture};
+use crate::process::{Broker, Fixture, wait_for};
 
 fn start() -> (Fixture, Broker, Http) {
     let (fixture, api) = with_console(Fixture::new());
@@ -208,4 +208,45 @@ fn tombstone_over_http_reaches_the_partitions_that_hold_its_key() {
     let writer = api.new_user("writer", &["produce"], None);
     assert_eq!(copies(&writer, json!({ "records": tombstone("kept") }))["complete"], false);
     assert_eq!(holders(fixture, "kept"), 1);
+}
+
+#[test]
+fn tombstone_from_the_command_line_reaches_the_partitions_that_hold_its_key() {
+    let (fixture, _broker, api) = start();
+    let fixture = &fixture;
+    misplace(fixture, &api, &["a", "b", "again", "json", "streamed", "kept"]);
+    let produce = |options: &str, input: &str| {
+        crate::process::write(&fixture.dir.path().join("input"), input);
+        let output = fixture.cli(&format!("produce t --file input {options}")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let note = produce("-K: --tombstones", "a:\nb:\nagain:\nagain:new\nabsent:\n");
+    produce("--format json", r#"{"key":"json","tombstone":true}"#);
+    assert_eq!(["a", "b", "again", "json"].map(|key| holders(fixture, key)), [0, 0, 1, 0]);
+    assert!(note.contains("wrote 3 more tombstone(s)"), "{note}");
+
+    // A tombstone deletes the values of earlier lines, and none of later ones.
+    let mut lines = Vec::from_iter((0..4).map(|at| json!({ "key": "mixed", "value": "v", "partition": at })));
+    lines.insert(2, json!({ "key": "mixed", "tombstone": true }));
+    produce("--format json", &Vec::from_iter(lines.iter().map(Value::to_string)).join("\n"));
+    let left = backup::json(fixture, "topic delete-key t mixed --dry-run")["deleted"].take();
+    assert!(
+        left.as_array().unwrap().iter().map(|value| &value["partition"]).eq([&json!(2), &json!(3)]),
+        "{left}"
+    );
+
+    produce("-K: --tombstones --no-key-search", "kept:\n");
+    assert_eq!(holders(fixture, "kept"), 1);
+    api.new_user("writer", &["produce"], None);
+    let mut as_writer = fixture.cli("produce t --file input -K: --tombstones --user writer");
+    let output = as_writer.env("MALACHI_PASS", "test-password").output().unwrap();
+    let warning = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && warning.contains("may not consume"), "{warning}");
+
+    let mut stream = fixture.cli("produce t -K: --tombstones");
+    let mut stream = stream.stdin(std::process::Stdio::piped()).spawn().unwrap();
+    std::io::Write::write_all(stream.stdin.as_mut().unwrap(), b"streamed:\n").unwrap();
+    wait_for("a copy before the input ends", || holders(fixture, "streamed") == 0);
+    assert!(stream.wait().unwrap().success());
 }
