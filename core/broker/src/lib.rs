@@ -79,6 +79,7 @@ pub use admin::RangeOutline;
 pub use control::{JoinCheck, Registration};
 pub use groups::lag::{GroupLags, LaggingGroup};
 pub use interface::*;
+pub use maintenance::HeldSplit;
 pub use node::Node;
 #[cfg(any(test, feature = "test-hooks"))]
 pub use node::test_hooks;

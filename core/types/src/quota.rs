@@ -199,7 +199,7 @@ pub enum Error {
 }
 
 /// Who sends a request.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub struct Client {
     pub user: Arc<str>,
     /// Empty if it has named none.

@@ -3,17 +3,22 @@
 //! a split has interrupted the group. If that may depend on another topic, a second census includes it.
 //! A selected partition that was added while the group had offsets gets its first retained offset too.
 //!
+//! An interrupted group continues where it began, as far as its coordinator knows that from `group_starts`.
+//!
 //! While a topic migrates, neither vnode accepts commits for it, so whichever has it can answer.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
+use metadata::machine::Version;
 use metadata::vnode::{Command, Topic, TrashStep, Vnode};
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, TopicId, TopicName, VnodeId, limits};
 use wire::Reason;
 
 use super::census::{Barriers, Merge, Question};
+use super::group_starts::Beginner;
 use super::kafka::native_members::{self, Wanted};
 use super::share_offsets::questions::{FoundAndKind, OffsetsAndKind};
 use super::{Admin, Deps, Outcome, finish, ready};
@@ -30,6 +35,7 @@ use crate::kafka_groups::{Splits, group_name, splits_of};
 use crate::metadata::Catalog;
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
+use crate::runtime::start_watches::Partition;
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::kafka_groups::GroupTopics;
 
@@ -123,6 +129,8 @@ struct Fetch {
     selected: Option<Selection>,
     /// Other topics of the group, which are only checked for a split.
     related: SortedSet<TopicName>,
+    /// Whether the group's watches have been read for this request.
+    has_looked: bool,
     _slot: Charge,
 }
 
@@ -188,7 +196,15 @@ impl Admin {
                 self.ask_for_offsets(
                     &ctx.meta,
                     id,
-                    Box::new(Fetch { session, group, so_far, selected, related, _slot: slot }),
+                    Box::new(Fetch {
+                        session,
+                        group,
+                        so_far,
+                        selected,
+                        related,
+                        has_looked: false,
+                        _slot: slot,
+                    }),
                 )
             }
         };
@@ -209,21 +225,22 @@ impl Admin {
                     return ready(Reply::Fetched(Fetched { is_share, ..Fetched::default() }));
                 }
                 fetch.so_far.is_share = is_share;
-                admin.resume_offsets(deps.ctx, id, fetch, found)
+                admin.resume_offsets(deps, id, fetch, found)
             });
         }
         self.after_census(id, question, Barriers::All, vnodes, move |admin, deps, answers| {
-            admin.resume_offsets(deps.ctx, id, fetch, answers.complete()?)
+            admin.resume_offsets(deps, id, fetch, answers.complete()?)
         })
     }
 
     fn resume_offsets(
         &mut self,
-        ctx: &mut Context,
+        deps: &mut Deps<'_>,
         id: RequestId,
         mut fetch: Box<Fetch>,
         found: Found,
     ) -> Outcome {
+        let ctx = &mut *deps.ctx;
         let Found { rows, mut splits } = found;
         // A topic has left the vnode that was asked. Reporting no offsets would make the consumer reset them.
         if fetch.topics().is_some_and(|topics| rows.len() + splits.len() < topics.len()) {
@@ -246,8 +263,20 @@ impl Admin {
             fetch.related.extend(unasked);
             return self.ask_for_offsets(&ctx.meta, id, fetch);
         }
+        let must_look =
+            !fetch.has_looked && rows.iter().any(|(name, row)| !row.starts.is_empty() && replays(name, row));
+        let watches = if must_look { self.start_watches.of_group(&fetch.group) } else { Vec::new() };
+        if !watches.is_empty() {
+            fetch.has_looked = true;
+            return self.serve_admitted(id, move |job| async move {
+                join_all(watches.iter().map(|watch| watch.look(&job))).await;
+                job.with_env(move |env| env.admin.ask_for_offsets(&env.deps.ctx.meta, id, fetch)).await
+            });
+        }
         let Fetch { session, group, mut so_far, selected, related, .. } = *fetch;
         hide_offsets(ctx, &group, &rows)?;
+        let running = deps.kafka_groups.group(&group).filter(|_| selected.is_some());
+        let mut without_offset = Vec::new();
         for (name, mut row) in rows.into_iter().filter(|(name, _)| !related.contains(name)) {
             if !is_visible(ctx, &session, &name) {
                 so_far.hidden.insert(name);
@@ -255,8 +284,18 @@ impl Admin {
             }
             let mut starts = row.take_marked();
             if selected.is_some() && !row.starts.is_empty() && replays(&name, &row) {
-                self.log_replay(ctx, &group, &name, row.partition_count);
-                starts.extend(std::mem::take(&mut row.starts));
+                for (partition, retained) in std::mem::take(&mut row.starts) {
+                    let topic = row.id.and_then(|id| ctx.meta.resolve(id).ok());
+                    let began =
+                        running.zip(topic).and_then(|(running, topic)| running.start_in(topic, partition));
+                    if began.is_none() {
+                        self.log_replay(ctx, &group, &name, row.partition_count);
+                    }
+                    starts.insert(partition, began.map_or(retained, |began| began.max(retained)));
+                }
+            }
+            if let Some(topic) = row.id.filter(|_| running.is_some_and(|it| it.is_subscribed(&name))) {
+                without_offset.extend(row.starts.keys().map(|number| Partition { topic, number: *number }));
             }
             if selected.is_some() && !starts.is_empty() {
                 for (partition, start) in &starts {
@@ -270,6 +309,13 @@ impl Admin {
             so_far.leader_epochs.insert(name.clone(), row.leader_epoch);
             so_far.ids.extend(row.id.map(|id| (name.clone(), id)));
             so_far.topics.insert(name, row.committed);
+        }
+        let client = session.client();
+        let must_watch = !without_offset.is_empty()
+            && ctx.meta.cluster().version() >= Version::RELEASE_0_7
+            && running.is_some_and(|it| it.wants_starts_of(&client, ctx.rt.now));
+        if must_watch {
+            return self.watch_starts(id, Beginner { group, client, partitions: without_offset }, so_far);
         }
         ready(Reply::Fetched(so_far))
     }

@@ -17,6 +17,7 @@ pub(crate) mod credentials;
 mod drain;
 pub(crate) mod flags;
 pub(crate) mod group_offsets;
+pub(crate) mod group_starts;
 pub(crate) mod growth;
 pub(crate) mod handover;
 mod import;
@@ -41,6 +42,7 @@ pub(crate) mod tier;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 pub(crate) mod trash;
+pub(crate) mod ungrouped_readers;
 pub(crate) mod upgrade;
 pub(crate) mod user_lists;
 pub(crate) mod users;
@@ -91,6 +93,7 @@ pub(crate) struct Admin {
     pub(crate) topic_ids: kafka::topic_ids::TopicIds,
     /// Each user's share of the jobs.
     job_shares: Pool,
+    start_watches: group_starts::Watches,
     logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: summaries::SummariesAsked,
     /// The last term in which this node has announced that it leads the cluster Raft group.
@@ -130,6 +133,7 @@ impl Admin {
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
             job_shares: Pool::new(job::SHARED_REQUESTS_MAX),
+            start_watches: group_starts::Watches::new(),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: summaries::SummariesAsked::new(),
             announced_term: None,
@@ -161,6 +165,10 @@ impl Admin {
                 deps.ctx.emit(InternalEvent::SummariesWanted);
             }
             InternalEvent::GroupTopicsWanted(group, user) => self.find_group_topics(deps, group, user),
+            InternalEvent::NewElasticReaders => self.jobs.spawn(ungrouped_readers::match_new_readers),
+            InternalEvent::SplitWanted(topic) => {
+                self.jobs.spawn(|job| ungrouped_readers::check_split(job, *topic))
+            }
             InternalEvent::RetriesRefused(segment) => {
                 self.jobs.spawn(|job| awaited_seals::report(job, *segment))
             }

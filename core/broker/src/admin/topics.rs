@@ -172,8 +172,12 @@ pub(super) fn add_partitions(
 
 pub(crate) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
-    let pin = pinned.then(|| attribution(ctx, session));
-    propose(ctx, id, &Command::SetPin { topic, pin }, TopicChange::Configure)
+    let command = if pinned || ctx.meta.state_for(topic).version() < Version::RELEASE_0_7 {
+        Command::SetPin { topic, pin: pinned.then(|| attribution(ctx, session)) }
+    } else {
+        Command::AllowSplits { topic }
+    };
+    propose(ctx, id, &command, TopicChange::Configure)
 }
 
 pub(crate) fn make_elastic(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {

@@ -26,7 +26,7 @@ use wire::{Payload, Reason};
 use super::Deps;
 use super::admission::check_group_names;
 use super::bounds_check::{BoundsChecks, Held, unproven_positions};
-use super::kafka::{Guarded, serves_kafka};
+use super::kafka::Guarded;
 use super::members::Members;
 use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::api::reply::Reply;
@@ -377,7 +377,7 @@ fn propose_positions(
     }
     if let Some(bounds) = bounds {
         let unproven = unproven_positions(deps, &key, &positions);
-        let is_guarded = serves_kafka(&deps.ctx.meta);
+        let is_guarded = deps.ctx.meta.serves_kafka();
         if is_guarded || !unproven.is_empty() || bounds.first_in_line(id, &key).is_some() {
             let held = Held::Commit { cursor: token.clone(), guard: (!is_guarded).then_some(Ok(())) };
             bounds.hold(deps, (id, &key), unproven, held)?;

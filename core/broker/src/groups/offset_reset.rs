@@ -23,7 +23,7 @@ use wire::{Payload, Reason};
 use super::admission::check_group_names;
 use super::bounds_check::Held;
 use super::commit::{Error, Origin, new_commit};
-use super::kafka::{add_members, query_kafka_group, serves_kafka};
+use super::kafka::{add_members, query_kafka_group};
 use super::lag::{ShareBasis, estimate_lag, reset_effect};
 use super::members::positions_of;
 use super::position_queries::Resume;
@@ -199,7 +199,7 @@ impl Groups {
         operation: GroupOperation,
     ) {
         let needs_kafka_members =
-            serves_kafka(&deps.ctx.meta) && !matches!(operation, GroupOperation::Lag { .. });
+            deps.ctx.meta.serves_kafka() && !matches!(operation, GroupOperation::Lag { .. });
         self.operations.insert(id, (key.clone(), operation, Ok(None)));
         match needs_kafka_members {
             true => query_kafka_group(deps.ctx, key, KafkaQuery::Operation(id)),

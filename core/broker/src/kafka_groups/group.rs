@@ -7,11 +7,12 @@ use bytes::Bytes;
 use metadata::vnode::{Command, StoreGroup, StoredGroup};
 use types::codec::Codec;
 use types::collections::SortedSet;
-use types::{GroupName, TopicName, WallTime};
+use types::{GroupName, Instant, TopicName, WallTime};
 
 use super::leadership::Coordinated;
 use super::machine::{Machine, SHARE_KIND};
 use super::splits::Splits;
+use super::starts::Starts;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::{Description, GroupError, GroupReply};
 use crate::context::Context;
@@ -30,6 +31,9 @@ const DELETING: u8 = 0x80;
 pub(crate) struct Group {
     pub(super) machine: Machine,
     pub(super) splits: Splits,
+    pub(super) starts: Starts,
+    /// When this node last stored a change of the members or their assignments.
+    pub(super) changed_at: Option<Instant>,
     /// Its coordinator topic.
     pub(super) topic: TopicName,
     /// The user whose share of memory the group uses, and how much of it.
@@ -103,6 +107,7 @@ struct Header {
     kind: u8,
     machine: Bytes,
     splits: Splits,
+    starts: Starts,
 }
 
 pub(crate) fn splits_of(row: &StoredGroup) -> Splits {
@@ -118,6 +123,8 @@ impl Group {
         Self {
             machine: Machine::default(),
             splits: Splits::default(),
+            starts: Starts::default(),
+            changed_at: None,
             topic: name.coordinator_topic(),
             payer,
             charged: 0,
@@ -137,7 +144,7 @@ impl Group {
     /// Every session timer restarts. A row that does not decode gives an empty group, which its members rejoin.
     pub(super) fn load(rt: &Runtime, name: &GroupName, row: &StoredGroup) -> Self {
         let mut group = Self { exists: true, ..Self::new(name, Arc::default()) };
-        if let Ok(Header { payer, empty_since, used, kind, machine, splits }) =
+        if let Ok(Header { payer, empty_since, used, kind, machine, splits, starts }) =
             Header::from_bytes(row.header.clone())
         {
             let row = StoredGroup { header: machine, members: row.members.clone() };
@@ -145,6 +152,7 @@ impl Group {
             group.is_deleting = kind & DELETING != 0;
             (group.payer, group.empty_since, group.used) = (payer, empty_since, used);
             group.splits = splits;
+            group.starts = starts;
         }
         if group.is_empty() != group.empty_since.is_some() {
             group.mark_changed(rt.wall);
@@ -218,6 +226,7 @@ impl Group {
         (self.exists, self.empty_since, self.machine) = (false, None, Machine::default());
         self.used = UsedTopics::default();
         self.splits = Splits::default();
+        self.starts = Starts::default();
         self.is_deleting = false;
         self.changed += 1;
     }
@@ -236,6 +245,7 @@ impl Group {
             kind: if self.is_deleting { kind | DELETING } else { kind },
             machine,
             splits: self.splits.clone(),
+            starts: self.starts.clone(),
         };
         let none = StoredGroup::default();
         let before =

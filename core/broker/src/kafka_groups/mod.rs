@@ -27,6 +27,8 @@ mod requests;
 mod roster;
 mod share;
 mod splits;
+mod starts;
+mod subscribers;
 mod watches;
 
 use std::ops::Bound;
@@ -53,6 +55,7 @@ use leadership::{Coordinated, TopicOwner};
 use machine::{Effects, Machine, Step};
 pub(crate) use offsets::COMMIT_METADATA_BYTES_MAX;
 pub(crate) use splits::Splits;
+pub(crate) use subscribers::Subscribers;
 
 /// Clients retry, so each kind of refusal is logged only this often.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -96,6 +99,7 @@ impl KafkaGroups {
             InternalEvent::GroupTopicsFound(group, user, found) => {
                 self.on_topics_found(ctx, group, user, found)
             }
+            InternalEvent::GroupStartsFound(group, found) => self.on_starts_found(ctx, group, found),
             InternalEvent::Serving
             | InternalEvent::Suspended
             | InternalEvent::BecameLeader
@@ -275,6 +279,8 @@ impl KafkaGroups {
         }
         if must_store {
             group.splits.update(group.machine.roster(), assigned);
+            group.starts.keep_subscribed(group.machine.roster());
+            group.changed_at = Some(now);
             group.mark_changed(ctx.rt.wall);
         }
         if group.is_placeholder() && !group.is_held() {
@@ -299,7 +305,8 @@ impl KafkaGroups {
                 + name.excess_bytes()
                 + group.used.bytes()
                 + group.machine.roster().bytes()
-                + group.splits.bytes();
+                + group.splits.bytes()
+                + group.starts.bytes();
             self.charge(name, bytes);
         }
     }

@@ -1,8 +1,8 @@
 //! Remembers what has interrupted a running group: a split, or another topic under a subscribed name.
 //!
 //! A split makes members look up their offsets again, in all their topics. Without one they apply
-//! `auto.offset.reset`, and `latest` would skip all that they have not read yet. The broker knows neither that
-//! setting nor where a member began, so OffsetFetch gives such a group the first retained offset: a *replay*.
+//! `auto.offset.reset`, and `latest` would skip all that they have not read yet. So OffsetFetch gives such a group
+//! the offset at which it began (`starts`), or the first retained one if that is unknown: a *replay*.
 //!
 //! Clients keep their positions by name. When a name passes to another topic, by whatever means, the members that have
 //! its partitions are therefore removed. They drop those positions, cannot commit them, and look up their offsets too.

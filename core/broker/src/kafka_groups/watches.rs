@@ -54,6 +54,11 @@ impl Watches {
         self.topics.get(name)?.seen?
     }
 
+    /// The groups that subscribe to the topic.
+    pub(super) fn groups_of(&self, name: &TopicName) -> impl Iterator<Item = &GroupName> + use<'_> {
+        self.topics.get(name).into_iter().flat_map(|watch| watch.groups.iter())
+    }
+
     /// Whether `None` from [`Self::get`] means that there is no such topic.
     pub(super) fn is_known(&self, name: &TopicName) -> bool {
         self.topics.get(name).is_some_and(|watch| watch.seen.is_some())

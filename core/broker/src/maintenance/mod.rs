@@ -35,6 +35,7 @@ use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, Main
 use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
 
+pub use auto_split::HeldSplit;
 pub(crate) use auto_split::{SplitStatus, auto_split_status};
 pub(crate) use compaction_preview::{Hastened, preview_compaction};
 pub(crate) use expiry_preview::{preview_expiry, preview_loss};
@@ -99,6 +100,10 @@ impl Maintenance {
         &self.compactor
     }
 
+    pub(crate) fn held_splits(&self, ctx: &Context) -> Vec<HeldSplit> {
+        self.auto_split.held_splits(ctx)
+    }
+
     pub(crate) fn orphans(&self) -> &orphan_gc::OrphanGc {
         &self.orphans
     }
@@ -135,6 +140,9 @@ impl Maintenance {
                 self.retention.forget_topic(*topic);
                 self.auto_split.forget_topic(*topic);
                 self.orphans.on_topic_deleted(ctx, *topic, segments.clone());
+            }
+            InternalEvent::SplitChecked { topic, is_safe } => {
+                self.auto_split.on_split_checked(ctx, *topic, *is_safe)
             }
             InternalEvent::SegmentDeleted(segment) => self.orphans.on_segment_deleted(ctx, *segment),
             InternalEvent::CompactionPaused(topic) => {

@@ -10,6 +10,7 @@ use crate::admin::announcement::AnnounceLeader;
 use crate::admin::awaited_failovers::ExpediteFailovers;
 use crate::admin::awaited_seals::CompleteSeal;
 use crate::admin::capacity::TurnRequest;
+use crate::admin::group_starts::{ReadTraces, WatchStarts};
 use crate::admin::growth::LearnGrowth;
 use crate::admin::handover::PrepareHandover;
 use crate::admin::job::Job;
@@ -17,6 +18,7 @@ use crate::admin::kafka::native_members::FindMembers;
 use crate::admin::key_order::ChangeKeyOrder;
 use crate::admin::promotion::{FenceImporter, ListFenced};
 use crate::admin::share_offsets::leader::AtRow;
+use crate::admin::ungrouped_readers::{FindSubscribers, ObserveReaders};
 use crate::admin::{self, Admin};
 use crate::api::event::CallId;
 use crate::context::Context;
@@ -47,6 +49,10 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         ListFenced::KIND => serve::<ListFenced>(job, body).await,
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
+        FindSubscribers::KIND => serve::<FindSubscribers>(job, body).await,
+        ObserveReaders::KIND => serve::<ObserveReaders>(job, body).await,
+        WatchStarts::KIND => serve::<WatchStarts>(job, body).await,
+        ReadTraces::KIND => serve::<ReadTraces>(job, body).await,
         overview::AskNode::KIND => serve::<overview::AskNode>(job, body).await,
         CompleteSeal::KIND => serve::<CompleteSeal>(job, body).await,
         ExpediteFailovers::KIND => serve::<ExpediteFailovers>(job, body).await,
@@ -69,6 +75,7 @@ pub(super) fn on_request(admin: &mut Admin, ctx: &mut Context, node: NodeId, cal
     // A node can lead a Raft group, and coordinate members, while it is still recovering its replicas.
     let is_ready = match kind {
         AnnounceLeader::KIND | TurnRequest::KIND | StatusQuery::KIND => true,
+        ObserveReaders::KIND | WatchStarts::KIND | ReadTraces::KIND => true,
         FindMembers::KIND => ctx.rt.can_coordinate(),
         _ => ctx.rt.is_serving(),
     };

@@ -19,6 +19,7 @@ use crate::api::trace::TraceEvent;
 use crate::auth;
 use crate::control::{self, JoinCheck, Registration, recovery};
 use crate::groups::lag::GroupLags;
+use crate::maintenance::HeldSplit;
 use crate::metadata::CLUSTER;
 
 /// How long a node that reaches no quorum at all keeps its Kafka clients. Longer than an election.
@@ -235,6 +236,11 @@ impl Node {
     /// The most lagging groups coordinated by this node, as of the last sweep.
     pub fn group_lags(&self) -> Arc<GroupLags> {
         self.groups.group_lags()
+    }
+
+    /// The automatic splits that this node, as the leader of their topics' vnodes, holds back for Kafka's consumers.
+    pub fn held_splits(&self) -> Vec<HeldSplit> {
+        self.maintenance.held_splits(&self.ctx)
     }
 
     /// Up to `max` of the consumer groups that this node knows of, as (topic, group).

@@ -12,6 +12,7 @@ use storage::store;
 use types::{GroupName, NodeId, RangeId, RangeSeq, SegmentId, TopicId, VnodeId};
 
 use super::awaited::Waiter;
+use super::start_watches::{Partition, Start};
 use super::tags;
 use crate::api::action::{SealCause, StopReason};
 use crate::api::append::{Appended, Failure};
@@ -163,6 +164,14 @@ pub(crate) enum InternalEvent {
     /// The connection has begun to fetch, so its commits are those of a consumer.
     FirstFetch(ConnectionId),
 
+    // From `kafka`.
+    /// Kafka consumers have begun to fetch elastic topics, and may belong to no group.
+    NewElasticReaders,
+
+    // From `maintenance`.
+    /// The topic is due to split by itself, unless a Kafka consumer would miss that.
+    SplitWanted(TopicId),
+
     // From `control`.
     /// The node is shutting down, and has no Raft leadership left that it could transfer.
     LeadershipsTransferred,
@@ -174,6 +183,13 @@ pub(crate) enum InternalEvent {
     // From `admin`.
     /// Follows each `GroupTopicsWanted`.
     GroupTopicsFound(GroupName, Arc<str>, Arc<tags::kafka_groups::GroupTopics>),
+    /// Follows each `SplitWanted`.
+    SplitChecked {
+        topic: TopicId,
+        is_safe: bool,
+    },
+    /// Members of a Kafka group, which has no offsets there, have begun to read these partitions.
+    GroupStartsFound(GroupName, Vec<(Partition, Start)>),
     /// A request has closed the topic in the metadata. Its reply must wait until no primary can write to it.
     TopicClosed(RequestId, TopicId, tags::admin::Closure),
     /// A primary has told this vnode leader of a `RetriesRefused`.

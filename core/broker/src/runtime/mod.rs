@@ -8,6 +8,7 @@ pub(crate) mod abandonment;
 pub(crate) mod awaited;
 pub(crate) mod changes;
 pub(crate) mod concurrency;
+pub(crate) mod elastic_readers;
 mod event;
 mod full_tables;
 mod kafka_readers;
@@ -17,6 +18,7 @@ pub(crate) mod pace;
 mod rpc;
 pub(crate) mod scan;
 mod space;
+pub(crate) mod start_watches;
 pub(crate) mod tags;
 mod timers;
 mod topic_traffic;
@@ -82,6 +84,8 @@ pub(crate) struct Runtime {
     pub(crate) space: space::Space,
     pub(crate) changes: changes::Changes,
     pub(crate) kafka_readers: kafka_readers::KafkaReaders,
+    pub(crate) elastic_readers: elastic_readers::ElasticReaders,
+    pub(crate) start_watches: start_watches::StartWatches,
     pub(crate) tier_stats: crate::api::tier::TierStats,
     /// The topics that a backup keeps from being compacted, and until when.
     pub(crate) compaction_pauses: SortedMap<TopicId, Instant>,
@@ -122,6 +126,8 @@ impl Runtime {
             space: space::Space::default(),
             changes: changes::Changes::default(),
             kafka_readers: kafka_readers::KafkaReaders::default(),
+            elastic_readers: elastic_readers::ElasticReaders::default(),
+            start_watches: start_watches::StartWatches::default(),
             tier_stats: crate::api::tier::TierStats::default(),
             compaction_pauses: SortedMap::new(),
             timers: Timers::default(),

@@ -93,6 +93,7 @@ mod topic_limits;
 mod torn_tail;
 mod transactions;
 mod trash;
+mod ungrouped_readers;
 mod upgrade;
 mod upkeep;
 mod vnode_balance;

@@ -14,7 +14,6 @@ use types::collections::SortedMap;
 
 use super::markers::end_offsets;
 use crate::context::Context;
-use crate::groups::kafka::serves_kafka;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::runtime::CallResult;
 use crate::runtime::tags::transactions::{TransactionsCall, TransactionsTimer};
@@ -32,7 +31,7 @@ pub(super) struct Orphans {
 }
 
 pub(super) fn schedule(ctx: &mut Context) {
-    if serves_kafka(&ctx.meta) {
+    if ctx.meta.serves_kafka() {
         ctx.rt.timers.set_earliest(TransactionsTimer::Orphans, ctx.rt.now.plus(INTERVAL));
     }
 }

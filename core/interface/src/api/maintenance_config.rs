@@ -124,18 +124,24 @@ pub enum SplitLimit {
     History,
     /// An operator has pinned the topic.
     Pinned,
+    /// A Kafka consumer has read the topic without a group.
+    UngroupedReader,
+    /// It is not known yet whether all of the topic's Kafka consumers are members of groups.
+    UnverifiedReader,
     /// The topic has fixed partitions.
     Fixed,
 }
 
 impl SplitLimit {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::OneKey,
         Self::SingleSlot,
         Self::Topic,
         Self::Cluster,
         Self::History,
         Self::Pinned,
+        Self::UngroupedReader,
+        Self::UnverifiedReader,
         Self::Fixed,
     ];
 
@@ -149,6 +155,8 @@ impl SplitLimit {
             Self::Cluster => "cluster_full",
             Self::History => "topic_history",
             Self::Pinned => "pinned",
+            Self::UngroupedReader => "ungrouped_reader",
+            Self::UnverifiedReader => "unverified_reader",
             Self::Fixed => "fixed",
         }
     }

@@ -66,6 +66,11 @@ pub enum Command {
     ForceSplit { range: RangeId } = 40,
     /// Stops splits and merges, or with `None` allows them again. Idempotent.
     SetPin { topic: TopicId, pin: Option<super::Attribution> } = 41,
+    /// Stops automatic splits and merges, because `reader` has read the topic without a group. Changes nothing if that
+    /// has happened before.
+    HoldSplits { topic: TopicId, reader: types::quota::Client } = 280,
+    /// Like `SetPin` with `None`, and lifts the topic's hold for good, if it has one. Idempotent.
+    AllowSplits { topic: TopicId } = 281,
     /// Marks an elastic topic that has only ever had one range as fixed. Idempotent.
     MakeFixed { topic: TopicId, by: super::Attribution } = 44,
     /// Undoes `MakeFixed`, unless the topic has grown or holds a transaction. Idempotent.
@@ -238,7 +243,9 @@ impl Command {
             Self::InsertTopic { export, .. }
             | Self::RestoreTopic(export)
             | Self::RestoreStaged { export, .. } => export.version(),
-            Self::GrowMirror { .. } => Version::RELEASE_0_7,
+            Self::GrowMirror { .. } | Self::HoldSplits { .. } | Self::AllowSplits { .. } => {
+                Version::RELEASE_0_7
+            }
             Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
             Self::GrowTopic { .. }
             | Self::DeleteGroup { .. }

@@ -89,6 +89,7 @@ mod share_section;
 mod shared_uploads;
 mod skip;
 mod snapshot;
+mod split_holds;
 mod split_merge;
 mod summary;
 mod table;
@@ -374,6 +375,8 @@ impl Vnode {
             }
             Command::ForceSplit { range } => self.writable_tables(range.topic)?.force_split(range),
             Command::SetPin { topic, pin } => self.writable_tables(topic)?.set_pin(topic, pin),
+            Command::HoldSplits { topic, reader } => self.writable_tables(topic)?.hold_splits(topic, reader),
+            Command::AllowSplits { topic } => self.writable_tables(topic)?.allow_splits(topic),
             Command::MakeFixed { topic, by } => {
                 let reply = self.writable_tables(topic)?.make_fixed(topic, by)?;
                 Ok(self.tables.start_producers_if_marked(reply))

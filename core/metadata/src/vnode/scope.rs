@@ -65,6 +65,8 @@ impl Command {
             | Self::Recall { topic }
             | Self::AcceptLoss { topic, .. }
             | Self::SetPin { topic, .. }
+            | Self::HoldSplits { topic, .. }
+            | Self::AllowSplits { topic }
             | Self::MakeFixed { topic, .. }
             | Self::MakeElastic { topic }
             | Self::AddPartitions { topic, .. }

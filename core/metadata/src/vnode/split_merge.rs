@@ -91,9 +91,10 @@ impl Tables {
 
     fn check_kind(&self, id: TopicId, trigger: Trigger) -> Result<(), Refusal> {
         let topic = self.topics.get(id).expect("a range's topic exists");
+        let is_held = trigger == Trigger::Load && self.split_holds.reader(id).is_some();
         if topic.is_fixed() {
             Err(Refusal::Fixed)
-        } else if topic.pin.is_some() && trigger != Trigger::Forced {
+        } else if is_held || topic.pin.is_some() && trigger != Trigger::Forced {
             Err(Refusal::Pinned)
         } else {
             Ok(())

@@ -19,6 +19,7 @@ use super::pending_offsets::PendingOffsets;
 use super::position::{GroupPositions, Positions};
 use super::range::{Prepared, RangeState, Ranges};
 use super::segment_table::{RemovedSegments, Segments};
+use super::split_holds::SplitHolds;
 use super::table::{Table, put_table, read_table};
 use super::topic::Topics;
 use super::{Range, Removed, Sealed, Segment, SegmentState, Topic};
@@ -122,6 +123,7 @@ tables! {
     lags: Lags,
     losses: Losses,
     jumps: Jumps,
+    split_holds: SplitHolds,
 }
 
 impl Tables {

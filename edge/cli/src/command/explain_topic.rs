@@ -42,6 +42,8 @@ struct RangeExplanation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
     None,
+    /// It is due to split, and does not for the sake of a Kafka consumer.
+    Held,
     /// It accepts writes, but a replica is unhealthy or out of sync, or records are lost.
     Degraded,
     Waiting,
@@ -60,10 +62,16 @@ impl RangeExplanation {
         cause == DEGRADED || facts.iter().any(|(name, text)| name == "local_state" && text == DEGRADED)
     }
 
+    fn is_held(&self) -> bool {
+        let Explanation { cause, facts, .. } = &self.explanation;
+        cause == "split_limit" && facts.iter().any(|(name, _)| name == "splits_held_for")
+    }
+
     fn urgency(&self) -> Urgency {
         let is_degraded = self.damage().is_some() || self.has_lagging_follower();
         match self.explanation.verdict {
             Verdict::Progressing | Verdict::Idle if is_degraded => Urgency::Degraded,
+            Verdict::Progressing | Verdict::Idle if self.is_held() => Urgency::Held,
             Verdict::Progressing | Verdict::Idle => Urgency::None,
             Verdict::Waiting | Verdict::FallingBehind => Urgency::Waiting,
             Verdict::Stalled | Verdict::Blocked | Verdict::LostRecords => Urgency::Stalled,
@@ -140,6 +148,7 @@ fn sum_up(
         (Urgency::Stalled, "stalled"),
         (Urgency::Waiting, "waiting"),
         (Urgency::Degraded, "degraded"),
+        (Urgency::Held, "kept from splitting"),
         (Urgency::None, "without a problem"),
     ] {
         let count = ranges.iter().filter(|range| range.urgency() == urgency).count();
@@ -148,7 +157,7 @@ fn sum_up(
         }
     }
     let next = match worst.urgency() {
-        Urgency::None => worst.explanation.next.clone(),
+        Urgency::None | Urgency::Held => worst.explanation.next.clone(),
         Urgency::Degraded if worst.damage().is_some() => format!("see `malachi segment ls {topic}`"),
         Urgency::Degraded | Urgency::Waiting | Urgency::Stalled => {
             format!("{noun} {}: {}", worst.range, worst.explanation.next)

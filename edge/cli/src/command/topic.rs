@@ -133,7 +133,7 @@ pub(crate) struct Alter {
     /// Stop splits and merges, for readers that store their own offsets or commit them in Kafka transactions
     #[arg(long, conflicts_with = "unpin")]
     pin: bool,
-    /// Let the ranges split and merge again
+    /// Let the ranges split and merge again, also by themselves after a Kafka consumer has read them without a group
     #[arg(long)]
     unpin: bool,
     /// Make a topic elastic again that a Kafka write made fixed, unless it has grown or holds a transaction

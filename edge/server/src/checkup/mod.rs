@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use broker::cluster_clock::Reading;
-use broker::{LaggingGroup, Node};
+use broker::{HeldSplit, LaggingGroup, Node};
 use bytes::Bytes;
 use types::NodeId;
 use views::checkup::{Check, FACT, Finding, NodeReport, Status};
@@ -96,6 +96,7 @@ impl Checkup {
             measured.extend(host::fsync(name, volume.fsync_times(), volume.problem()));
         }
         measured.extend(node.group_lags().groups.iter().flat_map(retention_of_group));
+        measured.extend(node.held_splits().iter().flat_map(held_split));
         let mut report = self.fixed.clone();
         if node.has_default_produce_quota() {
             report.findings.retain(|finding| finding.detail != settings::NO_QUOTA);
@@ -110,6 +111,24 @@ impl Checkup {
         report.findings.extend(measured);
         report
     }
+}
+
+fn held_split(HeldSplit { topic, reader }: &HeldSplit) -> Vec<Finding> {
+    let due = format!("topic {topic} is above the split threshold and does not split");
+    let Some(reader) = reader else {
+        let detail = format!("{due}, because one of its Kafka consumers may have no group");
+        let fix = "check that its Kafka groups are stable, or split it with `malachi range split`";
+        return Check::single("kafka", Status::Warn, detail, fix);
+    };
+    let detail = format!(
+        "{due}, because Kafka client {:?} of user {:?} has read it without a group",
+        reader.id, reader.user
+    );
+    let fix = format!(
+        "if all its Kafka consumers subscribe as groups by now, run `malachi topic alter {topic} --unpin`; otherwise \
+         use `malachi range split`, and then restart the others"
+    );
+    Check::single("kafka", Status::Warn, detail, &fix)
 }
 
 /// Warns of a consumer group that has lost records, or will unless it reads faster. One that reads nothing may be

@@ -58,8 +58,14 @@ use view::View;
 const FORWARDED_MAX: usize = 64;
 /// Every explanation can have these, but they are not about its subject. An object store's error names the bucket,
 /// and often the account and another topic's object.
-const CLUSTER_FACTS: [&str; 5] =
-    ["object_store_error", "last_backup", "upload_backlog", "full_in", "foreign_cluster"];
+const CLUSTER_FACTS: [&str; 6] = [
+    range_facts::HELD_FACT,
+    "object_store_error",
+    "last_backup",
+    "upload_backlog",
+    "full_in",
+    "foreign_cluster",
+];
 /// The driver fills this fact with the node's settings, which the core does not know.
 const SETTINGS_FACT: &str = "join_settings";
 

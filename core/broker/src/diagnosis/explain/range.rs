@@ -467,6 +467,11 @@ fn cause_of_split_limit(view: &View<'_>, id: RangeId) -> Option<Cause> {
         SplitLimit::Pinned => {
             "run `malachi topic alter --unpin`, unless a reader of the topic stores its own offsets"
         }
+        SplitLimit::UngroupedReader => {
+            "if every Kafka consumer of the topic subscribes as a group by now, run `malachi topic alter --unpin`; \
+             otherwise split the range manually, and then restart the others"
+        }
+        SplitLimit::UnverifiedReader => "check that the topic's Kafka groups are stable",
         SplitLimit::Fixed => "add partitions with `malachi topic alter --partitions`",
         SplitLimit::Topic => "raise MALACHI_AUTO_SPLIT_TOPIC_RANGES_MAX, or split the range manually",
         SplitLimit::Cluster => "raise MALACHI_AUTO_SPLIT_CLUSTER_RANGES_MAX, or split the range manually",

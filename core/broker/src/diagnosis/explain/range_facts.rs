@@ -17,6 +17,8 @@ use crate::maintenance::{SplitStatus, auto_split_status};
 use crate::write::{SealStep, WriterState};
 
 pub(super) const LIMITS_FACT: &str = "limits";
+/// Names the user and client for whose sake a topic does not split by itself.
+pub(super) const HELD_FACT: &str = "splits_held_for";
 
 pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
     let vnode = view.ctx.meta.state_for(id.topic);
@@ -34,6 +36,12 @@ pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
     facts.extend(gap_facts(view, id, Offset::ZERO));
     facts.extend(timestamp_facts(view, id));
     facts.extend(vnode.stored(id.topic).map(|topic| (LIMITS_FACT, describe_limits(&view.ctx.meta, topic))));
+    if let Some(reader) = vnode.splits_held_for(id.topic)
+        && vnode.stored(id.topic).is_some_and(|topic| !topic.is_fixed())
+    {
+        let reader = format!("client {:?} of user {:?}", reader.id, reader.user);
+        facts.push((HELD_FACT, format!("{reader}, which has read the topic without a group")));
+    }
     if vnode.sealed_end_of(id).is_some_and(|end| vnode.awaits_producers(id, end)) {
         let end = vnode.producers_end(id);
         let waiting =
@@ -84,6 +92,10 @@ pub(super) fn describe_limit(limit: SplitLimit) -> &'static str {
         SplitLimit::OneKey => "most writes have one key, or keys in the same hash slot",
         SplitLimit::SingleSlot => "the range covers a single hash slot",
         SplitLimit::Pinned => "the topic is pinned",
+        SplitLimit::UngroupedReader => {
+            "a Kafka consumer has read the topic without a group, and would miss the moved keys"
+        }
+        SplitLimit::UnverifiedReader => "a Kafka consumer of the topic may have no group",
         SplitLimit::Fixed => "the topic has fixed partitions",
         SplitLimit::Topic => "the topic has reached its auto split range limit",
         SplitLimit::Cluster => "the cluster has reached its auto split range limit",

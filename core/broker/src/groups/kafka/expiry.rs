@@ -23,7 +23,6 @@ use types::settings::{KAFKA_GROUP_RETENTION_MS, Source};
 use types::{GroupName, TopicId, VnodeId, WallTime, limits};
 use wire::response::{GroupProgress, GroupState, Headroom};
 
-use super::serves_kafka;
 use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
@@ -77,7 +76,7 @@ impl Expiry {
                 },
             )
         };
-        self.has_scanned = !(ctx.rt.is_serving() && serves_kafka(&ctx.meta))
+        self.has_scanned = !(ctx.rt.is_serving() && ctx.meta.serves_kafka())
             || self.scan.step(&mut budget, groups, |(_, (group, topic)), ()| {
                 let key = GroupKey { topic, group };
                 if expired_commit(ctx, &key).is_none() {
@@ -177,7 +176,7 @@ pub(in crate::groups) fn may_lose_lag(ctx: &Context, key: &GroupKey, progress: &
         && !is_committing
         && forecasts_expiry(meta)
         && expirable_since(meta, key).is_some()
-        && serves_kafka(meta)
+        && meta.serves_kafka()
         && (is_retention_chosen(ctx) || is_crowded(ctx, key))
 }
 

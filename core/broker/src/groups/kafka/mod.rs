@@ -170,16 +170,12 @@ pub(crate) fn query_kafka_group(ctx: &mut Context, key: GroupKey, query: KafkaQu
     let group = key.group.clone();
     let tag = GroupsCall::Kafka(Box::new((key, query)));
     // A cluster without Kafka clients must not depend on a second vnode.
-    let Some(topic) = topic.filter(|_| serves_kafka(&ctx.meta)) else {
+    let Some(topic) = topic.filter(|_| ctx.meta.serves_kafka()) else {
         let reply = (ctx.rt.config.node, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup));
         return ctx.rt.complete(Completion::Call(Box::new((tag.into(), Ok(reply)))));
     };
     let vnode = ctx.meta.vnode_for_name(&group.coordinator_topic());
     ctx.call_leader(Target::Group(vnode), Message::KafkaGroup { group, topic }, Retry::Idempotent, tag);
-}
-
-pub(crate) fn serves_kafka(meta: &Catalog) -> bool {
-    meta.cluster().nodes().any(|(node, _)| meta.cluster().kafka_address(node, 0).is_some())
 }
 
 /// Fills in the members' ranges, which the Kafka coordinator need not know.

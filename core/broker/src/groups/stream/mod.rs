@@ -30,7 +30,7 @@ use super::admission::check_group_names;
 use super::commit::Committer;
 use super::consumer_slots::ConsumerSlots;
 use super::coordinator::{first_key, is_fenced};
-use super::kafka::{Guarded, serves_kafka};
+use super::kafka::Guarded;
 use super::members::{MemberAssignment, Members, has_positions};
 use super::position_queries::Resume;
 use super::remote_members::Waiter;
@@ -254,7 +254,7 @@ impl Streams {
             };
         };
         let key = GroupKey { topic, group: stream.group.clone() };
-        if stream.admitted != Some(topic) && serves_kafka(&deps.ctx.meta) {
+        if stream.admitted != Some(topic) && deps.ctx.meta.serves_kafka() {
             return members.guard.check(deps.ctx, &key, Guarded::Stream(id, topic));
         }
         if !deps.ctx.meta.holds_positions(topic) && stream.fetched != Some(topic) {

@@ -18,6 +18,7 @@ use crate::api::session::Session;
 use crate::context::Context;
 use crate::kafka::Deps;
 use crate::read::{Caller, Gap, Search};
+use crate::runtime::start_watches::{Partition, Start};
 use crate::runtime::tags::read::{KafkaRead, LookupProposal, ReadOutcome, ReadTag, TimeOffset};
 
 /// Partitions that are searched concurrently.
@@ -286,6 +287,15 @@ impl Lookup {
             } else if matches!(self.change, Some(Change::Delete(_) | Change::DeleteImported(_))) {
                 let chain = topic.chain(*partition).ok_or(Error::Unavailable);
                 *result = result.and(chain).and_then(|chain| listed(start_of(topic, chain)));
+            }
+        }
+        for (result, &(number, target)) in self.results.iter().zip(&self.targets) {
+            if let (None, Target::Start | Target::End | Target::Time(_)) = (&self.change, target)
+                && let (Ok(Some(listed)), Some(chain)) = (result, topic.chain(number))
+            {
+                let partition = Partition { topic: self.topic, number };
+                let start = Start { span: chain.span(), offset: listed.offset };
+                ctx.rt.start_watches.on_listed(self.id.connection, &self.client, partition, start);
             }
         }
         let leader_epoch = topic.name_epoch;

@@ -1,5 +1,6 @@
 //! Serves Kafka's Fetch, ListOffsets and DeleteRecords, by mapping partitions to the ranges that `read` knows.
 
+mod consumers;
 mod idle;
 mod lookup;
 mod partition;
@@ -76,6 +77,10 @@ impl Fetches {
                 return deps.ctx.reply(id, Reply::Session(reply));
             }
             Request::Fetch(fetch) => return self.start_fetch(deps, id, session, &fetch, Metering::Counted),
+            Request::Consume(fetch) => {
+                consumers::note_fetch(deps.ctx, id.connection, session, &fetch);
+                return self.start_fetch(deps, id, session, &fetch, Metering::Counted);
+            }
             Request::FetchUncounted(fetch) => {
                 return self.start_fetch(deps, id, session, &fetch, Metering::Deferred);
             }
@@ -196,6 +201,7 @@ impl Fetches {
         match *event {
             InternalEvent::ClientDisconnected(closed) => {
                 deps.ctx.rt.kafka_readers.forget(closed);
+                deps.ctx.rt.elastic_readers.forget(closed);
                 self.sessions.on_disconnected(closed);
                 self.stragglers.on_disconnected(closed);
                 let fetches = self.fetches.range(requests_of(closed)).map(|(id, _)| *id);

@@ -19,8 +19,9 @@
 //!   count.
 //! - Manually split ranges, and ranges with an unknown load, are never merged.
 
+use metadata::vnode::Vnode;
 use types::collections::{SharedSort, SortedMap};
-use types::{Instant, KeySpan, Position, RangeSeq, limits};
+use types::{Instant, KeySpan, Position, RangeSeq, TopicId, limits};
 
 use crate::api::maintenance_config::{AutoSplitConfig, SplitLimit};
 use crate::write::Rate;
@@ -234,6 +235,13 @@ impl History {
 }
 
 /// Why a topic neither splits nor merges, if it does not.
-pub(super) fn limit_of(topic: &metadata::vnode::Topic) -> Option<SplitLimit> {
-    if topic.is_fixed() { Some(SplitLimit::Fixed) } else { topic.pin.is_some().then_some(SplitLimit::Pinned) }
+pub(super) fn limit_of(vnode: &Vnode, id: TopicId) -> Option<SplitLimit> {
+    let topic = vnode.stored(id)?;
+    if topic.is_fixed() {
+        Some(SplitLimit::Fixed)
+    } else if topic.pin.is_some() {
+        Some(SplitLimit::Pinned)
+    } else {
+        vnode.splits_held_for(id).map(|_| SplitLimit::UngroupedReader)
+    }
 }

@@ -9,6 +9,7 @@
 //!
 //! Invariants:
 //! - Only the leader of a topic's vnode changes its ranges automatically, one change at a time.
+//! - A split waits until `admin::ungrouped_readers` has found no Kafka consumer that would miss it.
 //! - When nearly all keys fall in one half, the follow-up splits run back to back, without re-evaluation.
 
 mod decide;
@@ -37,6 +38,7 @@ use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, VnodeResult};
 
+pub use status::HeldSplit;
 pub(crate) use status::{SplitStatus, auto_split_status};
 
 /// Ranges scanned per step, so that a large scan does not block the core thread.
@@ -64,6 +66,10 @@ pub(super) struct AutoSplitter {
     histories: SortedMap<TopicId, History>,
     /// In-flight changes: the last block to split, or `None` for a merge.
     in_flight: SortedMap<TopicId, Option<KeySpan>>,
+    /// The splits that wait for [`InternalEvent::SplitChecked`], each with the last block to split.
+    checking: SortedMap<TopicId, (RangeId, KeySpan)>,
+    /// The topics whose last such check has postponed the split.
+    postponed: SortedSet<TopicId>,
     /// Overloaded ranges that cannot be split, with the reason.
     limited: SortedMap<RangeId, SplitLimit>,
     /// When the cluster's active ranges were last counted, and the count.
@@ -73,6 +79,7 @@ pub(super) struct AutoSplitter {
 impl AutoSplitter {
     pub(super) fn forget_topic(&mut self, topic: TopicId) {
         self.histories.remove(&topic);
+        self.postponed.remove(&topic);
         remove_topic(&mut self.loads, topic);
         remove_topic(&mut self.limited, topic);
     }
@@ -150,7 +157,7 @@ impl AutoSplitter {
 
     /// Evaluates a topic's ranges and proposes at most one change.
     fn evaluate(&mut self, ctx: &mut Context, id: TopicId) {
-        if self.in_flight.contains_key(&id) {
+        if self.in_flight.contains_key(&id) || self.checking.contains_key(&id) {
             return;
         }
         if !is_enabled_for(&ctx.meta, id) {
@@ -160,7 +167,7 @@ impl AutoSplitter {
         let has_load = self.loads.range(ranges_of(id)).next().is_some();
         let vnode = ctx.meta.state_for(id);
         let row = vnode.stored(id).expect("an enabled topic exists");
-        let limit = decide::limit_of(row);
+        let limit = decide::limit_of(vnode, id);
         let ranges_kept = row.range_count();
         if !has_load && (row.is_fixed() || vnode.active_ranges_of(id).nth(1).is_none()) {
             self.histories.remove(&id);
@@ -170,15 +177,21 @@ impl AutoSplitter {
         let ranges_in_cluster = self.ranges_in_cluster(ctx);
         let topic = Topic { limit, leaves: &leaves, ranges_kept, ranges_in_cluster };
         let history = self.histories.entry(id).or_default();
-        let (change, limited) = history.evaluate(&ctx.rt.config.auto_split, ctx.rt.now, &topic);
+        let (change, mut limited) = history.evaluate(&ctx.rt.config.auto_split, ctx.rt.now, &topic);
         if history.is_empty() {
             self.histories.remove(&id);
+        }
+        match change {
+            Some(Change::Split { range, .. }) if self.postponed.contains(&id) => {
+                limited.push((range, SplitLimit::UnverifiedReader));
+            }
+            _ => _ = self.postponed.remove(&id),
         }
         self.record_split_limits(ctx, id, &leaves, limited);
         match change.filter(|_| self.changes < CHANGES_PER_SCAN) {
             None => return,
             Some(Change::Split { range, block }) => {
-                self.split(ctx, RangeId { topic: id, seq: range }, Some(block))
+                self.check_and_split(ctx, RangeId { topic: id, seq: range }, block)
             }
             Some(Change::Merge { low, high }) => {
                 self.in_flight.insert(id, None);
@@ -187,6 +200,27 @@ impl AutoSplitter {
             }
         }
         self.changes += 1;
+    }
+
+    fn check_and_split(&mut self, ctx: &mut Context, range: RangeId, block: KeySpan) {
+        if ctx.meta.serves_kafka() && ctx.meta.state_for(range.topic).can_hold_splits(range.topic) {
+            self.checking.insert(range.topic, (range, block));
+            ctx.emit(InternalEvent::SplitWanted(range.topic));
+        } else {
+            self.split(ctx, range, Some(block));
+        }
+    }
+
+    pub(super) fn on_split_checked(&mut self, ctx: &mut Context, topic: TopicId, is_safe: bool) {
+        let (range, block) = self.checking.remove(&topic).expect("a check ends once");
+        if !is_led(ctx, topic) || !is_enabled_for(&ctx.meta, topic) {
+            self.forget_topic(topic);
+        } else if is_safe {
+            self.postponed.remove(&topic);
+            self.split(ctx, range, Some(block));
+        } else {
+            self.postponed.insert(topic);
+        }
     }
 
     fn split(&mut self, ctx: &mut Context, range: RangeId, block: Option<KeySpan>) {

@@ -1,10 +1,11 @@
 //! A range's auto split status, for `explain`. The primary computes it with the same rules as the vnode
-//! leader.
+//! leader. That leader tells `doctor` which splits wait for Kafka's consumers.
 
 use types::RangeId;
+use types::quota::Client;
 
 use super::decide::{self, Topic};
-use super::{is_enabled_for, leaves_of};
+use super::{AutoSplitter, is_enabled_for, is_led, leaves_of};
 use crate::api::maintenance_config::SplitLimit;
 use crate::context::Context;
 use crate::write::{Rate, Writer};
@@ -20,6 +21,30 @@ pub(crate) enum SplitStatus {
     Above(u64),
     /// Above the threshold, but a limit prevents the split.
     Limited(u64, SplitLimit),
+}
+
+/// A topic that is due to split, but does not for the sake of Kafka's consumers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldSplit {
+    pub topic: String,
+    /// The consumer that has read it without a group. `None` while its consumers cannot be matched with members.
+    pub reader: Option<Client>,
+}
+
+impl AutoSplitter {
+    /// Covers the topics whose vnodes this node leads.
+    pub(crate) fn held_splits(&self, ctx: &Context) -> Vec<HeldSplit> {
+        let mut held: Vec<HeldSplit> = Vec::new();
+        for (range, limit) in self.limited.iter().filter(|(range, _)| is_led(ctx, range.topic)) {
+            let reader = ctx.meta.state_for(range.topic).splits_held_for(range.topic).cloned();
+            let is_held = *limit == SplitLimit::UngroupedReader && reader.is_some();
+            if is_held || *limit == SplitLimit::UnverifiedReader {
+                held.push(HeldSplit { topic: ctx.meta.topic_display_name(range.topic), reader });
+            }
+        }
+        held.dedup();
+        held
+    }
 }
 
 /// The range's write rate and status, or `None` if it has no open segment on this node.
@@ -42,7 +67,7 @@ pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> 
     } else {
         let ranges_in_cluster = ctx.summaries.cluster_leaf_count(&ctx.meta);
         let topic = Topic {
-            limit: super::decide::limit_of(topic),
+            limit: decide::limit_of(vnode, id.topic),
             leaves: &leaves,
             ranges_kept: topic.range_count(),
             ranges_in_cluster,

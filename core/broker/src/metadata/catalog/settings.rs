@@ -260,6 +260,11 @@ impl Catalog {
         self.cluster().version() >= Version::SHARE_GROUPS
     }
 
+    /// Whether any node has a Kafka port.
+    pub(crate) fn serves_kafka(&self) -> bool {
+        self.cluster().nodes().any(|(node, _)| self.cluster().kafka_address(node, 0).is_some())
+    }
+
     /// Whether the topic's vnode is known to apply the commands that release 0.6 has added for consumer groups.
     pub(crate) fn has_group_commands(&self, topic: TopicId) -> bool {
         self.state_for(topic).version() >= Version::RELEASE_0_6

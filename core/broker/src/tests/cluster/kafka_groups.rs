@@ -25,10 +25,18 @@ pub(super) fn coordinator(cluster: &Cluster, group: &str) -> usize {
     cluster.leader(coordinator_vnode(&cluster.nodes[0].node.ctx.meta, &group_name(group))).unwrap()
 }
 
+/// The client behind the requests of these tests.
+pub(super) fn admin_client() -> Client {
+    Client {
+        user: user_with(Permissions { admin: true, ..Permissions::default() }).into(),
+        ..Client::default()
+    }
+}
+
 pub(super) fn join(member: Identity) -> GroupOp {
     GroupOp::Join(Join {
         member,
-        client: Client::default(),
+        client: admin_client(),
         session_timeout_ms: 45_000,
         rebalance_timeout_ms: 60_000,
         protocol_type: "consumer".into(),

@@ -23,7 +23,7 @@ pub(super) fn cluster_with_kafka_port() -> Cluster {
     with_kafka_port(cluster_with_outsider())
 }
 
-fn with_kafka_port(mut cluster: Cluster) -> Cluster {
+pub(super) fn with_kafka_port(mut cluster: Cluster) -> Cluster {
     let ctx = &mut cluster.nodes[0].node.ctx;
     ctx.rt.config.kafka.address = Some("n0:9092".into());
     ctx.emit(crate::runtime::InternalEvent::ClusterChanged);

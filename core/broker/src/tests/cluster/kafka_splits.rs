@@ -1,9 +1,10 @@
 //! Where a Kafka group continues in the partitions without a commit, after its topic has split or was replaced.
 
-use super::kafka_groups::{ask, coordinator, group_name, request, start_group};
+use super::kafka_groups::{admin_client, ask, coordinator, group_name, request, start_group};
 use super::*;
 use crate::api::kafka::Exchange;
 use crate::api::kafka::consumer_groups::Heartbeat;
+use crate::api::kafka::fetch as fetch_api;
 use crate::api::kafka::groups::{Change, Committer, GroupError, GroupOp, GroupReply, Identity};
 use crate::api::kafka::offsets::{self, CommittedOffset};
 use crate::api::kafka::transactions::{IdDigest, InTransaction};
@@ -26,7 +27,13 @@ fn start_kip_848_group(cluster: &mut Cluster, group: &str) -> Heartbeat {
 fn subscribe(cluster: &mut Cluster, group: &str, topics: &[&str]) -> Heartbeat {
     let topics = Some(topics.iter().map(|it| TopicName::new(it.as_bytes()).unwrap()).collect());
     let rebalance_timeout_ms = Some(60_000);
-    let beat = Heartbeat { topics, rebalance_timeout_ms, owned: Some([].into()), ..Heartbeat::default() };
+    let beat = Heartbeat {
+        client: admin_client(),
+        topics,
+        rebalance_timeout_ms,
+        owned: Some([].into()),
+        ..Heartbeat::default()
+    };
     let GroupReply::Member(member) = run(cluster, group, GroupOp::ConsumerHeartbeat(beat)) else { panic!() };
     assert!(!member.assignment.unwrap().is_empty());
     Heartbeat {
@@ -155,6 +162,80 @@ fn split_interrupts_the_other_topics_that_a_group_was_reading() {
     beat.topics = Some(["t", "other", "later"].map(|it| TopicName::new(it.as_bytes()).unwrap()).into());
     run(&mut cluster, "g", GroupOp::ConsumerHeartbeat(beat));
     assert_eq!(first(&mut cluster), [0, -1]);
+}
+
+pub(super) fn cluster_with_kafka_ports(configure: impl Fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::with_nodes(3);
+    for node in 0..3 {
+        cluster.nodes[node].config.kafka.address = Some(format!("n{node}:9092").into());
+        configure(&mut cluster.nodes[node].config);
+        cluster.restart(node);
+        cluster.wait_until("all are ready", |cluster| cluster.nodes.iter().all(|it| it.ready));
+    }
+    cluster.advance(Duration::from_secs(3));
+    cluster
+}
+
+fn call_on(cluster: &mut Cluster, node: usize, connection: u64, request: Request) -> Reply {
+    let broker = &mut cluster.nodes[node];
+    broker.last_request += 1;
+    let id = RequestId { connection: ConnectionId(connection), number: broker.last_request };
+    let session = broker.session(&admin_client().user);
+    broker.step(Event::Request { id, session, request });
+    cluster.await_reply(node, id)
+}
+
+/// Fetches partition 0.
+pub(super) fn consume(cluster: &mut Cluster, node: usize, connection: u64, topic: &str, offset: u64) {
+    let meta = &cluster.nodes[node].node.ctx.meta;
+    let (topic, _) = meta.topic_by_name(&TopicName::new(topic.as_bytes()).unwrap()).unwrap();
+    let asked = fetch_api::PartitionFetch {
+        topic,
+        partition: 0,
+        offset,
+        until: u64::MAX,
+        bytes_max: 100,
+        span: None,
+        continues: false,
+        turn: 0,
+    };
+    let fetch_api::Request::Fetch(request) = crate::tests::kafka_fetch::kafka_fetch(&[asked], 0) else {
+        panic!()
+    };
+    call_on(cluster, node, connection, fetch_api::Request::Consume(request).into());
+}
+
+#[test]
+fn interrupted_group_continues_where_it_began_also_under_another_coordinator() {
+    let cluster = &mut cluster_with_kafka_ports(|_| {});
+    for topic in ["t", "other"] {
+        cluster.succeed(0, create(topic));
+        assert_eq!(cluster.call(0, produce(topic, &["a", "b", "c"])), produced(3));
+    }
+    let old = coordinator(cluster, "g");
+    subscribe(cluster, "g", &["t", "other"]);
+    for topic in ["t", "other"] {
+        assert_eq!(offsets_in(cluster, old, "g", topic), [-1; 3]);
+        let topic_name = TopicName::new(topic.as_bytes()).unwrap();
+        let partitions = vec![(0, fetch_api::Target::End)];
+        let list = fetch_api::Request::ListOffsets { topic: topic_name, partitions, is_committed: false };
+        call_on(cluster, (old + 1) % 3, 7, list.into());
+        consume(cluster, (old + 1) % 3, 7, topic, 3);
+        assert_eq!(cluster.call(0, produce(topic, &["unread"])), produced(1));
+    }
+    cluster.call(old, split(0));
+    let offsets =
+        |cluster: &mut Cluster, node| ["t", "other"].map(|topic| offsets_in(cluster, node, "g", topic));
+    assert_eq!(offsets(cluster, old), [[3, 3, -1], [3, -1, -1]]);
+
+    cluster.advance(Duration::from_secs(1));
+    cluster.isolate(old);
+    let next = |it: &Cluster| {
+        (0..3).find(|at| *at != old && it.nodes[*at].node.kafka_groups.group(&group_name("g")).is_some())
+    };
+    cluster.wait_until("another node coordinates", |it| next(it).is_some());
+    let next = next(cluster).unwrap();
+    assert_eq!(offsets(cluster, next), [[3, 3, -1], [3, -1, -1]]);
 }
 
 #[test]

@@ -318,7 +318,7 @@ struct Answer {
 /// Returns `None` if the node refuses the whole fetch.
 async fn read(cx: &Call, fetch: Fetch) -> Option<Answer> {
     let zstd = fetch.accepts_zstd;
-    let Ok(Reply::Fetched(fetched)) = cx.send(Request::Fetch(fetch)).await else { return None };
+    let Ok(Reply::Fetched(fetched)) = cx.send(Request::Consume(fetch)).await else { return None };
     cx.hold(fetched.memory);
     cx.throttle(fetched.throttle);
     let partitions = fetched.partitions;

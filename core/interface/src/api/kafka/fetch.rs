@@ -22,6 +22,8 @@ pub enum Request {
     Resolve { topic: TopicName, partition: u32 },
     /// Covers all topics of a client's request, because they share its deadline and byte limits.
     Fetch(Fetch),
+    /// A [`Request::Fetch`] for a consumer that keeps its own position in each partition, which a split can invalidate.
+    Consume(Fetch),
     /// A fetch of which the client gets only a part. It waits for the consume quota, but does not count toward it.
     /// [`Request::Count`] must succeed before any record is sent.
     FetchUncounted(Fetch),
@@ -52,9 +54,11 @@ impl Request {
                 partition: partitions.iter().max().copied(),
                 ..Needs::topic(topic, Access::Topic(Operation::Read))
             },
-            Self::Fetch(_) | Self::FetchUncounted(_) | Self::Count { .. } | Self::Session(_) => {
-                Needs::default()
-            }
+            Self::Fetch(_)
+            | Self::Consume(_)
+            | Self::FetchUncounted(_)
+            | Self::Count { .. }
+            | Self::Session(_) => Needs::default(),
             // These pass a read barrier of their own, which also shows new partitions.
             Self::ListOffsets { topic, partitions, .. } => {
                 let is_for_epochs = !partitions.is_empty()

@@ -369,6 +369,7 @@ fn every_kind_of_command_has_golden_bytes() {
         super::losses::commands(),
         kafka_commands(),
         compaction_commands(),
+        super::split_holds::commands(),
         other_commands(),
         group_commands(),
         vec![super::added_partitions::grow_mirror(3)],

@@ -27,6 +27,7 @@ mod share;
 mod share_locks;
 mod share_model;
 mod snapshots;
+mod split_holds;
 mod steps;
 mod trash;
 mod trim;

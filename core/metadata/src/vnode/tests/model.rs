@@ -164,6 +164,8 @@ impl Model {
             | Command::AcceptLoss { .. }
             | Command::ChangeLosses { .. }
             | Command::SetPin { .. }
+            | Command::HoldSplits { .. }
+            | Command::AllowSplits { .. }
             | Command::Assign { .. }
             | Command::AssignAutomatically { .. }
             | Command::ReleaseAssignments(_)

@@ -21,6 +21,7 @@ fn run(fixture: Fixture, client: &mut Command) -> Fixture {
         .with("MALACHI_KAFKA_GROUP_INITIAL_DELAY_MS", "0");
     let mut broker = fixture.start();
     broker.allow_log(" split under a ");
+    broker.allow_log("exceeds a split threshold");
     broker.allow_log("refused a Kafka producer");
     broker.allow_log("out of range because of retention");
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
@@ -199,6 +200,21 @@ fn groups_without_a_commit_skip_nothing_at_a_split() {
 #[ignore = "needs python"]
 fn split_skips_nothing_in_a_second_topic_whose_history_expires() {
     python(Fixture::new(), "split_beside_another_topic");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn split_or_added_partition_moves_no_position_of_a_latest_group() {
+    python(Fixture::new(), "split_moves_no_position");
+}
+
+#[test]
+#[ignore = "needs kcat, python"]
+fn topic_that_kcat_has_read_does_not_split_by_itself() {
+    let fixture = Fixture::new()
+        .with("MALACHI_AUTO_SPLIT_RECORDS_PER_SECOND", "1")
+        .with("MALACHI_AUTO_SPLIT_AFTER_MS", "1");
+    python(fixture, "reader_without_a_group");
 }
 
 #[test]

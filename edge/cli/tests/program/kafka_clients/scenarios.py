@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -542,7 +543,6 @@ def split_before_a_commit():
     poll_until(running, writer.was_read)
     start("later-", 2)
     log = Path(os.environ["BROKER_LOG"])
-    poll_until(running, lambda it: f'from the start group="{it.name}" topic="t"' in log.read_text())
     poll_until(running, lambda _: 'client_id="cooperative" topic="t" partition=0' in log.read_text())
 
 
@@ -572,6 +572,76 @@ def split_beside_another_topic():
     consumer.resume([TopicPartition("other", 0)])
     poll_until([group], lambda it: it.read)
     equal([record.value() for record in group.read], [b"unread"])
+
+
+def split_moves_no_position() -> None:
+    """`latest` groups have found the end of three topics. Two of them change, with unread records in all."""
+
+    def write(value: str) -> None:
+        for topic in topics:
+            malachi(f"produce {topic} --format kv", "".join(f"{key}\t{value}\n" for key in keys))
+
+    def values(group: Group) -> set[tuple[str, str, str]]:
+        return {(it.topic(), it.key().decode(), it.value().decode()) for it in group.read}
+
+    topics = ["t", "fixed", "growing"]
+    keys = [f"key-{number}" for number in range(16)]
+    for arguments in ["t", "fixed -p 3", "growing -p 2"]:
+        malachi(f"topic create {arguments}")
+    write("old")
+    latest = {"auto.offset.reset": "latest", "enable.partition.eof": True}
+    # A classic group finds an added partition only in its own metadata.
+    latest |= {"topic.metadata.refresh.interval.ms": 200}
+    all_groups = [Group(name, settings | latest) for name, settings in GROUPS.items()]
+    for group in all_groups:
+        group.members.append(Consumer(group.settings))
+        group.members[0].subscribe(topics)
+    poll_until(all_groups, lambda it: len(it.ended) == 6)
+    for group in all_groups:
+        group.members[0].pause(group.members[0].assignment())
+    write("unread")
+    malachi("range split t 0 --yes")
+    poll_until(all_groups, lambda it: it.shares() == [7])
+    malachi("topic alter growing -p 3 --yes")
+    poll_until(all_groups, lambda it: it.shares() == [8])
+    for group in all_groups:
+        group.members[0].resume(group.members[0].assignment())
+    expected = {(topic, key, "unread") for topic in topics for key in keys}
+    poll_until(all_groups, lambda it: values(it) >= expected)
+    for group in all_groups:
+        equal((group.name, values(group) - expected), (group.name, set()))
+
+
+def reader_without_a_group() -> None:
+    """Both topics are above the threshold. All consumers have librdkafka's default client id."""
+
+    def partitions(topic: str) -> int:
+        return len(admin.list_topics(topic, DEADLINE_SECONDS).topics[topic].partitions)
+
+    def load_until(condition: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + DEADLINE_SECONDS
+        while not condition():
+            assert time.monotonic() < deadline, "timed out"
+            for topic in ["t", "followed"]:
+                malachi(f"produce {topic} --sample 100")
+            group.poll()
+
+    def doctor() -> str:
+        command = [os.environ["MALACHI"], "doctor"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_SECONDS).stdout
+
+    admin = AdminClient(BROKER)
+    for topic in ["t", "followed"]:
+        malachi(f"topic create {topic}")
+    group = Group("g", CLASSIC)
+    group.join()
+    run(["kcat", "-b", BOOTSTRAP, "-C", "-e", "-t", "followed"], "")
+    load_until(lambda: partitions("t") > 1)
+    equal(partitions("followed"), 1)
+    assert "without a group" in malachi("explain topic followed")
+    assert "malachi topic alter followed --unpin" in doctor()
+    malachi("topic alter followed --unpin")
+    assert "without a group" not in malachi("explain topic followed")
 
 
 def administration():

@@ -14,6 +14,7 @@ use types::NodeId;
 use types::collections::SortedMap;
 
 use super::member::Member;
+use super::port::CLIENT_ID;
 use super::{Checked, Client, FIXED_TOPIC, View, name_of, unexpected};
 use crate::cluster::records::model::{Progress, parse_record_id, record_label};
 use crate::cluster::records::{Records, topic_name};
@@ -24,6 +25,9 @@ use crate::invariants::{Violation, control, ensure};
 /// The special timestamps of ListOffsets.
 pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+/// The client id of the ListOffsets that are no resets. The members here start at offset 0 without one, so under their id
+/// the broker would take such a check for the place where they began.
+const INSPECTOR: &str = "inspector";
 const GAP_MARKER_VERSION: i16 = 11;
 const RACK_VERSION: i16 = 11;
 
@@ -151,7 +155,7 @@ impl World {
             }
             20..45 => {
                 let probe = self.records.kafka.offsets.before_end((topic, partition), self.clock.now);
-                self.list_offset(index, any_node, (partition, LATEST), move |world, found| {
+                self.list_offset(INSPECTOR, index, any_node, (partition, LATEST), move |world, found| {
                     world.summary.kafka_ends += 1;
                     world.kafka().offsets.confirm_end(probe, found.offset)
                 })
@@ -275,7 +279,7 @@ impl World {
 
     fn skip_expired(&mut self, index: usize, node: NodeId, partition: i32) -> Checked {
         let time = if self.consumer(index).resets_to_end { LATEST } else { EARLIEST };
-        self.list_offset(index, node, (partition, time), move |world, start| {
+        self.list_offset(CLIENT_ID, index, node, (partition, time), move |world, start| {
             let refused = world.consumer(index).positions.insert(partition, Some(start.offset)).flatten();
             ensure(refused < Some(start.offset), "KAFKA-END", || {
                 format!("consumer {index} was notified that {refused:?} is out of range, but got {start:?}")
@@ -289,7 +293,7 @@ impl World {
         let known = kafka.offsets.records((FIXED_TOPIC, partition));
         let highest = known.filter_map(|(offset, id)| Some((model.sent(id)?.timestamp as i64, offset))).max();
         let Some((time @ 0.., offset)) = highest else { return Ok(()) };
-        self.list_offset(index, node, (partition, time), move |_, found| {
+        self.list_offset(INSPECTOR, index, node, (partition, time), move |_, found| {
             ensure((0..=offset).contains(&found.offset) && found.timestamp >= time, "SEEK", || {
                 format!("offset {offset} has the time {time}, but a search returned {found:?}")
             })
@@ -298,6 +302,7 @@ impl World {
 
     pub(super) fn list_offset(
         &mut self,
+        client_id: &str,
         index: usize,
         node: NodeId,
         (partition, time): (i32, i64),
@@ -306,7 +311,8 @@ impl World {
         let asked = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(time);
         let topic = ListOffsetsTopic::default().with_name(name_of(self.consumer(index).topic));
         let request = ListOffsetsRequest::default().with_topics(vec![topic.with_partitions(vec![asked])]);
-        self.ask(
+        self.ask_as(
+            client_id,
             (Client::Consumer(index), node),
             7,
             request.with_replica_id((-1).into()),

@@ -18,6 +18,7 @@ use types::NodeId;
 use types::collections::SortedMap;
 
 use super::consumer::{Consumer, LATEST, Protocol};
+use super::port::CLIENT_ID;
 use super::{Checked, Client, name_of, unexpected};
 use crate::cluster::world::World;
 use crate::invariants::Violation;
@@ -405,7 +406,7 @@ impl World {
                     Ok(())
                 };
                 if offset < 0 && world.consumer(index).resets_to_end {
-                    world.list_offset(index, node, (partition, LATEST), move |it, end| {
+                    world.list_offset(CLIENT_ID, index, node, (partition, LATEST), move |it, end| {
                         start_at(it, end.offset)
                     })?;
                 } else {

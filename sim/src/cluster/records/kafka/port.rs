@@ -24,6 +24,8 @@ use crate::cluster::world::{SimEvent, World};
 use crate::driver::ProcessId;
 use crate::invariants::{Violation, ensure};
 
+/// The client id of all requests but the checks of ListOffsets.
+pub(super) const CLIENT_ID: &str = "test";
 /// Above the ids of all native connections.
 pub(super) const FIRST_ID: u64 = 1 << 50;
 /// How long the network holds requests that nobody releases, in microseconds.
@@ -102,6 +104,17 @@ impl World {
     /// Sends a request, and connects first if necessary. If the connection fails, `then` is never called.
     pub(super) fn ask<R: client::Request<Response: Debug> + Debug>(
         &mut self,
+        to: (Client, NodeId),
+        version: i16,
+        request: R,
+        then: impl FnOnce(&mut Self, R::Response) -> Checked + 'static,
+    ) -> Checked {
+        self.ask_as(CLIENT_ID, to, version, request, then)
+    }
+
+    pub(super) fn ask_as<R: client::Request<Response: Debug> + Debug>(
+        &mut self,
+        client_id: &str,
         (client, node): (Client, NodeId),
         version: i16,
         request: R,
@@ -135,7 +148,8 @@ impl World {
         let node_now = if self.nodes.contains_key(&node) { self.clock(node) } else { Instant(0) };
         let arrives_at = node_now.plus(Duration::from_micros(delay));
         let socket = self.socket(id);
-        let frame = client::request(version, correlation_id, &request);
+        let frame =
+            client::request_as(client_id, version, correlation_id, &request).expect("the request is valid");
         socket.connection.incoming().0.extend_from_slice(&frame);
         socket.connection.on_arrival(frame.len(), arrives_at);
         socket.calls.push_back(Call { correlation_id, sent_at, timeout, on_response });
