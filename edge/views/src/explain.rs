@@ -37,7 +37,10 @@ impl Verdict {
     pub fn of(explanation: &response::Explanation) -> Self {
         let state = facts(explanation, "state").next().unwrap_or_default();
         let has_nothing_to_move = matches!(&explanation.cause[..], b"balanced" | b"limited");
+        // A range's `state` is that of its writer, which may be idle while its readers are stopped.
+        let is_outranked = facts(explanation, "local_state").next().is_some();
         match (state.as_str(), explanation.verdict) {
+            ("idle", response::Verdict::Stalled) if is_outranked => Self::Stalled,
             ("idle", _) => Self::Idle,
             ("falling_behind", _) => Self::FallingBehind,
             ("blocked", _) => Self::Blocked,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use metadata::machine::Version;
 use metadata::vnode::{Command, LossState, LossStep};
 use types::collections::SharedSort;
-use types::{Codec, Instant, LostOffsets, Offset, OpenGap, RangeId, SegmentId, TopicId};
+use types::{Instant, LostOffsets, Offset, OpenGap, RangeId, SegmentId, TopicId};
 
 use super::{Gap, Reader};
 use crate::context::Context;

@@ -58,10 +58,10 @@ codes! {
     BROKER_TOO_OLD = "broker_too_old" => "Upgrade the broker, or use the `malachi` binary of its release.",
     /// The operation was cancelled before it completed.
     CANCELLED = "cancelled" => "Run the command again if you still want the change.",
-    /// A node is down or not ready, or data or metadata is under-replicated.
+    /// A node is down or not ready, data or metadata is under-replicated, or a loss of records is not accepted.
     CLUSTER_UNHEALTHY = "cluster_unhealthy" =>
         "Start the nodes that are down, and run `malachi cluster wait`. If that does not end, see `malachi explain \
-         node NODE`.",
+         node NODE`. For lost records, see `malachi explain topic TOPIC`.",
     /// Cannot connect to the broker.
     CONNECT_FAILED = "connect_failed" =>
         "Check `--host`, `--port` and any firewall, or start a broker with `malachi server --dev`.",

@@ -73,6 +73,7 @@ fn consume_and_health_fail_until_the_loss_is_accepted() {
     assert!(!consumed.status.success() && text(&consumed.stderr).contains("accept-loss"), "{consumed:?}");
     damaged.await_failed_health();
     wait_told(fixture, "topic list", &["offline"]);
+    wait_told(fixture, "explain topic t", &["2 stalled", "data_loss"]);
     refused(fixture, "topic accept-loss t", &["requires --yes"]);
 
     damaged.accept();
@@ -104,7 +105,8 @@ fn restore_keeps_a_loss_that_a_tiering_round_has_recorded() {
     ok(source, "topic alter t --tier on");
     let restore = format!("restore {} --allow-gaps", location.display());
     let target = Fixture::new();
-    let _broker = target.start();
+    let mut broker = target.start();
+    broker.allow_log("consumer skipped records");
     wait_for("a backup with all records", || {
         let _ = source.run("tier backup");
         target.run(&format!("{restore} --dry-run --json")).is_ok_and(|plan| plan.contains("\"records\":7"))

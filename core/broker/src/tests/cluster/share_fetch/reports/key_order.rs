@@ -208,17 +208,26 @@ fn explain_names_the_record_whose_key_cannot_be_read() {
     }
     it.cluster.nodes[0].corrupt_batch(30, 80);
     assert_eq!(it.deliver("a", 100), [(0, 60, 1)]);
+    let mut errors = Vec::new();
+    let mut fetch_nothing = |it: &mut Fixture| {
+        let acquired = it.lock("a", 0, 100);
+        assert_eq!(acquired.locked, []);
+        errors.extend(acquired.failed.into_values());
+        it.conclude("a", &[]);
+    };
     // The group progresses with the earlier records.
     for offset in 0..50 {
-        assert_eq!(it.deliver("a", 100), []);
+        fetch_nothing(&mut it);
         assert_eq!(it.acknowledge("a", &[(offset, offset + 1, Ack::Accept)]), Ok(()));
         it.measured_state();
     }
     assert_eq!(facts(&it.expect_cause("key_unreadable"), "unreadable_record"), ["offset 60 of partition 0"]);
     assert_eq!(it.acknowledge("a", &[(50, 60, Ack::Accept)]), Ok(()));
     for _ in 0..60 {
-        assert_eq!(it.deliver("a", 100), []);
+        fetch_nothing(&mut it);
         it.measured_state();
     }
     it.expect_cause("data_loss");
+    errors.dedup();
+    assert_eq!(errors, [crate::api::kafka::share::Error::Lost]);
 }
