@@ -207,6 +207,9 @@ reasons! {
     /// Every record of a compacted topic needs a key.
     KeyRequired = "key_required", Retry::Never, Effect::None, closes: false =>
         "Give each record a key, or produce to a topic that is not compacted.",
+    /// The change would lock out the last administrator.
+    LastAdministrator = "last_administrator", Retry::AfterChange, Effect::None, closes: false =>
+        "First give the `admin` permission to another user who has a password: `malachi user perms USER admin`.",
     /// No other node is active to take over this node's data.
     LastNode = "last_node", Retry::AfterChange, Effect::None, closes: false =>
         "Add a node first; see `malachi cluster add`.",

@@ -176,7 +176,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::InvalidRole
         | R::InvalidUsername => ("user", StatusCode::BAD_REQUEST),
         R::UserNotFound => ("user", StatusCode::NOT_FOUND),
-        R::UserExists => ("user", StatusCode::CONFLICT),
+        R::LastAdministrator | R::UserExists => ("user", StatusCode::CONFLICT),
         R::InvalidAcl | R::InvalidOperation => ("acl", StatusCode::BAD_REQUEST),
         R::InvalidPolicy => ("policy", StatusCode::BAD_REQUEST),
         R::InvalidSetting => ("cluster", StatusCode::BAD_REQUEST),

@@ -1,6 +1,6 @@
 //! Lists, adds and removes ACL rules.
 
-use metadata::cluster::Command;
+use metadata::cluster::{AccessChange, Command};
 use types::acl::{Filter, Rule};
 use types::{Codec, limits};
 use wire::Reason;
@@ -40,14 +40,17 @@ pub(crate) fn list(
     Ok(RulePage { rules, next: None })
 }
 
-pub(crate) fn change(
-    ctx: &mut Context,
-    id: RequestId,
-    command: fn(Vec<Rule>) -> Command,
-    rules: Vec<Rule>,
-) -> Outcome {
-    if rules.iter().map(Rule::encoded_len).sum::<usize>() > limits::ACL_CHANGE_BYTES_MAX {
-        return Err(Reason::InvalidAcl);
-    }
-    propose_cluster(ctx, id, &command(rules), ClusterChange::Plain)
+pub(crate) fn add(ctx: &mut Context, id: RequestId, rules: Vec<Rule>) -> Outcome {
+    check_size(&rules)?;
+    super::users::change_access(ctx, id, AccessChange::AddRules(rules), ClusterChange::Plain)
+}
+
+pub(crate) fn remove(ctx: &mut Context, id: RequestId, rules: Vec<Rule>) -> Outcome {
+    check_size(&rules)?;
+    propose_cluster(ctx, id, &Command::RemoveRules(rules), ClusterChange::Plain)
+}
+
+fn check_size(rules: &[Rule]) -> Result<(), Reason> {
+    let bytes: usize = rules.iter().map(Rule::encoded_len).sum();
+    if bytes > limits::ACL_CHANGE_BYTES_MAX { Err(Reason::InvalidAcl) } else { Ok(()) }
 }

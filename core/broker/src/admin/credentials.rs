@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use metadata::cluster::scram::{self, Changes, Mechanism};
-use metadata::cluster::{Command, UserName};
+use metadata::cluster::{AccessChange, Command, UserName};
 use metadata::machine::Version;
 use types::collections::{SortedMap, SortedSet};
 use wire::Reason;
@@ -56,13 +56,12 @@ fn alter(ctx: &mut Context, id: RequestId, user: Bytes, changes: Changes) -> Out
         return Err(Reason::InvalidUsername);
     }
     let at = ctx.rt.wall;
-    let command = if can_end_passwords(&ctx.meta) {
-        Command::SetCredentials { user, changes, at }
-    } else {
-        check_without_new_command(&ctx.meta, &user, &changes)?;
-        Command::SetVerifiers { user, changes, at }
-    };
-    propose_cluster(ctx, id, &command, ClusterChange::User)
+    if can_end_passwords(&ctx.meta) {
+        let change = AccessChange::SetCredentials { user, changes, at };
+        return super::users::change_access(ctx, id, change, ClusterChange::User);
+    }
+    check_without_new_command(&ctx.meta, &user, &changes)?;
+    propose_cluster(ctx, id, &Command::SetVerifiers { user, changes, at }, ClusterChange::User)
 }
 
 fn can_end_passwords(meta: &Catalog) -> bool {

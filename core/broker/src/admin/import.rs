@@ -3,7 +3,6 @@
 //! Offsets bypass the group's Kafka coordinator, which would make the importer the group's user. The coordinator is
 //! only asked for members. If one joins right afterwards, its first commit still fences the importer.
 
-use metadata::cluster::Command as ClusterCommand;
 use metadata::machine::Version;
 use metadata::vnode::{Attribution, Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
 use peer::Message;
@@ -164,11 +163,11 @@ impl Admin {
             }
             Op::Step(Step::AddRules { rules, .. }) => {
                 found?;
-                acls::change(ctx, id, ClusterCommand::AddRules, rules)
+                acls::add(ctx, id, rules)
             }
             Op::Step(Step::RemoveRules { rules, .. }) => {
                 found?;
-                acls::change(ctx, id, ClusterCommand::RemoveRules, rules)
+                acls::remove(ctx, id, rules)
             }
             _ => Err(Reason::MalformedRequest),
         }

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metadata::cluster::{Command, CreateUser, Grant, PasswordHash, UserName};
+use metadata::cluster::{AccessChange, Command, CreateUser, Grant, PasswordHash, UserName};
+use metadata::machine::Version;
 use types::acl::GrantKind;
 use wire::request::Acl;
 use wire::{Payload, Reason, Str};
@@ -16,8 +17,9 @@ use crate::api::event::RequestId;
 use crate::api::request::NewPassword;
 use crate::api::session::{Role, Session, parse_permissions};
 use crate::context::Context;
-use crate::runtime::InternalEvent;
+use crate::metadata::cluster_error_reason;
 use crate::runtime::tags::admin::ClusterChange;
+use crate::runtime::{InternalEvent, ProposalError};
 
 pub(crate) fn set_password(
     ctx: &mut Context,
@@ -57,21 +59,39 @@ pub(super) fn renew_session(ctx: &mut Context, id: RequestId, session: Session) 
 }
 
 pub(crate) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {
-    propose_cluster(ctx, id, &Command::DeleteUser { user: user.unwrap_or_default() }, ClusterChange::User)
+    change_access(ctx, id, AccessChange::DeleteUser { user: user.unwrap_or_default() }, ClusterChange::User)
+}
+
+/// Proposes a change that must leave an administrator. Until the upgrade is finalized, only this node can check that,
+/// which misses a concurrent change.
+pub(super) fn change_access(
+    ctx: &mut Context,
+    id: RequestId,
+    change: AccessChange,
+    tag: ClusterChange,
+) -> Outcome {
+    let cluster = ctx.meta.cluster();
+    if cluster.version() >= Version::RELEASE_0_7 {
+        return propose_cluster(ctx, id, &Command::ChangeAccess(change), tag);
+    }
+    cluster
+        .check_keeps_administrator(&change)
+        .map_err(|refusal| cluster_error_reason(ProposalError::Refused(refusal)))?;
+    propose_cluster(ctx, id, &change.unchecked(), tag)
 }
 
 pub(crate) fn set_role(ctx: &mut Context, id: RequestId, user: Str, role: Str) -> Outcome {
     let user = user.unwrap_or_default();
     let role = parse_role(role)?;
     let at = ctx.rt.wall;
-    propose_cluster(ctx, id, &Command::SetRole { user, role, at }, ClusterChange::User)
+    change_access(ctx, id, AccessChange::SetRole { user, role, at }, ClusterChange::User)
 }
 
 pub(crate) fn set_permissions(ctx: &mut Context, id: RequestId, user: Str, names: &[Str]) -> Outcome {
     let user = user.unwrap_or_default();
     let permissions = parse_permissions(names)?;
     let at = ctx.rt.wall;
-    propose_cluster(ctx, id, &Command::SetPermissions { user, permissions, at }, ClusterChange::User)
+    change_access(ctx, id, AccessChange::SetPermissions { user, permissions, at }, ClusterChange::User)
 }
 
 pub(crate) fn unlock(ctx: &mut Context, id: RequestId, user: Str, address: Str) -> Outcome {

@@ -113,6 +113,7 @@ fn refusal_reason(refusal: cluster::Refusal) -> Reason {
         Refusal::InvalidUserName => Reason::InvalidUsername,
         Refusal::UserExists | Refusal::SignOnAccount => Reason::UserExists,
         Refusal::DerivedVerifier => Reason::Unsupported,
+        Refusal::LastAdministrator => Reason::LastAdministrator,
         Refusal::NoSuchUser => Reason::UserNotFound,
         Refusal::InvalidPattern | Refusal::TooManyGrants => Reason::InvalidAcl,
         // The operator has to delete some first.

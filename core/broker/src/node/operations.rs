@@ -227,8 +227,8 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
         R::GrantAcl(acl) => users::change_acl(ctx, id, Command::Grant, acl),
         R::RevokeAcl(acl) => users::change_acl(ctx, id, Command::Revoke, acl),
         R::CheckAccess(question) => ready(Payload::Decision(Box::new(auth::check_access(ctx, &question)?))),
-        R::AddRules { rules } => acls::change(ctx, id, Command::AddRules, rules),
-        R::RemoveRules { rules } => acls::change(ctx, id, Command::RemoveRules, rules),
+        R::AddRules { rules } => acls::add(ctx, id, rules),
+        R::RemoveRules { rules } => acls::remove(ctx, id, rules),
         R::ListRules { filter, after } => {
             let rules = acls::list(&ctx.meta, &filter, after.as_deref(), ctx.rt.config.frame_bytes_max)?;
             ready(Payload::Rules(rules))

@@ -114,13 +114,21 @@ fn seed_users_are_created_once() {
 fn deleted_default_administrators_return_only_if_none_is_left() {
     let mut broker = TestBroker::new();
     let admins = test_users().filter(|user| user.permissions.admin);
-    for user in admins.map(|user| &*user.name.to_string().leak()) {
+    let mut admins = Vec::from_iter(admins.map(|user| &*user.name.to_string().leak()));
+    let last = admins.pop().unwrap();
+    for user in admins {
         assert!(broker.node.ctx.meta.cluster().user(user).is_some());
         broker.seeded.clear();
         broker.restart();
         assert_eq!(broker.seeded, [""; 0]);
         assert_eq!(broker.call_in_session(&broker.session(user), delete_user(user)), Reply::DONE);
     }
+    let refusal = broker.call_in_session(&broker.session(last), delete_user(last));
+    assert_eq!(refusal, failed(Reason::LastAdministrator));
+    // Release 0.6 allowed it.
+    let deletion = metadata::cluster::Command::DeleteUser { user: last.into() };
+    broker.node.ctx.propose_cluster(&deletion, crate::runtime::tags::ClusterProposal::Ignore);
+    broker.advance(Duration::from_secs(1));
     broker.restart();
     assert_eq!(broker.seeded.len(), 4);
 }

@@ -48,6 +48,8 @@ const NOT_FINALIZED: Refusal = (
     "This user has a password that Malachi's own tools set. Use `malachi user passwd`, or first run \
      `malachi upgrade finalize`",
 );
+const LAST_ADMINISTRATOR: Refusal =
+    (ErrorCode::PolicyViolation, "This is the last credential of the last administrator");
 const UNKNOWN_MECHANISM: Refusal = (ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
 
 pub(super) async fn describe_user_scram_credentials(
@@ -170,6 +172,7 @@ fn refusal(reason: Reason) -> Refusal {
         Reason::UserNotFound => NOTHING_TO_DELETE,
         Reason::Unsupported => DERIVED,
         Reason::UserExists => SIGN_ON_ACCOUNT,
+        Reason::LastAdministrator => LAST_ADMINISTRATOR,
         Reason::UpgradePending => NOT_FINALIZED,
         Reason::InvalidUsername => unacceptable("The user name is not valid"),
         _ => (ErrorCode::RequestTimedOut, reason.as_str()),

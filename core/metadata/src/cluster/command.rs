@@ -60,6 +60,8 @@ pub enum Command {
     /// Setting one ends a password that our own tools set, with its verifiers and sessions. Deleting one also ends
     /// the sessions. Refused as `NoSuchUser` if one to delete is missing, as `DerivedVerifier` or as `SignOnAccount`.
     SetCredentials { user: Bytes, changes: super::scram::Changes, at: WallTime } = 23,
+    /// Makes the change, unless it would lock out the last administrator.
+    ChangeAccess(super::AccessChange) = 290,
     /// Adds an ACL grant. Idempotent.
     Grant(Grant) = 16,
     /// Removes an ACL grant. Idempotent.
@@ -198,6 +200,7 @@ impl Command {
     pub fn version(&self) -> Version {
         match self {
             Self::Noop { version } => *version,
+            Self::ChangeAccess(_) => Version::RELEASE_0_7,
             Self::SetCredentials { .. } | Self::SetVnodeCount(_) => Version::RELEASE_0_6,
             Self::Configure { changes, .. } if types::settings::changes_need_release_0_6(changes) => {
                 Version::RELEASE_0_6
@@ -224,6 +227,7 @@ impl Command {
                     | Kind::SetPermissions
                     | Kind::SetRole
                     | Kind::SetRoleAt
+                    | Kind::ChangeAccess
                     | Kind::Grant
                     | Kind::Revoke
                     | Kind::AddRules

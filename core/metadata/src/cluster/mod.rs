@@ -17,6 +17,7 @@
 //! - Derived indexes (lockout order, ACL patterns) match a full rescan and are not stored in snapshots.
 
 mod acl;
+mod administrators;
 mod brokers;
 mod command;
 mod flags;
@@ -42,6 +43,7 @@ use bytes::Bytes;
 use types::RaftIndex;
 
 pub use acl::{Matches, Rules};
+pub use administrators::{AccessChange, StoredHash};
 pub use brokers::KafkaAddresses;
 pub use command::{Attempt, Command, CreateUser, Grant};
 pub use flags::{EnableFlag, FlagName, InvalidFlagName, NodeCapabilities};
@@ -168,6 +170,10 @@ impl Cluster {
             Command::SetCredentials { user, changes, at } => self.set_credentials(user, &changes, at),
             Command::SetRole { user, role, at } => self.set_role(&user, None, role, at),
             Command::SetRoleAt { user, revision, role, at } => self.set_role(&user, Some(revision), role, at),
+            Command::ChangeAccess(change) => {
+                self.check_keeps_administrator(&change)?;
+                self.execute(change.unchecked())
+            }
             Command::Grant(grant) => self.rules.add(grant.rules()?.into_iter().collect()),
             Command::Revoke(grant) => Ok(self.rules.remove(&grant.rules()?)),
             Command::AddRules(rules) => self.rules.add(rules.into_iter().collect()),

@@ -104,6 +104,9 @@ pub enum Refusal {
     /// Single sign-on created the account, so it can have no credential.
     #[error("sign_on_account")]
     SignOnAccount,
+    /// The change would lock out the last administrator.
+    #[error("last_administrator")]
+    LastAdministrator,
     /// The user limit has been reached.
     #[error("too_many_users")]
     TooManyUsers,

@@ -235,6 +235,9 @@ fn failure(reason: Reason) -> Failure {
         ),
         // The rules themselves have been validated.
         Reason::InvalidAcl => Failure::new(ErrorCode::PolicyViolation, "The table of ACLs is full."),
+        Reason::LastAdministrator => {
+            Failure::new(ErrorCode::PolicyViolation, "These ACLs would lock out the last administrator.")
+        }
         _ => reason.into(),
     }
 }

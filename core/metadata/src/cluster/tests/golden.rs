@@ -164,6 +164,26 @@ fn credential_commands_match_golden_file() {
     );
 }
 
+fn access_commands() -> Vec<Command> {
+    use crate::cluster::AccessChange;
+    let user = || bytes("ann");
+    let at = WallTime(7);
+    let changes = crate::cluster::scram::Changes { verifiers: Default::default() };
+    let all = [
+        AccessChange::DeleteUser { user: user() },
+        AccessChange::SetPermissions { user: user(), permissions: PRODUCER, at },
+        AccessChange::SetRole { user: user(), role: None, at },
+        AccessChange::SetCredentials { user: user(), changes, at },
+        AccessChange::AddRules(Vec::new()),
+    ];
+    all.map(Command::ChangeAccess).to_vec()
+}
+
+#[test]
+fn access_commands_match_golden_file() {
+    assert_golden("cluster/golden/commands-access.hex", access_commands().iter().map(Command::encode));
+}
+
 fn vnode_count_commands() -> Vec<Command> {
     use crate::cluster::{RollbackCause, VnodeCount};
     let rolled_back = VnodeCount::RolledBack { at: WallTime(7), cause: RollbackCause::TooManyTopics };
@@ -208,9 +228,15 @@ fn other_commands_match_golden_file() {
 
 #[test]
 fn every_kind_of_command_has_golden_bytes() {
-    let pinned =
-        [commands(), kafka_commands(), credential_commands(), vnode_count_commands(), other_commands()]
-            .concat();
+    let pinned = [
+        commands(),
+        kafka_commands(),
+        credential_commands(),
+        access_commands(),
+        vnode_count_commands(),
+        other_commands(),
+    ]
+    .concat();
     for kind in crate::cluster::command::Kind::ALL {
         assert!(pinned.iter().any(|command| command.kind() == kind), "add {kind:?} to `other_commands`");
     }

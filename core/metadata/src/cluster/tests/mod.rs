@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod administrators;
 mod brokers;
 mod control;
 mod control_model;
