@@ -1,8 +1,8 @@
 //! Reads raw values from the environment and the configuration file.
 //!
-//! An unknown key in the file is an error. An unknown `MALACHI_` variable is only a warning, because it may
-//! be meant for another program. Both messages suggest the closest valid name, or our equivalent of
-//! a setting of Kafka.
+//! An unknown key in the file is an error. So is a variable that is one slip away from a setting, or that has our
+//! prefix and the name of one of Kafka's. Any other unknown `MALACHI_` variable is only a warning, because it may be
+//! meant for another program. The messages suggest the closest valid name, or our equivalent.
 //!
 //! ```toml
 //! # malachi.toml: lower-case names without the prefix
@@ -62,7 +62,9 @@ pub(crate) struct Sources {
     /// The file that was read.
     pub(crate) path: Option<PathBuf>,
     pub(crate) problems: Vec<ConfigError>,
-    /// One line for each variable that is not read.
+    /// The variables that were meant as settings, and are none.
+    pub(super) misnamed: Vec<ConfigError>,
+    /// One line for each other variable that is not read.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -117,27 +119,40 @@ impl Sources {
                     .push(format!("{legacy} from the environment has no effect; use {PREFIX}{name}"));
             }
         }
-        let mut of_kafka =
+        let of_image =
             Vec::from_iter(all.iter().filter_map(|(name, _)| kafka_names::of_image_variable(name)));
+        let mut has_kafka_names = !of_image.is_empty();
+        self.warnings.extend(of_image);
+        for (variable, _) in &all {
+            if let Some(meant) = variables::with_misspelt_prefix(variable) {
+                self.refuse_variable(variable, &format!("is not a setting; did you mean {PREFIX}{meant}?"));
+            }
+        }
         for (name, text) in variables::prefixed(all.into_iter()) {
             if list::find(&name).is_some() {
                 self.inputs.push(Input { name, text, origin: Origin::Environment });
             } else if !CLIENT_VARIABLES.contains(&name.as_str()) {
-                let meant = variables::suggestion(&name, CLIENT_VARIABLES);
-                let advice = kafka_names::of_words(&name, meant, Spelling::Variable);
-                let name = name.escape_debug();
-                match advice {
-                    Some(advice) => of_kafka.push(format!("{PREFIX}{name} has no effect: it {advice}")),
-                    None => self
-                        .warnings
-                        .push(format!("{PREFIX}{name} is not a setting; did you mean {PREFIX}{meant}?")),
+                let variable = format!("{PREFIX}{name}");
+                let slip = variables::one_slip_from(&name);
+                let meant = slip.unwrap_or_else(|| variables::suggestion(&name, CLIENT_VARIABLES));
+                let problem = format!("is not a setting; did you mean {PREFIX}{meant}?");
+                if let Some(advice) = kafka_names::of_words(&name, meant, Spelling::Variable) {
+                    has_kafka_names = true;
+                    self.refuse_variable(&variable, &advice);
+                } else if slip.is_some() {
+                    self.refuse_variable(&variable, &problem);
+                } else {
+                    self.warnings.push(format!("{} {problem}", variable.escape_debug()));
                 }
             }
         }
-        if !of_kafka.is_empty() {
-            self.warnings.extend(of_kafka);
+        if has_kafka_names {
             self.warnings.push(kafka_names::TRANSLATE.to_owned());
         }
+    }
+
+    fn refuse_variable(&mut self, variable: &str, problem: &str) {
+        self.misnamed.push(ConfigError::new("environment", format!("{} {problem}", variable.escape_debug())));
     }
 
     fn load_file(&mut self, path: PathBuf) {

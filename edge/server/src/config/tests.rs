@@ -207,18 +207,41 @@ fn file_mistakes_get_one_line_without_secrets() {
 }
 
 #[test]
-fn misspelt_variable_gets_the_nearest_primary_name() {
+fn variable_that_is_one_slip_from_a_setting_is_refused() {
     for (typo, meant) in [
         ("TCP_PROT", "TCP_PORT"),
         ("acl_strict", "ACL_STRICT"),
         ("STRICT_ACL", "ACL_STRICT"),
         ("ADMIN_PASSWORD", "ADMIN_PASS"),
+        ("ADMIN_PASS_FILE", "ADMIN_PASS"),
         ("LOG_NODE", "SEED_NODES"),
-        ("HOTS", "HOST"),
+        ("TLS_CERT", "TLS_CERTFILE"),
+        ("TLS_KEY_FILE", "TLS_KEYFILE"),
+        ("RETENTION_MAX_AGE", "RETENTION_MAX_AGE_MS"),
+        ("RETENTION_MAX_AGE_DAYS", "RETENTION_MAX_AGE_MS"),
+        ("RETENTION_AGE_MS", "RETENTION_MAX_AGE_MS"),
+        ("MALACHI_ACL_STRICT", "ACL_STRICT"),
     ] {
-        let line = format!("MALACHI_{typo} is not a setting; did you mean MALACHI_{meant}?");
-        assert_eq!(outcome(&[(typo, "1")], "").unwrap(), line);
-        assert!(outcome(&[(typo, "1")], "tcp_port = 0").unwrap_err().contains(&line));
+        let line = format!("environment: MALACHI_{typo} is not a setting; did you mean MALACHI_{meant}?\n");
+        assert_eq!(outcome(&[(typo, "1")], ""), Err(line));
+    }
+    let refusals =
+        |name: &str| Sources::of_variables([(name.to_owned(), "1".to_owned())].into_iter()).misnamed.len();
+    assert_eq!(["malachi_acl_strict", "MALACI_ACL_STRICT", "MALACHIACL_STRICT"].map(refusals), [1; 3]);
+    assert_eq!(["MALACHI2_ACL_STRICT", "ACL_STRICT", "OTHER_TCP_PORT"].map(refusals), [0; 3]);
+}
+
+#[test]
+fn variable_of_another_program_is_only_reported() {
+    for name in
+        ["HOTS", "PASSWORD", "ADDRESS", "VERSION", "IMAGE", "HOME", "BIN", "URL", "KAFKA_HOST", "ADMIN_USER"]
+    {
+        let line = format!("MALACHI_{name} is not a setting; did you mean ");
+        assert!(outcome(&[(name, "1")], "").unwrap().starts_with(&line), "{name}");
+        assert!(outcome(&[(name, "1")], "tcp_port = 0").unwrap_err().contains(&line));
+    }
+    for &name in list::CLIENT_VARIABLES {
+        assert_eq!(outcome(&[(name, "1")], ""), Ok(String::new()));
     }
 }
 

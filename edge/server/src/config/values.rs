@@ -43,7 +43,7 @@ impl Values {
         let mut values = Self {
             resolved: Vec::new(),
             file: sources.path.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
-            problems: sources.problems.clone(),
+            problems: [&sources.misnamed[..], &sources.problems].concat(),
             warnings: sources.warnings.clone(),
             broker_config: types::settings::Settings::default(),
         };

@@ -8,6 +8,8 @@ use super::setting::Effect;
 
 /// Jaro-Winkler similarity from which a name counts as a misspelling, such as `PASSWORD` for `PASS`.
 const SIMILARITY_MIN: f64 = 0.85;
+/// A shorter name with two other letters is often another name, as `KAFKA_HOST` is to `KAFKA_PORT`.
+const LONG_NAME_BYTES: usize = 14;
 
 /// Returns one warning for each variable that nothing reads and that resembles one of the CLI's.
 #[must_use]
@@ -48,10 +50,63 @@ fn is_service_link(variable: &str, text: &str, all: &BTreeMap<String, String>) -
         || words.windows(3).any(|words| matches!(words, ["PORT", _, "TCP" | "UDP" | "SCTP"]))
 }
 
+/// The primary name of the setting from which the unknown `name` is one slip away.
+pub(super) fn one_slip_from(name: &str) -> Option<&'static str> {
+    let name = name.to_ascii_uppercase();
+    let close = Vec::from_iter(active_names().filter(|real| is_slip(&name, real)));
+    if close.is_empty() {
+        return None;
+    }
+    list::find(nearest(&name, close.into_iter())).map(|setting| setting.name)
+}
+
+/// The setting that `variable` would name if its prefix were right, as with `malachi_` or `MALACI_`. A digit in it is
+/// more likely to number one of several brokers.
+pub(super) fn with_misspelt_prefix(variable: &str) -> Option<&'static str> {
+    if variable.starts_with(PREFIX) {
+        return None;
+    }
+    let variable = variable.to_ascii_uppercase();
+    let is_close = |prefix: &str| {
+        !prefix.contains(|c: char| c.is_ascii_digit()) && strsim::damerau_levenshtein(prefix, PREFIX) <= 1
+    };
+    active_names().find(|name| variable.strip_suffix(name).is_some_and(is_close))
+}
+
+fn active_names() -> impl Iterator<Item = &'static str> {
+    list::all().filter(|setting| setting.effect != Effect::Ignored).flat_map(|setting| setting.names())
+}
+
+/// Whether `name` is `real` with a letter or two mistyped, with its words in another order, or with one word added,
+/// left out or replaced. Two words must remain, because other programs have names like `MALACHI_ADDRESS`.
+fn is_slip(name: &str, real: &str) -> bool {
+    let letters_max = if real.len() < LONG_NAME_BYTES { 1 } else { 2 };
+    if strsim::damerau_levenshtein(name, real) <= letters_max {
+        return true;
+    }
+    let mut added = Vec::from_iter(name.split(|c: char| !c.is_ascii_alphanumeric()));
+    let mut missing = Vec::new();
+    let mut shared = 0;
+    for word in real.split('_') {
+        match added.iter().position(|other| *other == word) {
+            Some(index) => {
+                added.remove(index);
+                shared += 1;
+            }
+            None => missing.push(word),
+        }
+    }
+    match (&added[..], &missing[..]) {
+        // Such as `ADMIN_PASSWORD` or `TLS_CERT`.
+        ([added], [missing]) if added.starts_with(missing) || missing.starts_with(added) => shared >= 1,
+        ([] | [_], [] | [_]) => shared >= 2,
+        _ => false,
+    }
+}
+
 /// The primary name of the setting, or the one of `others`, that most resembles `name`.
 pub(super) fn suggestion(name: &str, others: &[&'static str]) -> &'static str {
-    let settings = list::all().filter(|setting| setting.effect != Effect::Ignored);
-    let name = nearest(name, settings.flat_map(|setting| setting.names()).chain(others.iter().copied()));
+    let name = nearest(name, active_names().chain(others.iter().copied()));
     list::find(name).map_or(name, |setting| setting.name)
 }
 

@@ -31,6 +31,16 @@ fn server_check_and_show_report_the_same_problems() {
 }
 
 #[test]
+fn variable_without_its_unit_stops_the_start() {
+    let fixture = Fixture::new().with("MALACHI_RETENTION_MAX_AGE", "30d");
+    let check = fixture.command(&["config", "check"]).output().unwrap();
+    assert_eq!(check.status.code(), Some(1));
+    let (code, line) = fixture.start_expecting_failure();
+    let advice = "MALACHI_RETENTION_MAX_AGE is not a setting; did you mean MALACHI_RETENTION_MAX_AGE_MS?";
+    assert!(code == Some(1) && line.ends_with(advice), "{line}");
+}
+
+#[test]
 fn settings_that_stored_state_overrides_are_reported() {
     let fixture = Fixture::new()
         .with("MALACHI_INITIAL_VNODES", "2")

@@ -240,7 +240,7 @@ fn refusals_name_our_equivalent_for_every_setting_at_once() {
         check("", &[DEV, ("MALACHI_KAFKA_BROKER_CONFIG", list)]).unwrap_err(),
         check(toml, &[DEV]).unwrap_err(),
         check(properties, &[DEV]).unwrap_err(),
-        check("", &variables).unwrap(),
+        check("", &variables).unwrap_err(),
     ] {
         let all = lines.join("\n").to_ascii_lowercase();
         for part in ["log_data_dir", "sized from the cpus", "pem files", "config from-kafka"] {
