@@ -26,7 +26,8 @@ auth:
 tls:
   # An existing secret with tls.crt, tls.key and ca.crt. Defaults to NAME-tls.
   secretName: ""
-  # Also serves the console, the probes and the metrics over TLS. Clients and peers always use it.
+  # Also serves the console and the metrics over TLS. Turn it off only behind a proxy or mesh that ends TLS.
+  # Clients and peers always use it.
   http: true
 
 # Broker settings, named as in malachi.toml, such as `retention_max_age_ms: 7d`. A change restarts the pods.

@@ -17,6 +17,7 @@ mod extract;
 mod listener;
 mod metrics;
 mod middleware;
+mod plaintext;
 
 use std::io;
 use std::ops::Deref;
@@ -86,8 +87,11 @@ async fn start(
             TcpListener::from_std(listener)?
         };
         let console = workers.spawn(console::serve(console_files, shared.clone(), stop.clone()));
-        let router = dashboard::router(&shared, workers);
-        let dashboard = probes.spawn(listener::serve(listener, router, shared, stop));
+        let routers = listener::Routers {
+            all: dashboard::router(&shared, workers),
+            without_tls: plaintext::router(dashboard::probes(), &shared),
+        };
+        let dashboard = probes.spawn(listener::serve(listener, routers, shared, stop));
         Ok(Box::pin(async move {
             let _guards = (probes_guard, workers_guard);
             drop(tokio::join!(console, dashboard));

@@ -16,7 +16,7 @@ use server::fd_limit::SHARES;
 use server::tcp::conn_limits::{ConnectionLimiter, ConnectionSlot};
 use server::tcp::proxy::Balancers;
 use server::tcp::socket::{self, Socket};
-use server::tcp::wrong_port::Speech;
+use server::tcp::wrong_port::{Speech, TLS_PREFIX};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -35,10 +35,18 @@ const SEND_TIMEOUT_MS: u32 = 60_000;
 /// Delay after a failed accept, typically caused by running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
+/// The routes of one port.
+#[derive(Clone)]
+pub(super) struct Routers {
+    pub(super) all: Router,
+    /// Those for a plaintext connection, if the port has TLS.
+    pub(super) without_tls: Router,
+}
+
 /// Serves until `stop` is set, then waits for in-flight requests.
 pub(super) async fn serve(
     listener: TcpListener,
-    router: Router,
+    routers: Routers,
     shared: Shared,
     stop: watch::Receiver<bool>,
 ) {
@@ -52,7 +60,7 @@ pub(super) async fn serve(
                 Ok((mut stream, mut peer, descriptor)) => {
                     let balancers = balancers.clone();
                     let limiter = limiter.clone();
-                    let router = router.clone();
+                    let routers = routers.clone();
                     let shared = shared.clone();
                     let stop = stop.clone();
                     tasks.spawn(server::panics::isolated(async move {
@@ -62,7 +70,7 @@ pub(super) async fn serve(
                         let Ok((slot, eviction)) = limiter.acquire_evictable(client, Instant::now()) else { return };
                         peer.set_ip(client);
                         tokio::select! {
-                            () = connection(stream, peer, Arc::new(slot), router, shared, stop) => {}
+                            () = connection(stream, peer, Arc::new(slot), routers, shared, stop) => {}
                             Ok(()) = eviction => tracing::info!(%client, "connection evicted before login"),
                         }
                     }));
@@ -80,27 +88,37 @@ pub(super) async fn serve(
     while tasks.join_next().await.is_some() {}
 }
 
+/// Makes the TLS handshake if the port has TLS and the client begins one.
+async fn accept(stream: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<Socket> {
+    let Some(tls) = &shared.tls else { return Some(Socket::Plain(stream)) };
+    let mut first = [0];
+    tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
+    if !TLS_PREFIX.starts_with(&first) {
+        return Some(Socket::Plain(stream));
+    }
+    match tls.accept(stream).await {
+        Ok(stream) => Some(Socket::Tls(Box::new(stream))),
+        Err(error) => {
+            tracing::debug!(client = %peer.ip(), %error, "TLS handshake failed");
+            None
+        }
+    }
+}
+
 async fn connection(
-    mut stream: TcpStream,
+    stream: TcpStream,
     peer: SocketAddr,
     slot: Arc<ConnectionSlot>,
-    router: Router,
+    routers: Routers,
     shared: Shared,
     stop: watch::Receiver<bool>,
 ) {
     socket::configure(&stream);
     // This fails only if the connection has already closed.
     let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS);
-    if shared.tls.is_some() && !shared.ports.screen_tcp(&mut stream, Speech::Http, true, peer.ip()).await {
-        return;
-    }
-    let mut stream = match &shared.tls {
-        None => Socket::Plain(stream),
-        Some(tls) => match tls.accept(stream).await {
-            Ok(stream) => Socket::Tls(Box::new(stream)),
-            Err(error) => return tracing::debug!(client = %peer.ip(), %error, "TLS handshake failed"),
-        },
-    };
+    let Some(mut stream) = accept(stream, peer, &shared).await else { return };
+    let lacks_tls = shared.tls.is_some() && matches!(stream, Socket::Plain(_));
+    let router = if lacks_tls { routers.without_tls } else { routers.all };
     if !shared.ports.screen(&mut stream, Speech::Http, peer.ip()).await {
         return;
     }

@@ -34,6 +34,7 @@ def secure(tmp_path_factory):
         TLS_CACERTFILE="ca.pem",
         TLS_VERIFY="verify_peer",
         MTLS_AUTH="true",
+        MTLS_POLICY="cn",
         OIDC_AUTH="true",
         OIDC_ISSUER="tests",
         OIDC_AUDIENCE="malachi",
@@ -98,7 +99,8 @@ def test_running_clients_say_why_they_wait_and_follow_a_new_ca(tmp_path, caplog)
             subprocess.run([BINARY, "cert", *command, "--dir", tmp_path / ca], check=True, env={})
         files = {"TLS_CERTFILE": "n1.pem", "TLS_KEYFILE": "n1-key.pem", "TLS_CACERTFILE": "ca.pem"}
         paths = {name: f"{ca}/{file}" for name, file in files.items()}
-        return broker.start(ENABLE_TLS="true", TLS_VERIFY="verify_peer", MTLS_AUTH="true", **paths)
+        login = {"MTLS_AUTH": "true", "MTLS_POLICY": "cn"}
+        return broker.start(ENABLE_TLS="true", TLS_VERIFY="verify_peer", **login, **paths)
 
     def all_report(cause):
         until(lambda: sum(cause in message for message in caplog.messages) >= 3)

@@ -27,7 +27,7 @@ use crate::config::{self, Config};
 use crate::driver::{self, DriverDeps, Queues, RunningCore, State};
 use crate::fd_limit;
 use crate::http_ports::{Handles, HttpPorts};
-use crate::identity::{Auth, SeedUsers};
+use crate::identity::{Auth, SeedUsers, reinstate};
 use crate::metrics::{Metrics, history};
 use crate::panics;
 use crate::readiness::{Phase, Readiness};
@@ -332,6 +332,9 @@ async fn serve_clients(
     }
     if let Err(error) = mark_initialized(config, cluster_identity).await {
         return early_exit(Err(error));
+    }
+    if !config.identity.is_development {
+        reinstate(config.identity.defaults.clone(), core.weak(), clients.auth.clone()).await;
     }
     let ClientPort { socket, kafka, node_ports, limiter, budgets, auth, metrics, tls, stop_clients, .. } =
         clients;

@@ -32,15 +32,6 @@ pub(crate) fn write_important(text: &str) {
     QUEUE.push(text.as_bytes(), QUEUE_BYTES_MAX + RESERVE_BYTES);
 }
 
-/// Writes past the queue, and returns whether someone can read the text. May block forever.
-pub(crate) fn write_confirmed(text: &str) -> bool {
-    use rustix::fs::{FileType, fstat, fsync, stat};
-    let Ok(target) = fstat(io::stderr()) else { return false };
-    let is_null = stat("/dev/null").is_ok_and(|null| null.st_rdev == target.st_rdev);
-    let is_file = FileType::from_raw_mode(target.st_mode) == FileType::RegularFile;
-    !is_null && io::stderr().write_all(text.as_bytes()).is_ok() && (!is_file || fsync(io::stderr()).is_ok())
-}
-
 /// Waits up to `FLUSH_TIMEOUT` for the queue to drain. Call before the process exits or replaces itself.
 pub(crate) fn flush() {
     drop(QUEUE.drained.wait_timeout_while(QUEUE.lock(), FLUSH_TIMEOUT, |state| state.bytes > 0));

@@ -48,6 +48,7 @@ pub mod group;
 mod group_state;
 pub mod history;
 pub mod join;
+pub mod lockouts;
 pub mod next_records;
 mod page;
 pub mod partition;

@@ -19,7 +19,7 @@ use wire::Reason;
 
 use super::access::is_stopped_by_deletion;
 use super::names::anonymous_session;
-use super::sign_on;
+use super::{seed, sign_on};
 use crate::api::action::LogEvent;
 use crate::api::certificate::{AccountUse, CertificateLogin};
 use crate::api::event::{ConnectionId, RequestId};
@@ -100,6 +100,11 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
             ctx.reply(id, Reply::Credentials(credentials));
         }
         Login::SignedOn(subject) => sign_on::log_in(ctx, id, subject, is_fresh),
+        Login::Reinstate { username } => match seed::reinstatement(ctx, &username) {
+            Ok(command) if is_fresh => ctx.propose_cluster(&command, AuthProposal::Reinstate(id)),
+            Ok(_) => ctx.reply(id, Reply::Failed(Reason::StalePermissions)),
+            Err(reason) => ctx.reply(id, Reply::Failed(reason)),
+        },
         Login::Proven { username } => {
             let session = session_of(&ctx.meta, &username);
             admit_proven(ctx, id, session, is_fresh);

@@ -84,6 +84,10 @@ impl Auth {
     ) {
         match tag {
             AuthProposal::Seed(user) => self.seeder.on_result(ctx, &user, result),
+            AuthProposal::Reinstate(id) => {
+                let result = result.map_err(cluster_error_reason);
+                ctx.reply(id, result.map_or_else(Reply::Failed, |_| Reply::DONE));
+            }
             AuthProposal::LoginFailed { id, user, address } => {
                 login::on_failure_recorded(ctx, id, user, address, result)
             }

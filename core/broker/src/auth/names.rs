@@ -33,7 +33,7 @@ pub(super) fn anonymous_session(ctx: &Context) -> Session {
     Session::new(Session::ANONYMOUS.into(), account.map_or(Session::NO_ACCOUNT, |account| account.revision.0))
 }
 
-/// What the native and HTTP ports call the certificate whose name on the Kafka ports is `user`.
+/// The second name of the certificate whose subject is `user`.
 fn other_name(ctx: &Context, user: &str) -> Option<String> {
     if ctx.rt.config.certificates_have_two_names { common_name(user) } else { None }
 }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::scram::without_verifiers;
-use metadata::cluster::{Command, CreateUser, PasswordHash, Refusal, Role};
+use metadata::cluster::{Command, CreateUser, PasswordHash, Permissions, Refusal};
 use types::Instant;
+use wire::Reason;
 
 use crate::api::action::{Action, LogEvent};
 use crate::api::config::SeedUser;
@@ -51,8 +52,7 @@ impl Seeder {
         self.missing.retain(|seed| {
             let cluster = ctx.meta.cluster();
             // Without an administrator, nobody else could create a user.
-            let is_needed = seed.permissions.admin
-                && !cluster.users().any(|(_, user)| user.permissions.admin || user.role == Some(Role::Admin));
+            let is_needed = seed.permissions.admin && !cluster.stored_hashes().any(|it| it.is_administrator);
             if cluster.is_user_deleted(&seed.name) && !is_needed {
                 log_failure(ctx, &seed.name, "it was deleted; only `malachi user create` brings it back");
                 return false;
@@ -98,7 +98,7 @@ impl Seeder {
     }
 
     /// The salted hash shows whether this node created a user, even if the proposal's outcome is unknown.
-    /// The driver must learn of it, because no other node can print a password that this one generated.
+    /// The driver must learn of it, because no other node has a password that this one generated.
     fn remove_existing(&mut self, ctx: &mut Context) {
         self.missing.retain(|seed| {
             let Some(user) = ctx.meta.cluster().user(&seed.name) else { return true };
@@ -108,6 +108,24 @@ impl Seeder {
             false
         });
     }
+}
+
+/// The next command of [`Login::Reinstate`](crate::api::request::Login::Reinstate). The permission comes last, so that
+/// whoever knows the account's earlier password never has it.
+pub(super) fn reinstatement(ctx: &Context, name: &str) -> Result<Command, Reason> {
+    let seed =
+        ctx.rt.config.seed_users.iter().find(|seed| *seed.name == *name).ok_or(Reason::UserNotFound)?;
+    let hash = PasswordHash::new(seed.hash.as_bytes()).map_err(|_| Reason::InternalError)?;
+    let user = name.to_owned().into();
+    let at = ctx.rt.wall;
+    Ok(match ctx.meta.cluster().user(name) {
+        None => Command::CreateUser(CreateUser { user, hash, permissions: seed.permissions, role: None, at }),
+        Some(row) if row.hash != hash => Command::ChangePassword { user, hash, at },
+        Some(row) => {
+            let admin = row.permissions.admin || seed.permissions.admin;
+            Command::SetPermissions { user, permissions: Permissions { admin, ..row.permissions }, at }
+        }
+    })
 }
 
 fn log_failure(ctx: &mut Context, user: &str, reason: &str) {

@@ -158,6 +158,11 @@ impl Node {
         admin::topic_outline(&mut self.ctx, &self.writer, &self.reader, name)
     }
 
+    /// The password hashes of all users, as this node knows them.
+    pub fn stored_hashes(&self) -> Vec<crate::api::session::StoredHash> {
+        self.ctx.meta.cluster().stored_hashes().collect()
+    }
+
     /// A user's password hash and global permissions, as this node knows them.
     pub fn stored_user(&self, name: &str) -> Option<(Arc<str>, Permissions)> {
         self.ctx.meta.cluster().user(name).map(|user| (user.hash.shared(), user.permissions))

@@ -1,8 +1,8 @@
 //! What the node knows about a client certificate.
 //!
-//! By default a certificate has two names: its subject on the Kafka ports, and its common name on the others. Allow
-//! rules and accounts apply only under the port's own name. What stops a client, which is a deny rule or a deleted
-//! account, applies under both, or the client would only have to choose another port.
+//! By default a certificate logs in as its subject, and has its common name as a second name. Allow rules and accounts
+//! apply only under the first. What stops a client, which is a deny rule or a deleted account, applies under both.
+//! With `MALACHI_MTLS_POLICY=by_port`, the native and HTTP ports swap the two.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 /// The certificate with which a session logged in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Its name on the other ports, if that differs.
+    /// Its second name, if it has one.
     pub other_name: Option<Arc<str>>,
 }
 
@@ -35,7 +35,7 @@ pub enum AccountUse {
     Ignored,
 }
 
-/// The name that the native and HTTP ports give to a subject in the form of RFC 2253. That form lists the parts of a
+/// The common name of a subject in the form of RFC 2253. That form lists the parts of a
 /// subject backwards, so the certificate's first common name is in the last part that has one.
 #[must_use]
 pub fn common_name(subject: &str) -> Option<String> {
@@ -47,7 +47,7 @@ pub fn common_name(subject: &str) -> Option<String> {
     while let Some(character) = characters.next() {
         name.push(if character == '\\' { characters.next()? } else { character });
     }
-    // Those ports refuse a common name that could pose as a subject.
+    // A common name must not pose as a subject.
     Some(name).filter(|name| !name.is_empty() && !name.contains('='))
 }
 

@@ -127,7 +127,7 @@ pub struct Config {
     pub lag: LagConfig,
     /// Users to create at startup if they do not exist.
     pub seed_users: Vec<SeedUser>,
-    /// Whether certificates log in, by their subject on the Kafka ports and by their common name on the others.
+    /// Whether certificates log in, and are bound by the deny rules of both their subject and their common name.
     pub certificates_have_two_names: bool,
     /// A node that has not confirmed its users and grants for this long refuses logins.
     pub permissions_age_max: Duration,
@@ -210,7 +210,7 @@ pub struct SeedUser {
 }
 
 impl Config {
-    /// Creates a configuration with the defaults of a server in production.
+    /// Creates a configuration with the defaults of a server in production, but with open consumer groups.
     #[must_use]
     pub fn new(node: NodeId, seed: u128) -> Self {
         Self {

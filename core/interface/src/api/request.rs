@@ -304,4 +304,7 @@ pub enum Login {
     /// Reports a single sign-on, and replies like `Succeeded` once the subject's account has its role. Fails
     /// with `UserExists` if the name is somebody else's, and with `PermissionDenied` if there is no role.
     SignedOn(Box<crate::api::session::Subject>),
+    /// Takes one step towards letting this user of [`Config::seed_users`](crate::Config::seed_users) log in as
+    /// configured. It creates the user, or else sets the password, or else restores the `admin` permission.
+    Reinstate { username: Arc<str> },
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use metadata::cluster::{Permissions, Role, UserName};
+pub use metadata::cluster::{Permissions, Role, StoredHash, UserName};
 use types::WallTime;
 pub use types::acl::{Operation, Resource};
 use types::codec::{self, Codec, Reader, Writer};

@@ -238,8 +238,9 @@ table! {
     native("group.acl.strict", Kind::Boolean, "false").higher_is_safer()
         .for_cluster(variable("GROUP_ACL_STRICT", After("PERMISSIONS_MAX_AGE_MS"),
             "Requires a `group` grant for every consumer group and a `transaction` grant for every \
-             transactional id, and not only for those that a grant reserves.",
-        ).basic())
+             transactional id, and not only for those that a grant reserves. Defaults to `true` in production \
+             and `false` elsewhere.",
+        ).basic().on_in_production())
         => group_acl_strict: bool,
     broker("group.consumer.max.heartbeat.interval.ms", POSITIVE, "15000"),
     broker("group.consumer.max.session.timeout.ms", POSITIVE, "60000"),

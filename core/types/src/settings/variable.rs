@@ -19,6 +19,8 @@ pub struct Variable {
     pub is_basic: bool,
     /// Whether this switch is on by default, unless the server runs in production.
     pub is_on_outside_production: bool,
+    /// Whether this switch is on by default if the server runs in production.
+    pub is_on_in_production: bool,
 }
 
 /// Where the settings reference and `malachi config show` list a variable.
@@ -54,6 +56,7 @@ pub(super) const fn variable(name: &'static str, place: Place, help: &'static st
         needs: None,
         is_basic: false,
         is_on_outside_production: false,
+        is_on_in_production: false,
     }
 }
 
@@ -84,6 +87,10 @@ impl Variable {
 
     pub(super) const fn basic(self) -> Self {
         Self { is_basic: true, ..self }
+    }
+
+    pub(super) const fn on_in_production(self) -> Self {
+        Self { is_on_in_production: true, ..self }
     }
 
     pub(super) const fn on_outside_production(self) -> Self {

@@ -127,6 +127,9 @@ host=$(KUBE_NODE){{ with .Values.settings.node_attributes }},{{ include "malachi
   {{- $_ := set $fixed (printf "%s_certfile" .) "/etc/malachi/tls/tls.crt" -}}
   {{- $_ := set $fixed (printf "%s_keyfile" .) "/etc/malachi/tls/tls.key" -}}
 {{- end -}}
+{{- if not .Values.tls.http -}}
+  {{- $_ := set $fixed "http_tls_proxy" true -}}
+{{- end -}}
 {{- with .Values.external.domain -}}
   {{- $_ := set $fixed "advertised_address" (printf "$(POD_NAME).%s:4040" .) -}}
 {{- end -}}

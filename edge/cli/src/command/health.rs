@@ -6,9 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use client::{Tls, TlsFiles};
 use server::config::ProbeTarget;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::print;
@@ -45,7 +44,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(status)
 }
 
-/// Fails with the cause unless the broker with this plaintext dashboard port is ready.
+/// Fails with the cause unless the broker with this dashboard port is ready.
 pub(super) async fn check_ready(address: SocketAddr) -> anyhow::Result<()> {
     let request = async { get(TcpStream::connect(address).await?, "/ready").await };
     interpret(&tokio::time::timeout(CHECK_TIMEOUT, request).await??)
@@ -56,16 +55,11 @@ async fn request(target: &ProbeTarget, path: &str) -> anyhow::Result<String> {
     if target.needs_proxy_header(stream.local_addr()?.ip()) {
         stream.write_all(b"PROXY UNKNOWN\r\n").await?;
     }
-    if !target.has_tls {
-        return get(stream, path).await;
-    }
-    // The certificate names the host as others see it. The request has no secret and stays on this machine.
-    let tls = Tls::open(&TlsFiles { insecure: true, ..TlsFiles::default() })?;
-    get(tls.connect("localhost", stream).await?, path).await
+    get(stream, path).await
 }
 
 /// An HTTP/1.0 response has no chunks, and ends with its connection.
-async fn get(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> anyhow::Result<String> {
+async fn get(mut stream: TcpStream, path: &str) -> anyhow::Result<String> {
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
     stream.flush().await?;
     let mut response = Vec::new();

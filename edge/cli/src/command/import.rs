@@ -230,7 +230,7 @@ async fn copy_acls(args: &Acls) -> anyhow::Result<()> {
     }
     if !args.json {
         print::note(
-            &"Note: groups and transactional ids without a rule are open, unless MALACHI_GROUP_ACL_STRICT is set",
+            &"Note: groups and transactional ids without a rule are open if MALACHI_GROUP_ACL_STRICT is false",
         );
         print::note(
             &"Note: a topic without a rule is closed, also if Kafka had allow.everyone.if.no.acl.found. Open \

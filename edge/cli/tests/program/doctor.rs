@@ -77,7 +77,7 @@ fn doctor_checks_every_node_and_passes_none_that_is_down() {
     expect(fixture, "policy bind scratch cheap --yes", 0, &[]);
     let findings = [
         "FAIL mode development",
-        "FAIL passwords public development password in use: admin, producer, consumer, app",
+        "FAIL passwords public development password, which production refuses: admin, app, consumer, producer",
         "FAIL tls traffic between nodes",
         "FAIL acls the produce",
         "FAIL replication topics with one replica, which is unavailable while its node is down: scratch Fix:",
@@ -136,16 +136,11 @@ fn doctor_finds_passwords_left_from_development_and_locks_nobody_out() {
     broker.allow_log(" WARN ");
     // The disks of a test machine may be full, slow or temporary.
     let doctor = "doctor --ca certs/ca.pem --skip replication,disk,fsync";
-    expect(&fixture, doctor, 2, &["in use: producer, consumer, app", " 1 failed"]);
+    expect(&fixture, doctor, 2, &["refuses: app, consumer, producer", " 1 failed"]);
     for user in ["producer", "consumer", "app"] {
         expect(&fixture, &format!("user passwd {user} {PASSWORD} --ca certs/ca.pem"), 0, &[]);
     }
-    expect(
-        &fixture,
-        doctor,
-        0,
-        &["pass passwords", "pass retention", "WARN tls the HTTP ports", "makes no backups"],
-    );
+    expect(&fixture, doctor, 0, &["pass passwords", "pass retention", "pass tls", "makes no backups"]);
     expect(&fixture, &format!("{doctor} --strict"), 2, &[" 0 failed"]);
     expect(&fixture, &format!("{doctor} --user app"), 1, &["permission_denied"]);
     assert!(!broker.output().contains("auth_failure"));

@@ -242,6 +242,7 @@ fn a_profile_carries_brokers_tls_and_login_to_every_command() {
     }
     fails(fixture, "doctor", "development mode");
     assert!(command(fixture, "topic ls").current_dir("/").output().unwrap().status.success());
+    run(fixture, "acl grant CN=consumer consume t").unwrap();
     prints(fixture, "topic ls --profile reader", "t\tactive");
     fails(fixture, "PROFILE=reader user ls", "permission_denied");
 }

@@ -49,7 +49,7 @@ fn config_file_is_applied_and_shown_as_the_source() {
 }
 
 #[test]
-fn production_rejects_default_passwords_and_prints_a_generated_one_once() {
+fn production_rejects_default_passwords_and_saves_a_generated_one_privately() {
     let production =
         || Fixture::new().with("MALACHI_CONFIG_ENV", "prod").with("MALACHI_REQUIRE_TLS", "false");
     let (code, line) = production().with("MALACHI_ADMIN_PASS", "admin123").start_expecting_failure();
@@ -65,11 +65,12 @@ fn production_rejects_default_passwords_and_prints_a_generated_one_once() {
     let mut broker = fixture.start();
     broker.allow_log("administrator created");
     let log = broker.wait_for_output("administrator created");
-    let passwords: Vec<&str> = log.lines().filter_map(|line| line.strip_prefix("password: ")).collect();
-    assert_eq!(passwords.len(), 1, "{log}");
-    let password = passwords[0].to_owned();
-    assert!(password.len() == 32 && log.lines().any(|line| line == "username: admin"), "{log}");
-    assert_eq!(log.matches(&password).count(), 1, "{log}");
+    let file = fixture.raft_dir().join("admin.password");
+    assert!(log.contains(file.to_str().unwrap()), "{log}");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777, 0o600);
+    let password = std::fs::read_to_string(&file).unwrap().trim_end().to_owned();
+    assert_eq!(password.len(), 32);
+    std::fs::remove_file(&file).unwrap();
     let mut raw = RawClient::open(&fixture);
     raw.request(1, &auth("admin", &password));
     assert!(raw.reply().ok);
@@ -85,9 +86,9 @@ fn production_rejects_default_passwords_and_prints_a_generated_one_once() {
     let mut raw = RawClient::open(&fixture);
     raw.request(1, &auth("admin", &password));
     assert!(raw.reply().ok, "the password survives a restart");
-    let log = restarted.output();
-    assert_eq!(log.matches("password: ").count(), 1, "the second start shows none: {log}");
     assert!(restarted.stop().success());
+    assert!(!std::fs::read_to_string(fixture.output_path()).unwrap().contains(&password));
+    assert!(!file.exists(), "the second start saves none");
 }
 
 #[test]

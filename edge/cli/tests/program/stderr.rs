@@ -89,24 +89,3 @@ fn queued_and_final_lines_reach_a_reader_that_resumes() {
         log.trim()
     );
 }
-
-#[test]
-fn generated_password_is_printed_by_the_first_start_that_can() {
-    let fixture = Fixture::new().with("MALACHI_CONFIG_ENV", "prod").with("MALACHI_REQUIRE_TLS", "false");
-    let (_reader, blocked) = blocked_stream();
-    let (_, closed) = std::io::pipe().unwrap();
-    for (stderr, signal) in [(blocked.into(), "-KILL"), (closed.into(), "-TERM"), (Stdio::null(), "-TERM")] {
-        let mut broker = fixture.spawn_with_stderr(stderr);
-        wait_for("readiness", || fixture.http("/ready").is_some_and(|text| text.starts_with("HTTP/1.1 200")));
-        broker.signal(signal);
-        broker.wait();
-    }
-    let mut broker = fixture.start();
-    broker.allow_log("administrator created");
-    let log = broker.wait_for_output("administrator created");
-    let password = log.lines().find_map(|line| line.strip_prefix("password: ")).unwrap();
-    let mut client = RawClient::open(&fixture);
-    client.request(1, &raw::auth("admin", password));
-    assert!(client.reply().ok);
-    assert!(!fixture.raft_dir().join("malachi.admin-password").exists());
-}

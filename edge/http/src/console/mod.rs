@@ -77,7 +77,9 @@ pub(super) async fn serve(embedded: EmbeddedFiles, shared: Shared, stop: watch::
     let router = super::allowed_hosts::guard(router, config);
     let router =
         middleware::default_headers(router, config, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
-    listener::serve(listener, router, shared, stop).await;
+    let routers =
+        listener::Routers { all: router, without_tls: super::plaintext::router(Router::new(), &shared) };
+    listener::serve(listener, routers, shared, stop).await;
 }
 
 /// The prefix is optional: a proxy may have removed it, and scripts may call the node directly.

@@ -55,14 +55,17 @@ pub(super) fn router(shared: &Shared, workers: Handle) -> Router {
         )
         .method_not_allowed_fallback(ApiError::not_found())
         .route_layer(from_fn_with_state(workers, offload))
-        .route("/health", any(probes::liveness))
-        .route("/ready", any(probes::readiness))
+        .merge(probes())
         .fallback(ApiError::not_found())
         .with_state(shared.clone());
     let router =
         middleware::guard(router, None).layer(from_fn_with_state(shared.clone(), conventions::apply));
     let router = super::allowed_hosts::guard(router, &shared.config.http);
     middleware::default_headers(router, &shared.config.http, shared.config.http.dashboard_csp.clone())
+}
+
+pub(super) fn probes() -> Router<Shared> {
+    Router::new().route("/health", any(probes::liveness)).route("/ready", any(probes::readiness))
 }
 
 async fn offload(State(workers): State<Handle>, request: Request, next: Next) -> Result<Response, ApiError> {

@@ -88,8 +88,10 @@ fn tls(config: &Config) -> Vec<Finding> {
         let fix = "set MALACHI_PEER_TLS_CERTFILE, _KEYFILE and _CACERTFILE, and unset MALACHI_PEER_TLS";
         check.add(Fail, "traffic between nodes is plaintext", fix);
     }
-    if config.http.tls.is_none() && !config.bind.dashboard.is_some_and(|ip| ip.is_loopback()) {
-        let fix = "set MALACHI_HTTP_TLS_CERTFILE and _KEYFILE, unless only a TLS proxy can reach them";
+    let is_local = config.bind.dashboard.is_some_and(|ip| ip.is_loopback());
+    if config.http.tls.is_none() && !config.http.has_tls_proxy && !is_local {
+        let fix = "set MALACHI_HTTP_TLS_CERTFILE and _KEYFILE, or MALACHI_HTTP_TLS_PROXY=true if only a TLS proxy \
+                   can reach them";
         check.add(Warn, "the HTTP ports take passwords in plaintext", fix);
     }
     check.or_pass("every port that other hosts can reach uses TLS")

@@ -46,7 +46,7 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         produce_rates: super::budget::byte_rates(values, "PRODUCE_BYTE_RATE", "PRODUCE_BYTE_RATE_BY_USER"),
         consume_rates: super::budget::byte_rates(values, "CONSUME_BYTE_RATE", "CONSUME_BYTE_RATE_BY_USER"),
         connection_threads: connection_threads(values),
-        http: http::http(values, environment, tls.is_some(), &cluster),
+        http: http::http(values, environment, tls.as_ref(), &cluster),
         kafka: super::kafka::kafka(values, environment, &cluster, bind.client, tls.is_some()),
         cluster,
         tls,

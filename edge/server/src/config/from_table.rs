@@ -4,7 +4,7 @@ use types::collections::SortedMap;
 use types::selector::{self, Selector};
 use types::settings::{self, Definition, Kind, Place, Settings, Syntax, Variable};
 
-use super::setting::{Effect, Setting, ValueType};
+use super::setting::{Effect, Setting, Value, ValueType};
 use super::{Environment, Values};
 
 /// The cluster metadata limits the size of a node's cluster-wide settings.
@@ -22,7 +22,8 @@ pub(super) fn list_at(place: Place, list: &mut Vec<Setting>) {
 
 fn setting(row: &Definition, variable: Variable) -> Setting {
     let default = variable.spell(row.default);
-    let has_default = !default.is_empty() && !variable.is_on_outside_production;
+    let has_default =
+        !default.is_empty() && !variable.is_on_outside_production && !variable.is_on_in_production;
     Setting {
         name: variable.name,
         alias: variable.alias,
@@ -54,6 +55,15 @@ fn value_type(row: &Definition, syntax: Syntax) -> ValueType {
         (Syntax::OfKind, Kind::Attribute | Kind::Selector) => ValueType::Text,
         (Syntax::OfKind, Kind::Pairs) => ValueType::Pairs,
         (Syntax::OfKind, _) => unreachable!("the row of {} must say what its variable takes", row.name),
+    }
+}
+
+/// Gives their defaults to the switches that production turns on.
+pub(super) fn default_switches(values: &mut Values, environment: Environment) {
+    for variable in settings::ALL.iter().filter_map(Definition::any_variable) {
+        if variable.is_on_in_production {
+            values.default_to(variable.name, Value::Flag(environment == Environment::Production));
+        }
     }
 }
 

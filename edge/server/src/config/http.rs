@@ -28,6 +28,8 @@ pub struct Http {
     pub console_dir: Option<PathBuf>,
     /// `None` serves plain HTTP.
     pub tls: Option<crate::tls::Settings>,
+    /// Whether the operator has declared a proxy that ends TLS.
+    pub(crate) has_tls_proxy: bool,
     pub public_url: Option<PublicUrl>,
     /// The `Strict-Transport-Security` header, if it is sent.
     pub hsts: Option<HeaderValue>,
@@ -77,7 +79,7 @@ impl MetricsToken {
 pub(super) fn http(
     values: &mut Values,
     environment: Environment,
-    has_client_tls: bool,
+    client_tls: Option<&crate::tls::Settings>,
     cluster: &Cluster,
 ) -> Http {
     let requires_login = values.flag("DASHBOARD_AUTH_ENABLED");
@@ -89,9 +91,9 @@ pub(super) fn http(
     if tls::path(values, "CONSOLE_DIR").is_some_and(|dir| !dir.join("index.html").is_file()) {
         values.warn("CONSOLE_DIR", "has no index.html");
     }
-    let tls = tls::http_tls(values, environment);
+    let tls = tls::http_tls(values, environment, client_tls);
     // With TLS on the client port only, a proxy may terminate TLS. Browsers ignore HSTS on plain HTTP.
-    let is_https = has_client_tls || tls.is_some();
+    let is_https = client_tls.is_some() || tls.is_some();
     let public_url = PublicUrl::configure(values);
     let rate = |action| assemble::configured_rate(values, action);
     Http {
@@ -111,6 +113,7 @@ pub(super) fn http(
         console_port: console_port(values),
         console_dir: tls::path(values, "CONSOLE_DIR"),
         tls,
+        has_tls_proxy: values.flag("HTTP_TLS_PROXY"),
         hsts: (is_https && values.flag("HSTS_ENABLED")).then(|| hsts(values)),
         dashboard_csp: dashboard_csp(values),
         allowed_hosts: allowed_hosts(values, environment, cluster, public_url.as_ref()),

@@ -92,6 +92,9 @@ fn report_tls(values: &mut Values, config: &Config) {
     } else if values.text("TLS_VERIFY") != Some("verify_peer") {
         warn(values, &["TLS_CACERTFILE"], "MALACHI_TLS_VERIFY is not verify_peer");
     }
+    if config.http.tls.is_some() {
+        warn(values, &["HTTP_TLS_PROXY"], "MALACHI_HTTP_TLS_CERTFILE is set");
+    }
     if config.http.hsts.is_none() {
         warn(values, &["HSTS_MAX_AGE", "HSTS_INCLUDE_SUBDOMAINS"], "HSTS or TLS is off");
     }

@@ -161,7 +161,7 @@ const KAFKA: &[Setting] = &[
 
 #[rustfmt::skip]
 const TLS: &[Setting] = &[
-    basic("REQUIRE_TLS", Bool, "", "Requires TLS on the client port in production, where it defaults to `true`. Outside production, use `MALACHI_ENABLE_TLS`. The Kafka ports follow, unless `MALACHI_KAFKA_TLS` or `MALACHI_KAFKA_INTERNAL_TLS` is `false`."),
+    basic("REQUIRE_TLS", Bool, "", "Requires TLS on the client and HTTP ports in production, where it defaults to `true`. Outside production, use `MALACHI_ENABLE_TLS`. The Kafka ports follow, unless `MALACHI_KAFKA_TLS` or `MALACHI_KAFKA_INTERNAL_TLS` is `false`."),
     advanced("ENABLE_TLS", Bool, "false", "Enables TLS on the client port outside production. Ignored in production."),
     basic("TLS_CERTFILE", Text, "", "PEM file with the server certificate chain."),
     basic("TLS_KEYFILE", Text, "", "PEM file with the server private key."),
@@ -178,7 +178,7 @@ const TLS: &[Setting] = &[
 
 #[rustfmt::skip]
 const USERS: &[Setting] = &[
-    basic("ADMIN_PASS", Text, "", "Password of the default user `admin`. If unset in production, the broker generates one and prints it once.").secret(),
+    basic("ADMIN_PASS", Text, "", "Password of the default user `admin`. If unset in production, the broker generates one and writes it to `admin.password` in the Raft directory. In production it also applies to an existing user, if that has a development password or no administrator can log in.").secret(),
     advanced("PRODUCER_PASS", Text, "", "Password of the default user `producer`.").secret(),
     advanced("CONSUMER_PASS", Text, "", "Password of the default user `consumer`.").secret(),
     advanced("APP_PASS", Text, "", "Password of the default user `app`.").secret(),
@@ -197,7 +197,7 @@ const USERS: &[Setting] = &[
     advanced("HTTP_PROXY_PROTOCOL_RANGES", Networks, "", "Load balancers whose connections to the two HTTP ports must start with a PROXY protocol header."),
     advanced("TRUSTED_PROXY_RANGES", Networks, "", "CIDR ranges whose sessions are exempt from IP binding.").needs("SESSION_IP_BINDING"),
     advanced("MTLS_AUTH", Bool, "false", "Login by client certificate. Needs `MALACHI_TLS_VERIFY=verify_peer`."),
-    advanced("MTLS_POLICY", Choice(&["cn", "san:uri", "san:dns", "san:email", "subject"]), "cn", "Certificate field that holds the username. A `subject` needs no account. Unless this is set, the Kafka ports use `subject`.").needs("MTLS_AUTH"),
+    advanced("MTLS_POLICY", Choice(&["cn", "san:uri", "san:dns", "san:email", "subject", "by_port"]), "subject", "Certificate field that holds the username. A `subject` needs no account. `by_port` takes the subject on the Kafka ports and the common name on the others. Unless this is set, a deny rule or a deleted account of the common name also stops the certificate.").needs("MTLS_AUTH"),
     advanced("MTLS_PRINCIPAL_MAPPING_RULES", Text, "", "Maps subjects to user names, in the syntax of Kafka's `ssl.principal.mapping.rules`. All ports then use subjects.").needs("MTLS_AUTH"),
     advanced("MTLS_LOCAL_USERS", List, "", "Users whose permissions and role a certificate gets if a rule maps its subject to their name, or `*` for all.").needs("MTLS_AUTH"),
     advanced("OIDC_AUTH", Bool, "false", "Login by JSON Web Token. Needs an issuer and an audience."),
@@ -234,8 +234,9 @@ const RATES: &[Setting] = &[
 const DASHBOARD: &[Setting] = &[
     advanced("DASHBOARD_AUTH_ENABLED", Bool, "true", "Requires authentication for `/metrics`, `/stream`, `/topic` and `/rate_limits`. Administration and `/api/v1` always require it."),
     basic("METRICS_TOKEN", Text, "", "A bearer token of at least 16 characters that allows `GET /metrics` and nothing else. It never expires and costs no password hash.").secret().needs("DASHBOARD_AUTH_ENABLED"),
-    basic("HTTP_TLS_CERTFILE", Text, "", "PEM certificate chain. If set, both HTTP ports serve only HTTPS."),
+    basic("HTTP_TLS_CERTFILE", Text, "", "PEM certificate chain of both HTTP ports, which then serve only the probes without TLS. Where TLS is required, it defaults to that of the client port."),
     basic("HTTP_TLS_KEYFILE", Text, "", "PEM private key for `MALACHI_HTTP_TLS_CERTFILE`."),
+    advanced("HTTP_TLS_PROXY", Bool, "false", "Declares that clients reach the HTTP ports only through a proxy that ends TLS. The ports then do not take the client port's certificate."),
     advanced("HTTP_ALLOWED_HOSTS", List, "", "Host names that both HTTP ports answer to, besides `localhost`, IP addresses and the node's advertised hosts. This prevents DNS rebinding. `*` allows any name, and is the default in production."),
     advanced("DASHBOARD_CORS_ENABLED", Bool, "false", "Enables CORS on `/metrics` and `/stream`."),
     advanced("DASHBOARD_CORS_ORIGINS", List, "*", "Origins allowed by CORS.").needs("DASHBOARD_CORS_ENABLED"),

@@ -298,6 +298,7 @@ fn evaluate(sources: &Sources) -> (Config, Values) {
         _ => Environment::Production,
     };
     values.default_to("REQUIRE_TLS", Value::Flag(environment == Environment::Production));
+    from_table::default_switches(&mut values, environment);
     (assemble::config(&mut values, environment), values)
 }
 

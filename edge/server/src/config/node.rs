@@ -75,10 +75,11 @@ mod tests {
         node
     }
 
-    /// Tests start from `broker::Config::new`, so it must be what an operator gets.
+    /// Tests start from `broker::Config::new`, so it must be what an operator gets, but with open groups.
     #[test]
     fn no_setting_has_a_second_default() {
-        let started = node(&[]);
+        assert!(node(&[]).settings().group_acl_strict);
+        let started = node(&[("GROUP_ACL_STRICT", "false")]);
         let mut plain = broker::Config::new(NodeId(1), 1);
         for (name, value) in started.started_with().iter() {
             assert_eq!(value, settings::definition(name).unwrap().default, "{name}");

@@ -14,7 +14,6 @@ const NEEDED: [&str; 3] =
 #[derive(Clone, Debug)]
 pub struct ProbeTarget {
     pub address: SocketAddr,
-    pub has_tls: bool,
     balancers: Vec<ipnet::IpNet>,
 }
 
@@ -41,7 +40,6 @@ impl ProbeTarget {
         };
         Ok(Self {
             address: SocketAddr::new(ip, config.ports.dashboard),
-            has_tls: config.http.tls.is_some(),
             balancers: config.identity.http_balancers,
         })
     }

@@ -22,7 +22,7 @@ use super::{environment_variables, evaluate, load_from};
 pub fn check(file: Option<&Path>, out: &mut dyn Write) -> std::io::Result<ExitCode> {
     match load_from(Sources::read(environment_variables(), file)) {
         Ok(loaded) => {
-            for warning in &loaded.warnings {
+            for warning in loaded.warnings.iter().chain(&crate::offline::lockouts(&loaded.config)) {
                 writeln!(out, "warning: {warning}")?;
             }
             if let Err(error) = crate::boot::cluster_name::check(&loaded.config) {

@@ -44,8 +44,12 @@ pub(super) fn tls(values: &mut Values, environment: Environment) -> Option<Setti
     Some(settings)
 }
 
-/// Returns the TLS settings of both HTTP ports, or `None` for plain HTTP.
-pub(super) fn http_tls(values: &mut Values, environment: Environment) -> Option<Settings> {
+/// Returns the TLS settings of both HTTP ports, or `None` for plain HTTP. `client` has the client port's.
+pub(super) fn http_tls(
+    values: &mut Values,
+    environment: Environment,
+    client: Option<&Settings>,
+) -> Option<Settings> {
     let production = environment == Environment::Production;
     let [certificate, key] = ["HTTP_TLS_CERTFILE", "HTTP_TLS_KEYFILE"].map(|name| path(values, name));
     match (&certificate, &key) {
@@ -55,12 +59,16 @@ pub(super) fn http_tls(values: &mut Values, environment: Environment) -> Option<
     }
     let has_login = values.flag("MTLS_AUTH") && values.text("TLS_VERIFY") == Some("verify_peer");
     let ca = path(values, "TLS_CACERTFILE").filter(|_| has_login);
+    // Never required, because most browsers have no certificate.
+    let client_auth = ca.map(|ca| ClientAuth { ca, required: false });
+    if certificate.is_none() && values.flag("REQUIRE_TLS") && !values.flag("HTTP_TLS_PROXY") {
+        return Some(Settings { listener: Listener::Http, client_auth, ..client?.clone() });
+    }
     let settings = Settings {
         listener: Listener::Http,
         certificate: certificate?,
         key: key?,
-        // Never required, because probes and most browsers have no certificate.
-        client_auth: ca.map(|ca| ClientAuth { ca, required: false }),
+        client_auth,
         versions: versions(values, production)?,
     };
     open(values, "HTTP_TLS_CERTFILE", settings.clone(), production);

@@ -263,7 +263,7 @@ pub(crate) struct DriverDeps {
     pub(crate) readiness: Readiness,
     /// The directory to poll for free space if the Raft log fails.
     pub(crate) raft_dir: Option<PathBuf>,
-    /// The generated admin password, printed once that user is created.
+    /// The generated admin password, handed over once that user is created.
     pub(crate) generated_password: Option<GeneratedPassword>,
 }
 

@@ -1,7 +1,7 @@
 //! The default users, created at startup if they do not exist.
 //!
 //! This module selects them and validates their passwords.
-//! Existing users are never modified, so changing a variable does not change a password.
+//! Changing a variable does not change a password that works; see `reinstate` for those that do not.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::config::drift::InitialUser;
 use crate::config::{Environment, Values};
 
 /// The standard users: name, password setting, development password, permissions.
-pub(crate) const STANDARD_USERS: [(&str, &str, &str, Permissions); 4] = [
+pub(super) const STANDARD_USERS: [(&str, &str, &str, Permissions); 4] = [
     ("admin", "ADMIN_PASS", "admin123", Permissions { admin: true, produce: false, consume: false }),
     ("producer", "PRODUCER_PASS", "producer123", Permissions { admin: false, produce: true, consume: false }),
     ("consumer", "CONSUMER_PASS", "consumer123", Permissions { admin: false, produce: false, consume: true }),
@@ -172,6 +172,15 @@ impl DefaultUsers {
             permissions: (user.setting == "DEFAULT_USERS").then_some(user.permissions),
             setting: user.setting,
         })
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.users.iter().any(|user| user.name == name)
+    }
+
+    /// The first configured user who has the `admin` permission.
+    pub(crate) fn administrator(&self) -> Option<&str> {
+        self.users.iter().find(|user| user.permissions.admin).map(|user| user.name.as_str())
     }
 
     /// Hashes the passwords one at a time, because each hash takes 64 MiB. Blocks until done.

@@ -1,7 +1,8 @@
-//! The generated administrator password, and the file `malachi.admin-password` that holds it until it is printed.
+//! The generated administrator password, which ends up alone in the private file `admin.password`.
 //!
-//! The file is durable before the core proposes the user, and is removed only after the password was written to
-//! standard error. It includes the salted hash, by which a later process recognizes the user as its own.
+//! Every node of a new cluster generates one, and only one of them is used. So a node first saves its own with the
+//! salted hash, in `malachi.admin-password`. That file is durable before the core proposes the user, and lets a later
+//! process recognize the user as its own.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,9 +16,11 @@ use super::password::{Error, PasswordPolicy};
 use crate::boot::atomic_file;
 
 const FILE: &str = "malachi.admin-password";
+/// The operator reads this one, and deletes it.
+const OPERATOR_FILE: &str = "admin.password";
 const RANDOM_BYTES: usize = 24;
 
-/// A password that is saved, but not printed yet. Its `Debug` output omits the content.
+/// A password that is saved, but not known to be in use. Its `Debug` output omits the content.
 pub(crate) struct GeneratedPassword {
     password: String,
     hash: String,
@@ -69,48 +72,29 @@ impl GeneratedPassword {
         SeedUser { name: Self::USER.into(), hash: self.hash.as_str().into(), permissions }
     }
 
-    /// Prints the password if the existing user's `hash` is its own, and then removes the file. Does not block.
+    /// Hands the password to the operator if the existing user's `hash` is its own, and else forgets it. Does not block.
     pub(crate) fn announce(self, hash: &str) {
         let is_in_use = without_verifiers(&self.hash) == without_verifiers(hash);
         // After a failure the file remains, so the next startup tries again.
-        drop(
-            std::thread::Builder::new().spawn(move || self.finish(is_in_use, crate::stderr::write_confirmed)),
-        );
+        drop(std::thread::Builder::new().spawn(move || self.finish(is_in_use)));
     }
 
-    fn finish(self, is_in_use: bool, print: impl FnOnce(&str) -> bool) {
-        let user = Self::USER;
-        let path = self.path.display();
-        if is_in_use && !print(&self.banner()) {
-            tracing::warn!(user, %path, "administrator created; its password could not be printed");
-            return;
-        }
-        let removed = atomic_file::remove(&self.path);
+    fn finish(self, is_in_use: bool) {
         if is_in_use {
-            tracing::warn!(user, "administrator created; its password was printed once to standard error");
-            if let Err(error) = removed {
-                tracing::warn!(%path, %error, "cannot remove the administrator's password file");
+            let dir = self.path.parent().expect("the file is in a directory");
+            let saved =
+                atomic_file::replace_private(dir, OPERATOR_FILE, format!("{}\n", self.password).as_bytes());
+            let path = if saved.is_ok() { dir.join(OPERATOR_FILE) } else { self.path.clone() };
+            tracing::warn!(
+                user = Self::USER,
+                path = %path.display(),
+                "administrator created; move its generated password from this file to a safe place"
+            );
+            if saved.is_err() {
+                return;
             }
         }
-    }
-
-    /// This text must bypass the logger, which could filter it out or ship it to a log collector.
-    fn banner(&self) -> String {
-        let rule = "=".repeat(72);
-        let user = Self::USER;
-        let password = &self.password;
-        format!(
-            "{rule}
-Created an administrator with a generated password. It is shown only
-once and cannot be recovered:
-
-username: {user}
-password: {password}
-
-To choose your own, set MALACHI_ADMIN_PASS before the first startup.
-{rule}
-"
-        )
+        drop(atomic_file::remove(&self.path));
     }
 }
 
@@ -126,20 +110,23 @@ mod tests {
         PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12, scram: false };
 
     #[test]
-    fn password_is_kept_until_it_is_printed_or_proves_unused() {
+    fn password_is_kept_until_it_is_handed_over_or_proves_unused() {
         let dir = tempfile::tempdir().unwrap();
         let open = |generate| GeneratedPassword::open(dir.path(), generate, LIGHT);
         let first = open(true).unwrap();
         assert!(first.password.len() == 32 && LIGHT.verify(Some(&first.hash), first.password.as_bytes()));
         assert_eq!(first.path.metadata().unwrap().mode() & 0o077, 0);
         assert_eq!(open(true).unwrap().hash, first.hash, "the earlier proposal may still commit");
-        open(true).unwrap().finish(true, |_| false);
-        let lines = format!("\nusername: admin\npassword: {}\n", first.password);
-        open(false).unwrap().finish(true, |banner| banner.contains(&lines));
+        open(false).unwrap().finish(true);
         assert!(open(false).is_none());
+        let handed_over = dir.path().join(OPERATOR_FILE);
+        assert_eq!(std::fs::read_to_string(&handed_over).unwrap().trim_end(), first.password);
+        assert_eq!(handed_over.metadata().unwrap().mode() & 0o077, 0);
 
-        open(true).unwrap().finish(false, |_| panic!("another node created the user"));
-        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+        // The next start generates another, which proves unused.
+        open(true).unwrap().finish(false);
+        assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+        assert_eq!(std::fs::read_to_string(&handed_over).unwrap().trim_end(), first.password);
     }
 
     #[test]

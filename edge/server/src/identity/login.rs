@@ -5,7 +5,7 @@
 //! reply is sent, and before the next attempt from the same address starts.
 //!
 //! A user's previous password is no guess, and is refused without being counted. Otherwise one client that has
-//! missed a change would lock out all the others at its address.
+//! missed a change would lock out all the others at its address. In production, so is a development password.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout_at};
 use wire::Reason;
 
+use super::development::is_development_password;
 use super::password::PASSWORD_BYTES_MAX;
 use super::scram::is_credential_of;
 use super::sources::History;
@@ -63,6 +64,8 @@ impl LoginError {
         Self { reason: Reason::InvalidCredentials, cause: "user_not_found" };
     pub(super) const PREVIOUS_PASSWORD: Self =
         Self { reason: Reason::InvalidCredentials, cause: "previous_password" };
+    pub(super) const DEVELOPMENT_PASSWORD: Self =
+        Self { reason: Reason::InvalidCredentials, cause: "development_password" };
 
     pub fn invalid(cause: &'static str) -> Self {
         Self { reason: Reason::InvalidCredentials, cause }
@@ -118,6 +121,10 @@ pub async fn log_in(
     // No lockout would stop a client that retries an invalid name, so it must use nothing that its address shares.
     let username = attempt.username.filter(|name| is_valid_username(name)).ok_or(LoginError::INVALID_NAME)?;
     let password = attempt.password.unwrap_or_default();
+    if !auth.is_development && is_development_password(&password) {
+        tokio::time::sleep(PREVIOUS_PASSWORD_DELAY).await;
+        return Err(LoginError::DEVELOPMENT_PASSWORD);
+    }
     let mut credentials = unlocked_credentials(core_client, username.clone(), client).await?;
     let deadline = Instant::now() + QUEUE_TIMEOUT;
     let turn = timeout_at(deadline, auth.sources.turn(client)).await.map_err(|_| Reason::Overloaded)?;

@@ -8,6 +8,7 @@
 //! - Every table has a size limit.
 
 mod defaults;
+mod development;
 mod external;
 mod generated;
 mod login;
@@ -15,6 +16,7 @@ mod new_password;
 mod password;
 mod pool;
 mod rate;
+mod reinstate;
 mod scram;
 mod session;
 mod sources;
@@ -24,7 +26,8 @@ mod verified;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub(crate) use defaults::{DefaultUsers, STANDARD_USERS, SeedUsers, defaults};
+pub(crate) use defaults::{DefaultUsers, SeedUsers, defaults};
+pub(crate) use development::{has_development_password, may_have_development_password};
 pub(crate) use external::{ExternalLogin, Verified};
 pub use external::{Proof, SignOn, SignOnAttempt};
 pub(crate) use generated::GeneratedPassword;
@@ -35,6 +38,7 @@ pub use password::importable_hash;
 pub(crate) use password::{PasswordPolicy, password_policy};
 pub(crate) use pool::{HashPool, Overloaded};
 pub use rate::{Rate, RateLimiter};
+pub(crate) use reinstate::reinstate;
 pub(crate) use scram::ScramLogin;
 pub use session::TokenError;
 pub(crate) use session::{SessionPolicy, Sessions, session_policy};
@@ -49,6 +53,8 @@ const REPEATED_AUDIT_RATE: Rate = Rate { limit: 1, window: std::time::Duration::
 pub struct Auth {
     pub(crate) passwords: PasswordPolicy,
     pub(crate) pool: HashPool,
+    /// Whether the development passwords log in.
+    is_development: bool,
     sources: sources::Sources,
     verified: verified::VerifiedPasswords,
     pub sessions: Sessions,
@@ -77,6 +83,7 @@ impl Auth {
         Ok(Self {
             passwords: config.passwords,
             pool: HashPool::start(config.passwords, hashing_bytes)?,
+            is_development: config.is_development,
             sources: sources::Sources::default(),
             verified: verified::VerifiedPasswords::new()?,
             external: config.external.clone(),

@@ -22,6 +22,7 @@ const TAG_BYTES: usize = 32;
 const MEMORY_KIB_MAX: u32 = 64 * 1024;
 const PASSES_MAX: u32 = 16;
 const LANES_MAX: u32 = 16;
+const LIGHT_MEMORY_KIB: u32 = 8 * 1024;
 /// The most memory that one hash takes.
 pub(super) const HASH_BYTES_MAX: usize = MEMORY_KIB_MAX as usize * 1024;
 
@@ -134,11 +135,17 @@ impl PasswordPolicy {
     fn hasher(&self) -> Argon2<'static> {
         let (memory_kib, passes, lanes) = match self.cost {
             Cost::Full => (64 * 1024, 3, 4),
-            Cost::Light => (8 * 1024, 1, 1),
+            Cost::Light => (LIGHT_MEMORY_KIB, 1, 1),
         };
         let params = Params::new(memory_kib, passes, lanes, Some(TAG_BYTES));
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params.expect("the Argon2 parameters are valid"))
     }
+}
+
+/// Whether `hash` has the cost that development mode gives it.
+pub(super) fn is_light(hash: &str) -> bool {
+    PasswordHash::new(without_verifiers(hash))
+        .is_ok_and(|hash| hash.params.get_decimal("m") == Some(LIGHT_MEMORY_KIB))
 }
 
 fn is_within_cost_limits(hash: &PasswordHash) -> bool {

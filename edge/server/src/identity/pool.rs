@@ -97,9 +97,16 @@ impl HashPool {
     /// Whether `password` matches `hash`, for the broker's own checks. Runs behind ordinary logins.
     pub(crate) async fn verify(&self, hash: Arc<str>, password: Bytes) -> Result<bool, Overloaded> {
         let policy = self.policy;
+        self.run_behind_logins(move || policy.verify(Some(&hash), &password)).await
+    }
+
+    pub(super) async fn run_behind_logins(
+        &self,
+        check: impl FnOnce() -> bool + Send + 'static,
+    ) -> Result<bool, Overloaded> {
         let priority = Priority { has_failed: false, attempts: 1 };
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-        self.run(priority, deadline, move || policy.verify(Some(&hash), &password)).await
+        self.run(priority, deadline, check).await
     }
 
     /// Hashes a new password and calls `on_done` on any thread, with `None` on failure.

@@ -3,11 +3,12 @@
 //! A proof shows that the client has the user's previous password only if the salt has stayed the same. We keep it,
 //! but Kafka's admin clients choose their own. Failures therefore slow down further attempts, and never cause a lockout.
 //!
-//! Checking a proof is cheap, so it needs no hashing thread. A user without a verifier gets a made-up one, and
-//! fails at the same step as a wrong password.
+//! Checking a proof is cheap, so only a verifier's first login needs a hashing thread. A user without a verifier
+//! gets a made-up one, and fails at the same step as a wrong password.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -20,7 +21,9 @@ use ring::pbkdf2;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wire::Reason;
 
+use super::development::is_development_verifier;
 use super::login::{PREVIOUS_PASSWORD_DELAY, open_session, unlocked_credentials};
+use super::pool::Priority;
 use super::{Auth, LoginError, LoginLimit, is_valid_username};
 use crate::core_client::CoreClient;
 
@@ -83,6 +86,7 @@ fn random<const N: usize>() -> Result<[u8; N], getrandom::Error> {
 /// A login that waits for the client's proof.
 pub(crate) struct ScramLogin {
     exchange: Challenged,
+    mechanism: Mechanism,
     previous: Option<Verifier>,
     username: Bytes,
     credentials: Credentials,
@@ -114,7 +118,7 @@ impl ScramLogin {
         let salt = auth.verified.fingerprint(mechanism.name(), first.username.as_bytes()).0;
         let made_up = verifier(mechanism, DEFAULT_ITERATIONS, &salt[..SALT_BYTES], secret);
         let exchange = first.challenge(stored.unwrap_or(made_up), &URL_SAFE_NO_PAD.encode(nonce));
-        Ok(Self { exchange, previous, username, credentials, cause })
+        Ok(Self { exchange, mechanism, previous, username, credentials, cause })
     }
 
     pub(crate) fn challenge(&self) -> Bytes {
@@ -125,13 +129,13 @@ impl ScramLogin {
     /// or given a new password since the challenge.
     pub(crate) async fn finish(
         self,
-        auth: &Auth,
+        auth: &Arc<Auth>,
         core_client: &mut CoreClient,
         client: IpAddr,
         message: &[u8],
     ) -> Result<(Session, Bytes), LoginError> {
-        let Self { exchange, previous, username, credentials: Credentials { revision, is_fresh, .. }, cause } =
-            self;
+        let Self { exchange, mechanism, previous, username, credentials, cause } = self;
+        let Credentials { hash, revision, is_fresh, .. } = credentials;
         let limit = LoginLimit { limiter: auth.login_limiter.as_ref() };
         // A blocked address must not fill the table of histories with names.
         limit.check(client)?;
@@ -174,10 +178,35 @@ impl ScramLogin {
         };
         drop(turn);
         drop(user_turn);
+        let verifier = hash.as_deref().and_then(|hash| mechanism.verifier(hash)).unwrap_or_default();
+        if !auth.is_development && is_public(auth, verifier, deadline).await? {
+            tokio::time::sleep(PREVIOUS_PASSWORD_DELAY).await;
+            return Err(LoginError::DEVELOPMENT_PASSWORD);
+        }
         let address = client.to_string().into();
         Ok((
             open_session(core_client, Login::Succeeded { username, address, revision }).await?,
             signature.into(),
         ))
     }
+}
+
+/// Whether the verifier is that of a development password. The answer is remembered.
+async fn is_public(auth: &Arc<Auth>, verifier: &str, deadline: Instant) -> Result<bool, Reason> {
+    let [public, own] = ["Public", "Own"].map(|kind| auth.verified.fingerprint(kind, verifier.as_bytes()));
+    let auth_for_job = auth.clone();
+    let look_up = move |auth: &Auth| {
+        if auth.verified.contains(own) { Some(false) } else { auth.verified.contains(public).then_some(true) }
+    };
+    if let Some(known) = look_up(auth) {
+        return Ok(known);
+    }
+    let verifier = verifier.to_owned();
+    let test = move || {
+        // All the clients of one user may have been queued together.
+        let is_public = look_up(&auth_for_job).unwrap_or_else(|| is_development_verifier(&verifier));
+        auth_for_job.verified.insert(if is_public { public } else { own });
+        is_public
+    };
+    auth.pool.run(Priority::default(), deadline, test).await.map_err(|_| Reason::Overloaded)
 }

@@ -4,6 +4,7 @@
 
 mod files;
 mod install;
+mod lockouts;
 mod rebuild_meta;
 mod recover;
 mod topic;
@@ -23,6 +24,7 @@ use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{NodeId, SegmentId, TopicId};
 
 pub(crate) use install::check_finished;
+pub(crate) use lockouts::lockouts;
 pub(crate) use rebuild_meta::rebuild_lost_metas;
 pub use rebuild_meta::rebuild_meta;
 pub use recover::{Recovery, Risk};

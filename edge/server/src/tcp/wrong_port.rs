@@ -25,7 +25,7 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 const FIRST_BYTES_MAX: usize = 512;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A handshake record, and the first byte of every version.
-const TLS_PREFIX: [u8; 2] = [0x16, 0x03];
+pub const TLS_PREFIX: [u8; 2] = [0x16, 0x03];
 const HTTP_PREFIXES: [&[u8]; 6] = [b"GET /", b"HEAD /", b"POST /", b"PUT /", b"DELETE /", b"PRI * "];
 /// The requests with which Kafka clients begin: Metadata, SaslHandshake and ApiVersions.
 const KAFKA_FIRST_KEYS: [u16; 3] = [3, 17, 18];
@@ -128,7 +128,7 @@ impl NodePorts {
     }
 
     /// Like [`Self::screen`], for a bare stream. `uses_tls` says that the port's TLS handshake comes next.
-    pub async fn screen_tcp(
+    pub(crate) async fn screen_tcp(
         &self,
         stream: &mut TcpStream,
         serves: Speech,

@@ -34,6 +34,7 @@ pub(super) async fn check(
     let registered = status.nodes.iter().filter(|node| node.incarnation > 0).map(Node::from);
     let addresses = registered.map(|node| (node.name, node.kafka.map(|it| it.addresses).unwrap_or_default()));
     findings.extend(super::kafka::check(&addresses.collect::<Vec<_>>()));
+    findings.extend(super::lockouts::check(session, status).await);
     findings.extend(vnodes(status));
     findings.extend(super::zones::check(session, status, &topics).await);
     let tier_status = queries::tier_status(session).await;

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod kafka;
+mod lockouts;
 mod nodes;
 mod queries;
 mod zones;

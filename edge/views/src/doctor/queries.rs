@@ -25,7 +25,7 @@ pub(super) enum Error {
     Json(#[from] serde_json::Error),
 }
 
-async fn call<S: Session>(session: &mut S, request: Request) -> Result<Payload, Error> {
+pub(super) async fn call<S: Session>(session: &mut S, request: Request) -> Result<Payload, Error> {
     let result = session.call(request).await;
     result.map_err(|error| Error::Failed { message: error.to_string(), reason: S::reason(&error) })
 }
@@ -68,8 +68,11 @@ pub(super) async fn topic_policy(
 }
 
 pub(super) async fn topic_config(session: &mut impl Session, topic: &str) -> Result<LiveConfig, Error> {
-    let request = Request::DescribeConfig { scope: ConfigScope::Topic(wire_name(topic)) };
-    Ok(serde_json::from_slice(&json(session, request).await?)?)
+    config(session, ConfigScope::Topic(wire_name(topic))).await
+}
+
+pub(super) async fn config(session: &mut impl Session, scope: ConfigScope) -> Result<LiveConfig, Error> {
+    Ok(serde_json::from_slice(&json(session, Request::DescribeConfig { scope }).await?)?)
 }
 
 pub(super) async fn topic_setup(session: &mut impl Session, topic: &str) -> Result<TopicSetup, Error> {

@@ -9,6 +9,8 @@ use crate::api::session::{Session, Subject};
 pub(crate) enum AuthProposal {
     /// Creates this seed user at startup.
     Seed(Arc<str>),
+    /// A step of `Login::Reinstate`.
+    Reinstate(RequestId),
     LoginFailed {
         id: RequestId,
         user: Arc<str>,

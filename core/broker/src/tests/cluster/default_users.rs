@@ -43,7 +43,7 @@ fn lost_proposal_is_retried_without_a_warning() {
     }
 }
 
-/// Otherwise a generated administrator password would never be printed.
+/// Otherwise a generated administrator password would never reach the operator.
 #[test]
 fn user_is_reported_if_a_proposal_with_an_unknown_outcome_commits() {
     let (mut cluster, node) = with_held_proposal();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 pub use metadata::cluster::scram::{
     Changes, LAST_CREDENTIAL, Mechanism, NO_PASSWORD, SEPARATOR, credential_for_passwords, credentials,
-    without_verifiers,
+    has_own_password, without_verifiers,
 };
 use types::collections::{SortedMap, SortedSet};
 

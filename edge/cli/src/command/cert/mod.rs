@@ -37,7 +37,7 @@ pub(crate) enum Command {
     Node(Nodes),
     /// Issue a client certificate, which is never accepted as a node
     Client {
-        /// User name, which becomes the certificate's common name
+        /// The certificate's common name. It logs in as the user CN=NAME
         #[arg(value_parser = parse_name)]
         name: String,
         #[command(flatten)]
@@ -139,7 +139,7 @@ impl Store {
             print::line(&format!(
                 "\n# Broker settings that verify client certificates\nMALACHI_TLS_VERIFY=verify_peer\n\
                  MALACHI_TLS_CACERTFILE={ca}\nMALACHI_MTLS_AUTH=true\n\n\
-                 # Flags for client {name}\n--ca {ca} --cert {cert} --cert-key {key}"
+                 # Flags for client {name}, which logs in as the user CN={name}\n--ca {ca} --cert {cert} --cert-key {key}"
             ))?;
             return Ok(());
         };

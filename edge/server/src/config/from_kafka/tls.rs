@@ -137,7 +137,7 @@ fn client_certificates(draft: &mut Draft<'_>, ports: &[&Port], config_dir: &str)
     }
     if let Some(port) = asking.iter().find(|port| !port.protocol.has_sasl) {
         lines.push(draft.set("MTLS_AUTH", "true"));
-        // Otherwise a certificate with the common name `admin` would be the administrator on the native port.
+        // Otherwise a deny rule for a common name would also bind the subjects that have it.
         lines.push(draft.set("MTLS_POLICY", "subject"));
         if let Some(rules) = port.get(draft, "ssl.principal.mapping.rules") {
             // Kafka allows line breaks between the rules.

@@ -13,28 +13,41 @@ use crate::telemetry::to_bounded_string;
 /// How certificates name their users.
 #[derive(Clone, Debug)]
 pub(super) struct Naming {
-    /// `None` leaves the choice to the port.
-    pub(super) field: Option<NameField>,
+    pub(super) policy: Policy,
     pub(super) rules: Rules,
     /// The accounts that a mapped subject may use, or `*`.
     pub(super) local_users: Vec<String>,
 }
 
+/// Which field names the user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Policy {
+    /// The subject. The common name gives nothing, but what stops that name stops the certificate.
+    Default,
+    /// The port's own field. What stops either name stops the certificate.
+    ByPort,
+    Field(NameField),
+}
+
 impl Naming {
+    pub(super) fn gives_two_names(&self) -> bool {
+        matches!(self.policy, Policy::Default | Policy::ByPort)
+    }
+
     /// Fails with the reason for the audit log.
-    pub(super) fn login(
-        &self,
-        der: &[u8],
-        port_default: NameField,
-    ) -> Result<CertificateLogin, &'static str> {
-        let field = self.field.unwrap_or(port_default);
+    pub(super) fn login(&self, der: &[u8], port_field: NameField) -> Result<CertificateLogin, &'static str> {
+        let field = match self.policy {
+            Policy::Default => NameField::Subject,
+            Policy::ByPort => port_field,
+            Policy::Field(field) => field,
+        };
         let name = field.read(der)?;
         // A common name must not pose as a subject that has an account for the Kafka ports.
-        if self.field.is_none() && field == NameField::CommonName && name.contains('=') {
+        if self.gives_two_names() && field == NameField::CommonName && name.contains('=') {
             return Err("no_identity");
         }
         let other_name = match field {
-            _ if self.field.is_some() => None,
+            _ if !self.gives_two_names() => None,
             NameField::Subject => common_name(&name),
             _ => NameField::Subject.read(der).ok(),
         };
@@ -127,7 +140,7 @@ mod tests {
     #[test]
     fn mapped_subject_uses_only_a_listed_account() {
         let rules = Rules::parse("RULE:CN=(admin|ops)/$1/,DEFAULT").unwrap();
-        let naming = Naming { field: None, rules, local_users: vec!["ops".to_owned()] };
+        let naming = Naming { policy: Policy::Default, rules, local_users: vec!["ops".to_owned()] };
         for (name, expected) in [("admin", false), ("ops", true), ("unmapped", true)] {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, name);
@@ -143,15 +156,19 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, " a, b+c\\");
         params.distinguished_name.push(DnType::OrganizationName, "x,CN=admin");
         let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        let logins = |field| {
-            let naming = Naming { field, rules: Rules::parse("DEFAULT").unwrap(), local_users: Vec::new() };
+        let logins = |policy| {
+            let naming = Naming { policy, rules: Rules::parse("DEFAULT").unwrap(), local_users: Vec::new() };
             [NameField::CommonName, NameField::Subject]
                 .map(|port| naming.login(certificate.der(), port).unwrap())
         };
-        let [native, kafka] = logins(None);
+        let [native, kafka] = logins(Policy::ByPort);
         assert_eq!(native.certificate.other_name.unwrap().as_bytes(), &kafka.name[..]);
-        assert_eq!(kafka.certificate.other_name.unwrap().as_bytes(), &native.name[..]);
-        for login in logins(Some(NameField::Subject)) {
+        assert_eq!(kafka.certificate.other_name.as_ref().unwrap().as_bytes(), &native.name[..]);
+        for login in logins(Policy::Default) {
+            assert_eq!(login.name, kafka.name);
+            assert_eq!(login.certificate.other_name.unwrap().as_bytes(), &native.name[..]);
+        }
+        for login in logins(Policy::Field(NameField::Subject)) {
             assert_eq!(login.certificate.other_name, None);
         }
     }
@@ -159,7 +176,7 @@ mod tests {
     #[test]
     fn subject_must_map_to_a_valid_name() {
         let rules = Rules::parse("RULE:CN=(.*)/$1/").unwrap();
-        let naming = Naming { field: None, rules, local_users: Vec::new() };
+        let naming = Naming { policy: Policy::Default, rules, local_users: Vec::new() };
         assert_eq!(naming.principal("O=other"), Err("no_matching_rule"));
         assert_eq!(naming.principal("CN=*"), Err("invalid_username"));
     }

@@ -35,7 +35,7 @@ const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 pub enum Proof {
     /// The DER certificate that the TLS layer verified, if the client sent one.
     Certificate(Option<Bytes>),
-    /// The same on a Kafka port, where the whole subject is the name by default.
+    /// The same on a Kafka port, which `MALACHI_MTLS_POLICY=by_port` treats differently.
     KafkaCertificate(Option<Bytes>),
     Jwt(Bytes),
 }
@@ -74,7 +74,7 @@ impl ExternalLogin {
     }
 
     pub(crate) fn certificates_have_two_names(&self) -> bool {
-        self.certificates.as_ref().is_ok_and(|naming| naming.field.is_none())
+        self.certificates.as_ref().is_ok_and(|naming| naming.gives_two_names())
     }
 
     pub fn is_jwt_enabled(&self) -> bool {
@@ -100,9 +100,9 @@ impl ExternalLogin {
                 Proof::Certificate(der) | Proof::KafkaCertificate(der) => {
                     let naming = self.certificates.clone()?;
                     let is_kafka = matches!(proof, Proof::KafkaCertificate(_));
-                    let default = if is_kafka { NameField::Subject } else { NameField::CommonName };
+                    let port_field = if is_kafka { NameField::Subject } else { NameField::CommonName };
                     let der = der.as_ref().ok_or(Reason::NoPeerCertificate)?;
-                    let login = naming.login(der, default).map_err(LoginError::invalid)?;
+                    let login = naming.login(der, port_field).map_err(LoginError::invalid)?;
                     certificate_name = login.name.clone();
                     (Login::Certificate(Box::new(login)), None)
                 }

@@ -12,7 +12,7 @@ use jsonwebtoken::Algorithm;
 use rustls::{ClientConfig, RootCertStore};
 use wire::Reason;
 
-use super::certificate::{NameField, Naming};
+use super::certificate::{NameField, Naming, Policy};
 use super::jwt::{KeySource, TokenVerifier};
 use super::key::Key;
 use super::provider::{Location, Provider};
@@ -63,16 +63,16 @@ fn naming(values: &mut Values) -> Result<Naming, Reason> {
         values.warn("MTLS_AUTH", "has no effect without MALACHI_TLS_VERIFY=verify_peer");
         return Err(Reason::MtlsAuthUnavailable);
     }
-    let field = match values.text("MTLS_POLICY") {
-        // With rules, the client port must not admit a common name that they would refuse.
-        _ if !values.is_set("MTLS_POLICY") => values.is_set(RULES).then_some(NameField::Subject),
-        Some("subject") => Some(NameField::Subject),
-        Some("san:uri") => Some(NameField::Uri),
-        Some("san:dns") => Some(NameField::Dns),
-        Some("san:email") => Some(NameField::Email),
-        _ => Some(NameField::CommonName),
+    let policy = match values.text("MTLS_POLICY") {
+        _ if !values.is_set("MTLS_POLICY") && !values.is_set(RULES) => Policy::Default,
+        Some("by_port") => Policy::ByPort,
+        Some("cn") => Policy::Field(NameField::CommonName),
+        Some("san:uri") => Policy::Field(NameField::Uri),
+        Some("san:dns") => Policy::Field(NameField::Dns),
+        Some("san:email") => Policy::Field(NameField::Email),
+        _ => Policy::Field(NameField::Subject),
     };
-    if values.is_set(RULES) && field != Some(NameField::Subject) {
+    if values.is_set(RULES) && policy != Policy::Field(NameField::Subject) {
         values.refuse(RULES, "needs MALACHI_MTLS_POLICY=subject");
     }
     let rules = match Rules::parse(values.text(RULES).unwrap_or("DEFAULT")) {
@@ -82,7 +82,7 @@ fn naming(values: &mut Values) -> Result<Naming, Reason> {
             Rules::NONE
         }
     };
-    Ok(Naming { field, rules, local_users: values.list("MTLS_LOCAL_USERS").to_vec() })
+    Ok(Naming { policy, rules, local_users: values.list("MTLS_LOCAL_USERS").to_vec() })
 }
 
 fn algorithms(values: &mut Values) -> Vec<Algorithm> {

@@ -24,7 +24,8 @@ fn what_stops_a_certificate_on_one_port_stops_it_on_all() {
     let fixture = fixture
         .with("MALACHI_ENABLE_TLS", "true")
         .with("MALACHI_TLS_VERIFY", "verify_peer")
-        .with("MALACHI_MTLS_AUTH", "true");
+        .with("MALACHI_MTLS_AUTH", "true")
+        .with("MALACHI_MTLS_POLICY", "by_port");
     let _broker = fixture.spawn();
     let admin = |line: &str| fixture.run(&format!("{line} --ca ca.pem"));
     wait_for("a login", || admin("topic list").is_ok());

@@ -3,6 +3,7 @@
 mod certificates;
 mod credentials;
 pub(crate) mod kafka_port;
+mod production;
 mod provider;
 mod sign_on;
 mod tokens;
@@ -87,6 +88,7 @@ fn a_verified_certificate_logs_in_as_its_user() {
         .with("MALACHI_ENABLE_TLS", "true")
         .with("MALACHI_TLS_VERIFY", "verify_peer")
         .with("MALACHI_MTLS_AUTH", "true")
+        .with("MALACHI_MTLS_POLICY", "by_port")
         .with("MALACHI_MAX_AUTH_ATTEMPTS", "1");
     let mut broker = fixture.spawn();
     broker.allow_log("locked");
