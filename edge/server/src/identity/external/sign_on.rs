@@ -16,9 +16,9 @@ use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
 };
 use oauth2::{
-    AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointNotSet, EndpointSet,
-    PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, StandardRevocableToken,
-    StandardTokenResponse, TokenUrl,
+    AccessToken, AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointNotSet,
+    EndpointSet, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RefreshToken, RequestTokenError, Scope,
+    StandardRevocableToken, TokenUrl,
 };
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -39,7 +39,7 @@ const EXCHANGES_MAX: usize = 16;
 
 type Client<Endpoint> = oauth2::Client<
     BasicErrorResponse,
-    StandardTokenResponse<IdToken, BasicTokenType>,
+    Tokens,
     BasicTokenIntrospectionResponse,
     StandardRevocableToken,
     BasicRevocationErrorResponse,
@@ -50,12 +50,37 @@ type Client<Endpoint> = oauth2::Client<
     Endpoint,
 >;
 
+/// The token endpoint's response. Only the ID token is used, so no other field can fail a login, such as an
+/// `expires_in` that is a string.
 #[derive(Debug, serde::Deserialize, serde::Serialize)]
-struct IdToken {
+struct Tokens {
     id_token: String,
+    access_token: AccessToken,
 }
 
-impl oauth2::ExtraTokenFields for IdToken {}
+impl oauth2::TokenResponse for Tokens {
+    type TokenType = BasicTokenType;
+
+    fn access_token(&self) -> &AccessToken {
+        &self.access_token
+    }
+
+    fn token_type(&self) -> &BasicTokenType {
+        &BasicTokenType::Bearer
+    }
+
+    fn expires_in(&self) -> Option<std::time::Duration> {
+        None
+    }
+
+    fn refresh_token(&self) -> Option<&RefreshToken> {
+        None
+    }
+
+    fn scopes(&self) -> Option<&Vec<Scope>> {
+        None
+    }
+}
 
 #[derive(Debug)]
 pub struct SignOn {
@@ -206,7 +231,7 @@ impl SignOn {
             Ok(Err(error)) => return Err(unavailable(&with_causes(&error))),
             Err(_) => return Err(unavailable("timed out")),
         };
-        let claims = self.id_tokens.signed_claims(tokens.extra_fields().id_token.as_bytes()).await?;
+        let claims = self.id_tokens.signed_claims(tokens.id_token.as_bytes()).await?;
         let claims = claims.ok_or(LoginError::invalid("invalid_signature"))?;
         self.subject(&claims, &digest("nonce", attempt.secret)).map_err(LoginError::invalid)
     }

@@ -111,6 +111,7 @@ fn a_login_is_bound_to_its_browser_client_and_subject() {
     let ann = json!({ "sub": "1", "email": "ann@a.test", "realm": { "roles": ["dev"] } });
     for (faults, expected) in [
         (json!({ "exp": 99_999_999_999.5 }), "ann@a.test viewer"),
+        (json!({ "expires_in": "3599" }), "ann@a.test viewer"),
         (json!({ "exp": 1 }), "token_expired"),
         (json!({ "unsigned": true }), "invalid_signature"),
         (json!({ "nonce": "other" }), "invalid_nonce"),

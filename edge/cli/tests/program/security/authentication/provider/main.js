@@ -46,6 +46,7 @@ async function consent(request, response) {
 async function applyFaults(context, next) {
   await next();
   if (!faults || !context.body?.id_token) return;
+  context.body.expires_in = faults.expires_in ?? context.body.expires_in;
   const [header, payload, old] = context.body.id_token.split(".");
   const claims = { ...JSON.parse(Buffer.from(payload, "base64url")), ...faults };
   const message = `${header}.${Buffer.from(JSON.stringify(claims)).toString("base64url")}`;
