@@ -16,6 +16,8 @@ const PROBES: &[(&str, &str)] = &[
         "unshare --net nft 'add table inet t; add chain inet t c; add rule inet t c meta length > 1 drop'",
     ),
     ("node", NODE),
+    // From 3.2 on, `x509 -req` writes no certificate of version 1.
+    ("openssl", r"openssl version | grep -E '^OpenSSL (1\.1|3\.[01])\.'"),
     ("prometheus", "prometheus --version; promtool --version"),
     ("python", "python3 -c 'import ensurepip, lzma, sys; sys.exit(sys.version_info < (3, 15))'"),
     ("strace", "sleep 1 & strace -qq -e trace=fsync -e inject=fsync:delay_exit=1s -p $!"),

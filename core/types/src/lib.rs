@@ -9,6 +9,7 @@ extern crate self as types;
 mod accepted_loss;
 pub mod acl;
 mod backoff;
+pub mod certificate;
 pub mod codec;
 pub mod collections;
 pub mod compression;

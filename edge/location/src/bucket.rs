@@ -40,8 +40,7 @@ impl Bucket {
         path: &str,
         mut variables: BTreeMap<String, String>,
     ) -> Result<Self, Box<dyn std::error::Error>> {
-        #[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
         // This fails only if a provider is installed already.
         drop(provider.install_default());
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));

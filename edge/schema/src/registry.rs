@@ -68,12 +68,12 @@ impl Registry {
         if settings.password.is_some() && settings.user.is_none() {
             return Err(SettingsError::Password);
         }
-        #[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .with_root_certificates(roots(&url, settings.ca_file).map_err(SettingsError::CaFile)?)
-            .with_no_client_auth();
+        let tls =
+            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+                .with_safe_default_protocol_versions()
+                .expect("the provider supports the default versions")
+                .with_root_certificates(roots(&url, settings.ca_file).map_err(SettingsError::CaFile)?)
+                .with_no_client_auth();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .redirect(reqwest::redirect::Policy::none())
@@ -166,7 +166,7 @@ fn unavailable(error: reqwest::Error) -> Error {
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    Error::Unavailable(cause.to_string())
+    Error::Unavailable(types::certificate::explain(&cause))
 }
 
 #[derive(Deserialize)]

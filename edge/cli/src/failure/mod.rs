@@ -291,6 +291,9 @@ impl From<&Error> for Failure {
             }
             Error::ConnectFailed(io) => detailed(Code::CONNECT_FAILED, io),
             Error::Network(_) | Error::Closed => detailed(Code::CONNECTION_LOST, error),
+            Error::Tls(io) if types::certificate::advice(io).is_some() => {
+                detailed(Code { next_step: "Replace that certificate.", ..Code::TLS_FAILED }, io)
+            }
             Error::Tls(io) => detailed(Code::TLS_FAILED, io),
             Error::BrokerTooOld(address) => detailed(Code::BROKER_TOO_OLD, address),
             Error::WrongCluster(mismatch) => detailed(Code::WRONG_CLUSTER, mismatch),

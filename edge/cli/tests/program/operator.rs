@@ -251,8 +251,7 @@ fn production_serves_tls_and_nothing_else_on_the_client_port() {
         .with("MALACHI_TLS_CERTFILE", &cert)
         .with("MALACHI_TLS_KEYFILE", &key);
     let broker = fixture.start();
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

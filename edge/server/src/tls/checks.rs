@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use types::certificate;
 use types::collections::SharedSort;
 
 use super::{Listener, Loaded, Settings};
@@ -33,6 +34,9 @@ pub(super) fn findings(settings: &Settings, loaded: &Loaded, now: SystemTime) ->
     {
         findings.push((Severity::Fatal, loaded.files.certificate.error(problem).0));
     }
+    if !matches!(settings.listener, Listener::Peer { .. }) {
+        findings.extend(unverifiable(loaded));
+    }
     findings.extend(readable_key(&settings.key));
     findings.shared_sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
     findings
@@ -52,10 +56,18 @@ pub(super) fn expiry(loaded: &Loaded, now: SystemTime) -> Option<(Severity, Stri
     Some((severity, loaded.files.certificate.error(format!("the certificate {problem}")).0))
 }
 
+/// Reports a certificate that serves Kafka's clients, but not our own.
+fn unverifiable(loaded: &Loaded) -> Option<(Severity, String)> {
+    let error = ParsedCertificate::try_from(&loaded.chain[0]).err()?;
+    let problem = format!("Malachi's own clients cannot connect: {}", certificate::explain(&error));
+    Some((Severity::Warn, loaded.files.certificate.error(problem).0))
+}
+
 /// Verifies this node's certificate as the other nodes will, given that they have the same CA bundle.
 fn check_as_peer(loaded: &Loaded, host: &str, now: SystemTime) -> Result<(), String> {
     loaded.verify_node(&loaded.chain, unix_time(now)).map_err(|error| {
-        format!("a node needs a certificate from the peer CA for both serverAuth and clientAuth: {error}")
+        let general = "a node needs a certificate from the peer CA for both serverAuth and clientAuth";
+        certificate::advice(&error).map_or_else(|| format!("{general}: {error}"), str::to_owned)
     })?;
     ServerName::try_from(host).map_err(|error| format!("peer address {host}: {error}"))?;
     if !covers(loaded, host) {

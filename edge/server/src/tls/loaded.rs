@@ -45,14 +45,14 @@ impl Loaded {
         let provider = crate::tls::crypto_provider();
         let chain = files.certificate.certificates()?;
         let (not_before, not_after) = inspect(&chain).map_err(|problem| files.certificate.error(problem))?;
-        let key = CertifiedKey::from_der(chain.clone(), files.key.private_key()?, &provider);
-        let key = Arc::new(SingleCertAndKey::from(key.map_err(|error| match error {
-            Error::InconsistentKeys(_) => {
-                files.certificate.error(format!("does not match the key in {}", settings.key.display()))
-            }
-            Error::InvalidCertificate(_) => files.certificate.error(error),
-            _ => files.key.error(error),
-        })?));
+        let key = provider.key_provider.load_private_key(files.key.private_key()?);
+        let key = key.map_err(|error| files.key.error(error))?;
+        if key.public_key().is_some_and(|public| !certifies(&chain[0], &public)) {
+            return Err(files
+                .certificate
+                .error(format!("does not match the key in {}", settings.key.display())));
+        }
+        let key = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain.clone(), key)));
         let roots = Arc::new(files.ca.as_ref().map_or(Ok(RootCertStore::empty()), PemFile::roots)?);
         let verifier = match settings.client_auth.as_ref().zip(files.ca.as_ref()) {
             None => WebPkiClientVerifier::no_client_auth(),
@@ -96,6 +96,11 @@ impl Loaded {
         let leaf = ParsedCertificate::try_from(leaf)?;
         verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, algorithms)
     }
+}
+
+/// Whether `leaf` has this public key. rustls can present a certificate of X.509 version 1, but cannot tell that.
+fn certifies(leaf: &CertificateDer<'_>, public_key: &[u8]) -> bool {
+    x509_parser::parse_x509_certificate(leaf).is_ok_and(|(_, leaf)| leaf.public_key().raw == public_key)
 }
 
 /// Refuses weak keys, and returns the period in which every certificate is valid.

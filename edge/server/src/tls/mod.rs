@@ -10,8 +10,8 @@ mod reload;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -26,6 +26,8 @@ pub(crate) use reload::watch;
 
 /// Time allowed from accept to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(5000);
+/// Anybody can fail a handshake, so a listener warns of it at most this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// TLS settings of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +104,7 @@ pub(crate) struct TlsError(pub(crate) String);
 pub struct Tls {
     settings: Settings,
     current: RwLock<Arc<Loaded>>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Tls {
@@ -111,7 +114,7 @@ impl Tls {
     /// Fails if a file is unreadable or malformed, or if the key does not match the certificate.
     pub(crate) fn open(settings: Settings) -> Result<Self, TlsError> {
         let loaded = Loaded::new(&settings, Files::read(&settings)?)?;
-        Ok(Self { settings, current: RwLock::new(Arc::new(loaded)) })
+        Ok(Self { settings, current: RwLock::new(Arc::new(loaded)), warned_at: Mutex::default() })
     }
 
     /// What is wrong with the certificate in use, most severe first.
@@ -136,7 +139,23 @@ impl Tls {
     /// Runs the server handshake with a timeout.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let config = self.current().server.clone();
-        timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await?
+        let handshake = TlsAcceptor::from(config).accept(stream).into_fallible();
+        timeout(HANDSHAKE_TIMEOUT, handshake).await?.map_err(|(error, stream)| {
+            self.warn_of_certificate(&error, &stream);
+            error
+        })
+    }
+
+    /// The client gets only an alert, which does not say what is wrong with its certificate.
+    fn warn_of_certificate(&self, error: &io::Error, stream: &TcpStream) {
+        let Some(reason) = types::certificate::advice(error) else { return };
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            let client = stream.peer_addr().map(|address| address.ip().to_string()).unwrap_or_default();
+            let listener = self.settings.listener.label();
+            tracing::warn!(%client, listener, reason, "refused a client certificate");
+        }
     }
 
     /// Uses `files` for new connections. On failure, the current configuration stays.
@@ -151,9 +170,8 @@ impl Tls {
 }
 
 /// The algorithms of all TLS connections.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
 pub(crate) fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 #[cfg(test)]

@@ -333,7 +333,6 @@ pub(crate) fn write(path: &Path, content: &str) {
 
 /// The start of a TLS client's configuration.
 pub(crate) fn tls_client() -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::WantsVerifier> {
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap()
 }

@@ -4,6 +4,7 @@ mod anonymous;
 mod audit;
 pub(crate) mod authentication;
 mod budget;
+mod certificate_kinds;
 mod clients;
 mod deny;
 mod logins;

@@ -13,10 +13,12 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use types::certificate;
 
 use self::any_host::AnyHost;
 use crate::Error;
@@ -140,16 +142,24 @@ impl Tls {
             ) => "the client certificate was refused: ",
             _ => "",
         };
+        let cause = match self.own_certificate_advice() {
+            Some(advice) if !meaning.is_empty() => advice.to_owned(),
+            _ => certificate::explain(cause),
+        };
         let stale =
             self.loaded().problem.as_ref().map(|it| format!("; cannot reload {it}")).unwrap_or_default();
         Error::Tls(Arc::new(io::Error::new(io.kind(), format!("{meaning}{cause} (broker {address}){stale}"))))
+    }
+
+    fn own_certificate_advice(&self) -> Option<&'static str> {
+        let identity = self.loaded().config.client_auth_cert_resolver.resolve(&[], &[])?;
+        certificate::advice(&identity.keys_match().err()?)
     }
 }
 
 impl TlsFiles {
     fn load(&self) -> Result<Arc<ClientConfig>, TlsConfigError> {
-        #[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsConfigError(format!("TLS versions: {error}")))?;
@@ -164,8 +174,10 @@ impl TlsFiles {
         let chain = load_certificates(certificate)?;
         let private_key =
             PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| file_error(key, &error))?;
-        let config = builder.with_client_auth_cert(chain, private_key);
-        config.map(Arc::new).map_err(|error| file_error(certificate, &error))
+        let signer = builder.crypto_provider().key_provider.load_private_key(private_key);
+        let identity = CertifiedKey::new(chain, signer.map_err(|error| file_error(key, &error))?);
+        check_keys_match(&identity).map_err(|error| file_error(certificate, &error))?;
+        Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))))
     }
 
     /// Changes whenever [`load`](Self::load) may give another result.
@@ -183,6 +195,16 @@ impl TlsFiles {
         }
         Ok(hasher.finish())
     }
+}
+
+/// rustls can present a certificate of X.509 version 1, which Kafka accepts, but parses one only as a CA's.
+fn check_keys_match(identity: &CertifiedKey) -> Result<(), rustls::Error> {
+    let mut parsed = RootCertStore::empty();
+    parsed.add(identity.end_entity_cert()?.clone())?;
+    // This lacks the header of the outer sequence.
+    let certified = &parsed.roots[0].subject_public_key_info;
+    let is_same = identity.key.public_key().is_none_or(|public| public.ends_with(certified));
+    if is_same { Ok(()) } else { Err(InconsistentKeys::KeyMismatch.into()) }
 }
 
 fn verifier(

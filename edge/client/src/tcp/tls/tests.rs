@@ -52,8 +52,7 @@ fn pki(require_client_cert: bool) -> Pki {
     std::fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
     std::fs::write(dir.path().join("client.pem"), client.pem()).unwrap();
     std::fs::write(dir.path().join("client.key"), client_key.serialize_pem()).unwrap();
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let builder = if require_client_cert {

@@ -189,5 +189,5 @@ impl<'c> oauth2::AsyncHttpClient<'c> for Provider {
 
 pub(super) fn with_causes(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    types::certificate::explain(&causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
 }

@@ -146,7 +146,7 @@ pub(super) fn provider(
     }
     let tls = ClientConfig::builder_with_provider(crate::tls::crypto_provider())
         .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions");
+        .expect("the provider supports the default versions");
     let tls = match values.text("OIDC_CACERTFILE") {
         Some(path) => files::roots(Path::new(path))
             .map(|roots| tls.with_root_certificates(roots))

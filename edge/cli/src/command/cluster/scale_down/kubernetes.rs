@@ -47,11 +47,10 @@ impl Api {
         let mut roots = rustls::RootCertStore::empty();
         let pem = read(&credentials.join("ca.crt"))?;
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-        #[expect(deprecated, reason = "ring has no post-quantum key exchange; `deny.toml` says why it stays")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
+            .expect("the provider supports the default versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
         let http =
