@@ -10,6 +10,20 @@ use crate::{Result, Schema, SchemaId};
 /// The least that an entry counts for. It covers an error's text.
 const ENTRY_BYTES_MIN: usize = 2048;
 
+/// What is looked up. A number is unique only within one of the registry's contexts, which the subject selects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub(crate) id: SchemaId,
+    /// `None` for a GUID, which is unique.
+    pub(crate) subject: Option<Arc<str>>,
+}
+
+impl Key {
+    pub(crate) fn new(id: SchemaId, subject: &Arc<str>) -> Self {
+        Self { id, subject: matches!(id, SchemaId::Number(_)).then(|| subject.clone()) }
+    }
+}
+
 /// The outcome of a lookup.
 pub(crate) type Found = Result<Arc<Schema>>;
 
@@ -20,8 +34,8 @@ pub(crate) fn bytes_of(found: &Found) -> usize {
 /// When it is full, it evicts what expires first. A flood of unknown ids thus displaces its own failures.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    entries: BTreeMap<SchemaId, Entry>,
-    by_expiry: BTreeSet<(Instant, SchemaId)>,
+    entries: BTreeMap<Key, Entry>,
+    by_expiry: BTreeSet<(Instant, Key)>,
     bytes: usize,
 }
 
@@ -32,26 +46,26 @@ struct Entry {
 }
 
 impl Cache {
-    pub(crate) fn get(&self, id: SchemaId, now: Instant) -> Option<Found> {
-        self.entries.get(&id).filter(|entry| now < entry.expires_at).map(|entry| entry.found.clone())
+    pub(crate) fn get(&self, key: &Key, now: Instant) -> Option<Found> {
+        self.entries.get(key).filter(|entry| now < entry.expires_at).map(|entry| entry.found.clone())
     }
 
-    pub(crate) fn insert(&mut self, id: SchemaId, found: Found, now: Instant) {
-        self.remove(id);
+    pub(crate) fn insert(&mut self, key: Key, found: Found, now: Instant) {
+        self.remove(&key);
         self.bytes += bytes_of(&found);
-        while let Some(&(expires_at, first)) = self.by_expiry.first()
+        while let Some((expires_at, first)) = self.by_expiry.first().cloned()
             && (expires_at <= now || self.bytes > CACHE_BYTES_MAX)
         {
-            self.remove(first);
+            self.remove(&first);
         }
         let expires_at = now + if found.is_ok() { SCHEMA_LIFETIME } else { FAILURE_LIFETIME };
-        self.by_expiry.insert((expires_at, id));
-        self.entries.insert(id, Entry { found, expires_at });
+        self.by_expiry.insert((expires_at, key.clone()));
+        self.entries.insert(key, Entry { found, expires_at });
     }
 
-    fn remove(&mut self, id: SchemaId) {
-        if let Some(entry) = self.entries.remove(&id) {
-            self.by_expiry.remove(&(entry.expires_at, id));
+    fn remove(&mut self, key: &Key) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.by_expiry.remove(&(entry.expires_at, key.clone()));
             self.bytes -= bytes_of(&entry.found);
         }
     }

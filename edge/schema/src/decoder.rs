@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use types::record::Record;
 
-use crate::cache::{self, Cache, Found};
+use crate::cache::{self, Cache, Found, Key};
 use crate::limits::{LOOKUP_TIMEOUT, LOOKUPS_MAX, REQUEST_TIMEOUT, REQUESTS_MAX};
 use crate::worker::{Worker, catch_panic};
 use crate::{Error, Format, Frame, Registry, Result, Schema, SchemaId};
@@ -70,35 +70,43 @@ impl Decoder {
     }
 
     /// Decodes the first of `records`, and as many of the following as fit in one turn and in `lookups`.
-    pub async fn decode_some(&self, records: &[&Record], lookups: &mut Lookups) -> Vec<DecodedRecord> {
+    /// Their subjects are named after `topic`, as Kafka's serializers do by default.
+    pub async fn decode_some(
+        &self,
+        topic: &str,
+        records: &[&Record],
+        lookups: &mut Lookups,
+    ) -> Vec<DecodedRecord> {
+        let subjects: [Arc<str>; 2] = ["key", "value"].map(|part| format!("{topic}-{part}").into());
         let mut turn = Turn::default();
         let mut schema_bytes = 0;
         'records: for record in records.iter().take(TURN_RECORDS) {
             let frames = [Frame::of_key(record), Frame::of_value(record)];
-            for frame in &frames {
+            for ((frame, schemas), subject) in frames.iter().zip(&mut turn.schemas).zip(&subjects) {
                 let Some(Frame { id, .. }) = *frame else { continue };
-                if turn.schemas.contains_key(&id) {
+                if schemas.contains_key(&id) {
                     continue;
                 }
+                let key = Key::new(id, subject);
                 let may_end = !turn.frames.is_empty();
-                let found = match self.cached(id) {
+                let found = match self.cached(&key) {
                     _ if may_end && schema_bytes >= TURN_SCHEMA_BYTES => break 'records,
                     Some(found) => found,
                     None if may_end && lookups.are_spent() => break 'records,
                     None => {
                         let started = Instant::now();
-                        let found = Box::pin(self.look_up(id)).await;
+                        let found = Box::pin(self.look_up(key)).await;
                         lookups.count += 1;
                         lookups.elapsed += started.elapsed();
                         found
                     }
                 };
                 schema_bytes += cache::bytes_of(&found);
-                turn.schemas.insert(id, found);
+                schemas.insert(id, found);
             }
             turn.frames.push(frames);
         }
-        if turn.schemas.is_empty() {
+        if turn.schemas.iter().all(BTreeMap::is_empty) {
             return vec![DecodedRecord::default(); turn.frames.len()];
         }
         self.worker.run(move || turn.run()).await
@@ -108,24 +116,24 @@ impl Decoder {
         self.cache.lock().expect("the cache does not panic")
     }
 
-    fn cached(&self, id: SchemaId) -> Option<Found> {
-        self.cache().get(id, Instant::now())
+    fn cached(&self, key: &Key) -> Option<Found> {
+        self.cache().get(key, Instant::now())
     }
 
-    async fn look_up(&self, id: SchemaId) -> Found {
+    async fn look_up(&self, key: Key) -> Found {
         let Ok(_permit) = timeout(LOOKUP_TIMEOUT, self.permits.acquire()).await else {
             return Err(Error::Unavailable("too many lookups are waiting for it".to_owned()));
         };
-        if let Some(found) = self.cached(id) {
+        if let Some(found) = self.cached(&key) {
             return found;
         }
-        let found = match self.registry.fetch(id).await {
+        let found = match self.registry.fetch(&key).await {
             Ok(source) => {
                 self.worker.run(move || catch_panic(|| Schema::compile(&source))).await.map(Arc::new)
             }
             Err(error) => Err(error),
         };
-        self.cache().insert(id, found.clone(), Instant::now());
+        self.cache().insert(key, found.clone(), Instant::now());
         found
     }
 }
@@ -134,7 +142,8 @@ impl Decoder {
 struct Turn {
     /// The key and value of each record.
     frames: Vec<[Option<Frame>; 2]>,
-    schemas: BTreeMap<SchemaId, Found>,
+    /// Those of the keys, and those of the values.
+    schemas: [BTreeMap<SchemaId, Found>; 2],
 }
 
 impl Turn {
@@ -143,7 +152,7 @@ impl Turn {
         let mut records = Vec::with_capacity(self.frames.len());
         let mut bytes = 0;
         for frames in &self.frames {
-            let [key, value] = frames.each_ref().map(|frame| Some(self.decode(frame.as_ref()?)));
+            let [key, value] = [0, 1].map(|part| Some(self.decode(part, frames[part].as_ref()?)));
             let record = DecodedRecord { key, value };
             bytes += record.bytes();
             records.push(record);
@@ -154,9 +163,9 @@ impl Turn {
         records
     }
 
-    fn decode(&self, frame: &Frame) -> Decoded {
+    fn decode(&self, part: usize, frame: &Frame) -> Decoded {
         let id = frame.id;
-        match &self.schemas[&id] {
+        match &self.schemas[part][&id] {
             Ok(schema) => {
                 Decoded { id, format: Some(schema.format()), json: catch_panic(|| schema.decode(frame)) }
             }

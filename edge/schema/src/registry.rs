@@ -13,6 +13,7 @@ use rustls::{ClientConfig, RootCertStore};
 use serde::Deserialize;
 use tokio::time::timeout;
 
+use crate::cache::Key;
 use crate::limits::{
     LOOKUP_TIMEOUT, REFERENCES_MAX, REQUEST_TIMEOUT, REQUESTS_MAX, SCHEMA_BYTES_MAX, check_name,
 };
@@ -97,11 +98,11 @@ impl Registry {
         }
     }
 
-    pub(crate) async fn fetch(&self, id: SchemaId) -> Result<Source> {
+    pub(crate) async fn fetch(&self, key: &Key) -> Result<Source> {
         let fetch = Fetch { registry: self, source: Source::default(), indexes: BTreeMap::new(), bytes: 0 };
         let too_slow =
             |_| Error::Unavailable(format!("the references take over {LOOKUP_TIMEOUT:?} to fetch"));
-        timeout(LOOKUP_TIMEOUT, fetch.run(id)).await.map_err(too_slow)?
+        timeout(LOOKUP_TIMEOUT, fetch.run(key)).await.map_err(too_slow)?
     }
 
     /// A wrong URL, or a proxy without its backend, also answers 404. That must not pass for an unknown schema,
@@ -124,6 +125,20 @@ impl Registry {
         let mut url = self.url.clone();
         url.path_segments_mut().expect("an HTTP URL has a path").pop_if_empty().extend(segments);
         url
+    }
+
+    /// The subject need not exist, as for a dead letter or another naming strategy. Confluent's registry then answers
+    /// from its default context, and others do so only if they are asked without a subject.
+    async fn get_for_subject(&self, url: Url, subject: Option<&str>) -> Result<Response> {
+        if let Some(subject) = subject {
+            let mut url = url.clone();
+            url.query_pairs_mut().append_pair("subject", subject);
+            let response = self.get(url).await?;
+            if ![StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&response.status()) {
+                return Ok(response);
+            }
+        }
+        self.get(url).await
     }
 
     async fn get(&self, url: Url) -> Result<Response> {
@@ -178,6 +193,7 @@ struct Refusal {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Document {
+    subject: Option<String>,
     schema: String,
     schema_type: Option<Format>,
     references: Option<Vec<Reference>>,
@@ -206,14 +222,16 @@ struct Open {
 }
 
 impl Fetch<'_> {
-    async fn run(mut self, id: SchemaId) -> Result<Source> {
+    async fn run(mut self, key: &Key) -> Result<Source> {
+        let id = key.id;
         // Binary data can look like a negative id, at which a registry may fail as if it were down.
         if matches!(id, SchemaId::Number(number) if number.cast_signed() < 0) {
             return Err(invalid(format!("no registry has a schema {id}")));
         }
         let collection = if matches!(id, SchemaId::Guid(_)) { "guids" } else { "ids" };
         let url = self.registry.url_of(&["schemas", collection, &id.to_string()]);
-        let mut root = self.document(url, &format!("schema {id}")).await?;
+        let response = self.registry.get_for_subject(url, key.subject.as_deref()).await?;
+        let mut root = self.document(response, &format!("schema {id}")).await?;
         let format = root.schema_type.unwrap_or_default();
         if format != Format::Json {
             self.add_references(&mut root).await?;
@@ -255,12 +273,13 @@ impl Fetch<'_> {
         let mut url = self.registry.url_of(&["subjects", subject, "versions", &version.to_string()]);
         // Records outlive the soft deletion of their schemas.
         url.set_query(Some("deleted=true"));
-        let document = self.document(url, &format!("version {version} of the subject {subject}")).await?;
+        let response = self.registry.get(url).await?;
+        let document =
+            self.document(response, &format!("version {version} of the subject {subject}")).await?;
         Ok(Some(Open { reference, document }))
     }
 
-    async fn document(&mut self, url: Url, what: &str) -> Result<Document> {
-        let mut response = self.registry.get(url).await?;
+    async fn document(&mut self, mut response: Response, what: &str) -> Result<Document> {
         match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => {
@@ -287,8 +306,21 @@ impl Fetch<'_> {
         // A registry keeps the file that it was given, with its byte-order mark.
         document.schema =
             types::text::read(document.schema.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        let references = document.references.get_or_insert_default();
         // They are taken from the end.
-        document.references.get_or_insert_default().reverse();
+        references.reverse();
+        if let Some(context) = document.subject.as_deref().and_then(context_of) {
+            check_name(context.len())?;
+            for reference in references.iter_mut().filter(|it| context_of(&it.subject).is_none()) {
+                reference.subject.insert_str(0, context);
+            }
+        }
         Ok(document)
     }
+}
+
+/// The `:.name:` with which a subject names its context. A reference without one stays in that of its schema.
+fn context_of(subject: &str) -> Option<&str> {
+    let (_, rest) = subject.strip_prefix(":.")?.split_once(':')?;
+    subject.strip_suffix(rest)
 }

@@ -16,7 +16,7 @@ const WARNINGS_MAX: usize = 100;
 
 pub(super) struct Decoding {
     decoder: Decoder,
-    /// What the command reads, for warnings.
+    /// What the command reads, unless a page names its topic.
     topic: String,
     warned: BTreeSet<SchemaId>,
 }
@@ -40,7 +40,8 @@ impl Decoding {
         let mut ids = page.ids();
         let mut rest = records.as_slice();
         while !rest.is_empty() {
-            let turn = self.decoder.decode_some(rest, &mut Lookups::default()).await;
+            let turn =
+                self.decoder.decode_some(topic.unwrap_or(&self.topic), rest, &mut Lookups::default()).await;
             for (record, decoded) in rest.iter().zip(&turn) {
                 self.check("key", decoded.key.as_ref(), topic)?;
                 self.check("value", decoded.value.as_ref(), topic)?;

@@ -8,7 +8,7 @@ use types::record::{Header, Record};
 
 use super::fake_registry::FakeRegistry;
 use super::{assert_refused, compile, record};
-use crate::cache::Cache;
+use crate::cache::{Cache, Key};
 use crate::limits::{FAILURE_LIFETIME, LOOKUPS_MAX, SCHEMA_BYTES_MAX, SCHEMA_LIFETIME};
 use crate::worker::{Worker, catch_panic};
 use crate::{Decoder, Error, Format, Frame, Lookups, Registry, Result, SchemaId, Settings, invalid};
@@ -19,7 +19,7 @@ fn decoder(url: &str) -> Decoder {
 }
 
 async fn value(decoder: &Decoder, record: Record) -> Result<String> {
-    decoder.decode_some(&[&record], &mut Lookups::default()).await.remove(0).value.unwrap().json
+    decoder.decode_some("t", &[&record], &mut Lookups::default()).await.remove(0).value.unwrap().json
 }
 
 fn referring(schema: &str, subjects: &[&str]) -> (u16, Value) {
@@ -31,7 +31,7 @@ fn referring(schema: &str, subjects: &[&str]) -> (u16, Value) {
 #[tokio::test]
 async fn a_schema_and_each_of_its_references_are_fetched_once() {
     let registry = FakeRegistry::start(|path| match path {
-        "/api/schemas/ids/1" => referring(r#"["R","E"]"#, &["a/r", "e"]),
+        "/api/schemas/ids/1?subject=t-value" => referring(r#"["R","E"]"#, &["a/r", "e"]),
         "/api/subjects/a%2Fr/versions/1?deleted=true" => {
             referring(r#"{"type":"record","name":"R","fields":[{"name":"e","type":"E"}]}"#, &["e"])
         }
@@ -44,6 +44,30 @@ async fn a_schema_and_each_of_its_references_are_fetched_once() {
     assert_eq!(value(&decoder, record(1, &[0, 0])).await.unwrap(), r#"{"e":"A"}"#);
     assert_eq!(value(&decoder, record(1, &[2, 0])).await.unwrap(), r#""A""#);
     assert_eq!(registry.requests().iter().filter(|head| head.contains("Basic dTpw")).count(), 3);
+}
+
+#[tokio::test]
+async fn an_id_means_the_schema_in_the_context_of_its_subject() {
+    let symbol = |name: &str| json!({ "type": "enum", "name": "E", "symbols": [name] }).to_string();
+    let registry = FakeRegistry::start(move |path| match path {
+        "/schemas/ids/1" => referring(&symbol("DEFAULT"), &[]),
+        "/schemas/ids/1?subject=a-key" => referring(&symbol("KEY"), &[]),
+        "/schemas/ids/1?subject=a-value" => {
+            let (status, mut document) = referring(r#""E""#, &["e"]);
+            document["subject"] = ":.team:a-value".into();
+            (status, document)
+        }
+        "/subjects/:.team:e/versions/1?deleted=true" => referring(&symbol("VALUE"), &[]),
+        _ => (404, json!({ "error_code": 40403 })),
+    });
+    let decoder = decoder(&registry.url);
+    let mut record = record(1, &[0]);
+    record.key = Some(record.value.clone());
+    for (topic, expected) in [("a", ["KEY", "VALUE"]), ("b", ["DEFAULT"; 2]), ("a", ["KEY", "VALUE"])] {
+        let decoded = decoder.decode_some(topic, &[&record], &mut Lookups::default()).await.remove(0);
+        let found = Vec::from_iter(decoded.parts().map(|part| part.json.as_ref().unwrap().trim_matches('"')));
+        assert_eq!(found, expected);
+    }
 }
 
 #[tokio::test]
@@ -67,15 +91,17 @@ async fn a_header_has_the_guid_and_the_message_indexes() {
 
 #[tokio::test]
 async fn an_outage_is_told_apart_from_a_bad_schema() {
-    let registry = FakeRegistry::start(|path| match path.split('/').collect::<Vec<_>>()[2..] {
-        ["ids", "1"] | ["cycle", ..] => referring("", &["cycle"]),
-        ["ids", "2"] => referring("", &["x"]),
-        ["ids", "3"] => referring("", &["large"]),
-        [subject, ..] if subject.starts_with("large") => {
-            referring(&" ".repeat(SCHEMA_BYTES_MAX / 16), &[&format!("{subject}x")])
+    let registry = FakeRegistry::start(|path| {
+        match path.trim_end_matches("?subject=t-value").split('/').collect::<Vec<_>>()[2..] {
+            ["ids", "1"] | ["cycle", ..] => referring("", &["cycle"]),
+            ["ids", "2"] => referring("", &["x"]),
+            ["ids", "3"] => referring("", &["large"]),
+            [subject, ..] if subject.starts_with("large") => {
+                referring(&" ".repeat(SCHEMA_BYTES_MAX / 16), &[&format!("{subject}x")])
+            }
+            ["ids", status] => (status.parse().unwrap(), json!({ "error_code": 40403 })),
+            ref endless => referring("", &[&format!("{}x", endless[0])]),
         }
-        ["ids", status] => (status.parse().unwrap(), json!({ "error_code": 40403 })),
-        ref endless => referring("", &[&format!("{}x", endless[0])]),
     });
     let decoder = decoder(&registry.url);
     for (id, reason) in [(1, "cycle"), (2, "256 references"), (3, "larger than"), (404, "no schema 404")] {
@@ -110,7 +136,8 @@ async fn a_wrong_url_does_not_pass_for_an_unknown_schema() {
 async fn a_silent_registry_ends_the_page_after_one_lookup() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let decoder = decoder(&format!("http://{}", listener.local_addr().unwrap()));
-    let mut decoded = decoder.decode_some(&[&record(1, &[]), &record(2, &[])], &mut Lookups::default()).await;
+    let mut decoded =
+        decoder.decode_some("t", &[&record(1, &[]), &record(2, &[])], &mut Lookups::default()).await;
     assert_eq!(decoded.len(), 1);
     assert_refused(decoded.remove(0).value.unwrap().json, "unavailable");
 }
@@ -122,20 +149,21 @@ async fn unknown_ids_end_a_page_but_never_stall_it() {
     let records: Vec<Record> = (0..50).map(|id| record(id, &[])).collect();
     let records: Vec<&Record> = records.iter().collect();
     let mut lookups = Lookups::default();
-    decoder.decode_some(&records, &mut lookups).await;
-    assert!(lookups.are_spent() && registry.requests().len() <= LOOKUPS_MAX);
-    assert_eq!(decoder.decode_some(&records[40..], &mut lookups).await.len(), 1);
+    decoder.decode_some("t", &records, &mut lookups).await;
+    assert!(lookups.are_spent() && registry.requests().len() <= 2 * LOOKUPS_MAX);
+    assert_eq!(decoder.decode_some("t", &records[40..], &mut lookups).await.len(), 1);
 }
 
 #[test]
 fn entries_expire_and_failures_do_not_displace_schemas() {
     let now = Instant::now();
     let mut cache = Cache::default();
-    cache.insert(SchemaId::Number(0), compile(Format::Json, "{}", &[]).map(Arc::new), now);
+    let key = |id| Key::new(SchemaId::Number(id), &"t-value".into());
+    cache.insert(key(0), compile(Format::Json, "{}", &[]).map(Arc::new), now);
     for id in 1..=20_000 {
-        cache.insert(SchemaId::Number(id), Err(invalid("unknown")), now);
+        cache.insert(key(id), Err(invalid("unknown")), now);
     }
-    let present = |at| [0, 1, 20_000].map(|id| cache.get(SchemaId::Number(id), at).is_some());
+    let present = |at| [0, 1, 20_000].map(|id| cache.get(&key(id), at).is_some());
     assert_eq!(present(now), [true, false, true]);
     assert_eq!(present(now + FAILURE_LIFETIME), [true, false, false]);
     assert_eq!(present(now + SCHEMA_LIFETIME), [false; 3]);

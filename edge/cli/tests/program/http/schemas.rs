@@ -22,7 +22,9 @@ const UNAVAILABLE: u8 = 4;
 
 fn registry() -> FakeRegistry {
     FakeRegistry::start(|path| {
-        let schema = match path.trim_start_matches("/schemas/ids/").parse::<u8>() {
+        // Without a subject, an id is looked up in a context that has none of these.
+        let id = path.trim_start_matches("/schemas/ids/").split_once("?subject=").unwrap_or_default().0;
+        let schema = match id.parse::<u8>() {
             Ok(NUMBER) => {
                 json!({ "type": "record", "name": "R", "fields": [{ "name": "n", "type": "long" }] })
             }

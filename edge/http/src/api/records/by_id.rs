@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::response::Response;
 use broker::{Fetch, Fetched, Scan};
 use bytes::Bytes;
-use schema::{Decoder, Lookups};
+use schema::Lookups;
 use serde::Deserialize;
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset, RecordId};
@@ -14,7 +14,7 @@ use views::record::JsonRecord;
 use wire::Reason;
 
 use super::page::{Stored, respond};
-use super::topic::Topic;
+use super::topic::{Topic, TopicDecoder};
 use super::{AnyCaller, ApiError, Path, Query};
 use crate::budget::ConnectionBudget;
 
@@ -47,7 +47,7 @@ pub(super) async fn read_record(
     let mut topic = Topic::open(caller, topic).await?;
     let decoder = topic.decoder(query.decode.unwrap_or(false))?;
     let fetched = topic.fetch_record(id).await?;
-    let record = to_json(&fetched, decoder.as_deref()).await?;
+    let record = to_json(&fetched, decoder.as_ref()).await?;
     Ok(respond(&record, &fetched.memory, &connection))
 }
 
@@ -76,11 +76,11 @@ pub(super) async fn read_offset(
     let mut topic = Topic::open(caller, topic).await?;
     let decoder = topic.decoder(query.decode.unwrap_or(false))?;
     let fetched = topic.fetch_offset(partition, offset.0).await?;
-    let record = to_json(&fetched, decoder.as_deref()).await?;
+    let record = to_json(&fetched, decoder.as_ref()).await?;
     Ok(respond(&record, &fetched.memory, &connection))
 }
 
-async fn to_json(fetched: &Fetched, decoder: Option<&Decoder>) -> Result<JsonRecord, Reason> {
+async fn to_json(fetched: &Fetched, decoder: Option<&TopicDecoder>) -> Result<JsonRecord, Reason> {
     let mut stored = Stored::decode_one(fetched)?;
     if let Some(decoder) = decoder {
         let mut decoded = decoder.decode_some(&[&stored.record], &mut Lookups::default()).await;

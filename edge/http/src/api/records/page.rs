@@ -1,6 +1,5 @@
 //! One page of a read: the filter that selects its records, and the limits on its size and on the work for it.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::header;
@@ -9,7 +8,7 @@ use broker::Fetched;
 use broker::budget::Charge;
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use schema::{DecodedRecord, Decoder, Format, Lookups};
+use schema::{DecodedRecord, Format, Lookups};
 use serde::Serialize;
 use types::RecordId;
 use types::codec::Reader;
@@ -19,6 +18,7 @@ use views::partition::Place;
 use views::record::{Decoded, JsonRecord};
 use wire::Reason;
 
+use super::topic::TopicDecoder;
 use crate::budget::ConnectionBudget;
 
 /// A page ends once its records have this size.
@@ -194,7 +194,7 @@ impl Filter {
 /// A page that is being filled.
 pub(super) struct PageBuilder<'a> {
     filter: &'a Filter,
-    decoder: Option<Arc<Decoder>>,
+    decoder: Option<TopicDecoder>,
     lookups: Lookups,
     page: RecordPage,
     limit: u32,
@@ -206,7 +206,7 @@ pub(super) struct PageBuilder<'a> {
 
 impl<'a> PageBuilder<'a> {
     /// With a `wait` above zero, the read is a long poll, which ends at the first fetch that has a match.
-    pub(super) fn new(filter: &'a Filter, decoder: Option<Arc<Decoder>>, limit: u32, wait: Duration) -> Self {
+    pub(super) fn new(filter: &'a Filter, decoder: Option<TopicDecoder>, limit: u32, wait: Duration) -> Self {
         let page = RecordPage::default();
         let started = Instant::now();
         Self {

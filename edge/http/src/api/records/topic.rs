@@ -6,7 +6,7 @@ use std::time::Duration;
 use broker::{Fetch, FetchFormat, Fetched, Reply, Request, Scan};
 use bytes::Bytes;
 use client::partitions;
-use schema::Decoder;
+use schema::{DecodedRecord, Decoder, Lookups};
 use types::cursor::{Cursor, SpanPosition};
 use types::{Offset, RangeSeq};
 use wire::scan::{Layout, TimeBound};
@@ -42,10 +42,12 @@ impl Topic {
     }
 
     /// The node's decoder if `is_wanted`. Fails if the node has none.
-    pub(super) fn decoder(&self, is_wanted: bool) -> Result<Option<Arc<Decoder>>, ApiError> {
+    pub(super) fn decoder(&self, is_wanted: bool) -> Result<Option<TopicDecoder>, ApiError> {
         match &self.caller.shared.decoder {
             _ if !is_wanted => Ok(None),
-            Some(decoder) => Ok(Some(decoder.clone())),
+            Some(decoder) => {
+                Ok(Some(TopicDecoder { decoder: decoder.clone(), topic: self.text_name().into() }))
+            }
             None => Err(ApiError::invalid("decode needs MALACHI_SCHEMA_REGISTRY_URL on this node")),
         }
     }
@@ -169,5 +171,22 @@ impl Topic {
             Reply::Fetched(fetched) => Ok(fetched),
             _ => Err(ApiError::unexpected_reply()),
         }
+    }
+}
+
+/// The node's decoder, for the records of one topic.
+#[derive(Clone)]
+pub(super) struct TopicDecoder {
+    decoder: Arc<Decoder>,
+    topic: Arc<str>,
+}
+
+impl TopicDecoder {
+    pub(super) async fn decode_some(
+        &self,
+        records: &[&types::record::Record],
+        lookups: &mut Lookups,
+    ) -> Vec<DecodedRecord> {
+        self.decoder.decode_some(&self.topic, records, lookups).await
     }
 }
