@@ -63,6 +63,11 @@ pub(crate) enum Error {
         "the input does not fit in one record: the frame limit is {frame_bytes} bytes (see --frame-bytes)"
     )]
     WholeTooLong { frame_bytes: usize },
+    #[error(
+        "the lines end with a carriage return alone; convert them with `tr '\\r' '\\n'`, or use --format raw to \
+         store them as one record"
+    )]
+    NoNewline,
     #[error("line {line}: no {} between key and value", .delimiter.replace(TAB, "TAB"))]
     NoDelimiter { line: u64, delimiter: String },
     #[error("line {line}: the value is not a JSON object with the field {field:?} (see --key-field)")]
@@ -110,7 +115,7 @@ pub(crate) struct Batcher {
     /// Those of the last batch that was taken.
     taken_tombstones: Vec<Record>,
     line: u64,
-    has_stored_empty_line: bool,
+    has_noted_blank: bool,
 }
 
 impl Batcher {
@@ -123,7 +128,7 @@ impl Batcher {
             tombstones: Vec::new(),
             taken_tombstones: Vec::new(),
             line: 0,
-            has_stored_empty_line: false,
+            has_noted_blank: false,
         }
     }
 
@@ -187,6 +192,9 @@ impl Batcher {
     pub(crate) fn finish(&mut self) -> Result<Option<Batch>, Error> {
         if self.has_partial_line() {
             let line = self.partial.split();
+            if self.line == 0 && !self.config.is_raw && line.trim_ascii_end().contains(&b'\r') {
+                return Err(Error::NoNewline);
+            }
             self.add(&line, now())?;
         }
         Ok(self.full.take())
@@ -227,8 +235,8 @@ impl Batcher {
         let is_blank = || line.trim_ascii().is_empty();
         let (key, value) = match self.config.format {
             Format::Lines if self.config.key_field.is_some() && is_blank() => return Ok(()),
-            Format::Lines if line.is_empty() => {
-                self.note_empty_line();
+            Format::Lines if is_blank() => {
+                self.note_blank(line);
                 (None, line)
             }
             Format::Lines | Format::Raw | Format::Whole => (None, line),
@@ -243,6 +251,10 @@ impl Batcher {
             Format::Json if is_blank() => return Ok(()),
             Format::Json => return self.add_json(line, now),
         };
+        if self.config.tombstones && !self.config.is_raw && !value.is_empty() && value.trim_ascii().is_empty()
+        {
+            self.note_blank(value);
+        }
         if self.config.key_field.is_some() || !self.config.headers.is_empty() || self.config.tombstones {
             let key = key.map(Bytes::copy_from_slice);
             let value = Bytes::copy_from_slice(value);
@@ -255,13 +267,16 @@ impl Batcher {
         Ok(())
     }
 
-    fn note_empty_line(&mut self) {
-        if !std::mem::replace(&mut self.has_stored_empty_line, true) {
-            let record = if self.config.tombstones { "a tombstone" } else { "a record with an empty value" };
-            print::note(&format_args!(
-                "note: line {} is empty, and each empty line becomes {record}",
-                self.line
-            ));
+    /// Editors leave blanks that nobody sees.
+    fn note_blank(&mut self, value: &[u8]) {
+        if !std::mem::replace(&mut self.has_noted_blank, true) {
+            let outcome = match (value.is_empty(), self.config.tombstones) {
+                (true, true) => "is empty, and each empty line becomes a tombstone",
+                (true, false) => "is empty, and each empty line becomes a record with an empty value",
+                (false, true) => "has only spaces as its value, so it is stored and deletes nothing",
+                (false, false) => "has only spaces, and becomes a record too",
+            };
+            print::note(&format_args!("note: line {} {outcome}", self.line));
         }
     }
 
@@ -376,6 +391,7 @@ mod tests {
     fn every_line_becomes_a_record() {
         assert_eq!(values(Format::Raw, b"a\r\n\n b \nc"), ["a\r", "", " b ", "c"]);
         assert_eq!(values(Format::Lines, b"a\r\n\r\n b\r \nc"), ["a", "", " b\r ", "c"]);
+        assert!(matches!(batches(&config(Format::Lines), &[b"a\rb\r"]), Err(Error::NoNewline)));
         assert!(values(Format::Lines, b"").is_empty());
         assert_eq!(values(Format::Lines, b"\n"), [""]);
     }

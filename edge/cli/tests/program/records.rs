@@ -153,6 +153,9 @@ fn a_binary_file_is_sent_whole_or_cut_with_a_warning() {
 
     let warns = |line, input| text(&shell.run(line, input).stderr).contains("--format whole");
     assert!(warns("produce t", "\n\x03abc"));
+    assert!(
+        text(&shell.run("produce t -K: -Z", "k: \n").stderr).contains("line 1 has only spaces as its value")
+    );
     assert!(!warns("produce t --format raw", "\0\n") && !warns("produce t", "é\n"));
 }
 
