@@ -39,7 +39,7 @@ export function describeSchema(decoded: Decoded): string | undefined {
 export function headersOf({ headers, headers_base64 }: LogRecord): [Content, Content | null][] {
   const content = headers_base64 ? binary : text;
   const pairs = headers_base64 ?? (Array.isArray(headers) ? headers : []);
-  return pairs.map(([name, value]) => [content(name), value == null ? null : content(value)]);
+  return pairs.map(([name, value]) => [content(name ?? ""), value == null ? null : content(value)]);
 }
 
 export function bytesOf({ data, isBinary }: Content): Uint8Array<ArrayBuffer> {
