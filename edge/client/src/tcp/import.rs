@@ -19,6 +19,8 @@ use crate::link::unexpected_payload;
 
 /// The batches of one request, unless a single one is larger.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The machine version from which offsets can jump.
+const JUMPS_SINCE: u16 = 7;
 
 /// The import of one topic. Every call may be repeated, also by two processes at once.
 #[derive(Clone, Debug)]
@@ -166,13 +168,24 @@ impl TopicImport {
     /// Like [`finish`](Self::finish), when the source is lost. The partitions of a topic without compaction continue
     /// above all offsets that the source may have used.
     pub async fn force_finish(&self) -> Result<(), Error> {
+        self.check_jumps().await?;
         self.step(Step::ForceFinish).await.map(drop)
     }
 
     /// Like an [`append`](Self::append) without batches, for any number of offsets. They never count as records.
     pub async fn jump(&self, partition: u32, offsets: Range<u64>) -> Result<(), Error> {
+        self.check_jumps().await?;
         let offsets = Offset(offsets.start)..Offset(offsets.end);
         self.step(Step::Jump { partition, offsets }).await.map(drop)
+    }
+
+    /// Fails with `upgrade_pending` until release 0.7 is finalized. A node of 0.6 would call the step malformed.
+    async fn check_jumps(&self) -> Result<(), Error> {
+        let status = self.client.upgrade_status(None).await?;
+        if status.machine_version < JUMPS_SINCE {
+            return Err(Error::Refused(wire::Reason::UpgradePending));
+        }
+        Ok(())
     }
 
     async fn step(&self, step: Step) -> Result<Payload, Error> {

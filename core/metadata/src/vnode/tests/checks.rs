@@ -206,7 +206,7 @@ pub(super) fn check_sizes(vnode: &Vnode) {
         let encoded = Export { tables: vnode.tables.copy_topic(topic) }.encode();
         let sections =
             crate::sections::Sections::split(types::codec::Reader::new(encoded), |_| true).unwrap();
-        let tables = (0..64).filter_map(|number| sections.get(number));
+        let tables = (0..512).filter_map(|number| sections.get(number));
         let bytes: usize = tables.map(|table| table.len() - size_of::<u32>()).sum();
         assert_eq!(vnode.tables.bytes_of(topic), bytes);
     }
