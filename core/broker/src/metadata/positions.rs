@@ -108,11 +108,13 @@ fn count_outcomes(topic: Live<'_>, group: &GroupName) -> ShareOutcomes {
             if start >= end {
                 continue;
             }
-            let finished = count_finished(stored.runs, start, end);
+            // The group finishes a jump as a whole, before it gets any later offset.
+            let jumped = topic.vnode().jumped(link.range, link.range_offset(start)..link.range_offset(end));
+            let finished = count_finished(stored.runs, start, end).saturating_sub(jumped);
             let parts = range.span.size() / chain.span().size();
             let counts = outcomes.entry(link.range.seq).or_default();
             counts.finished += finished / parts;
-            counts.unfinished += (end - start - finished).div_ceil(parts);
+            counts.unfinished += (end - start - jumped - finished).div_ceil(parts);
             counts.is_estimate |= link.is_shared;
         }
     }

@@ -8,10 +8,9 @@ use archive::manifest::Origin;
 use archive::restore::Damage;
 use metadata::machine::Version;
 use types::LostOffsets;
-use wire::{Payload, Request};
 
 use super::plan::Plan;
-use crate::{Cluster, Error, Result};
+use crate::{Cluster, Result};
 
 /// Empty if the cluster cannot store an acceptance yet. Its consumers then pass every gap.
 pub(super) async fn accepted(
@@ -30,10 +29,7 @@ pub(super) async fn accepted(
     if accepted.is_empty() {
         return Ok(accepted);
     }
-    let Payload::UpgradeStatus(status) = cluster.call(Request::UpgradeStatus { stop: None }).await? else {
-        return Err(Error::bad_response());
-    };
-    Ok(if Version(status.machine_version) >= Version::RELEASE_0_7 { accepted } else { Vec::new() })
+    Ok(if cluster.machine_version().await? >= Version::RELEASE_0_7 { accepted } else { Vec::new() })
 }
 
 /// Says so if the restored topic will have a loss that is not accepted.

@@ -47,6 +47,8 @@ pub(crate) struct RangeBacklog {
     pub(super) full: Range<Offset>,
     /// Offsets of `partial` and of `full` that lie in gaps, and so hold no records.
     gaps: (u64, u64),
+    /// The part of `gaps` that the range has jumped. `outcomes` count none of it.
+    jumped: u64,
     pub(super) empty: EmptyPrefix,
     /// What follows `full`. It counts as lag, but the group cannot be expected to read it.
     pub(super) withheld: Option<Withheld>,
@@ -71,7 +73,7 @@ impl RangeBacklog {
     /// Takes the offsets that a share group has finished out of a count of unread `records`.
     pub(super) fn less_finished(&self, records: u64) -> u64 {
         // These are not among the `records`, and may be finished or not.
-        let empty = self.gaps.0 + self.gaps.1 + self.empty.offsets;
+        let empty = self.gaps.0 + self.gaps.1 - self.jumped + self.empty.offsets;
         let finished = self.outcomes.finished.saturating_sub(empty);
         let unfinished = self.outcomes.unfinished.saturating_sub(empty);
         // The outcomes may be newer than the known end.
@@ -124,7 +126,19 @@ impl RangeBacklog {
         let full = full_start..stored.end;
         let empty = EmptyPrefix { end: full_start, offsets: 0 };
         let outcomes = RangeOutcomes::default();
-        Self { range, span, position, starts, partial, full, gaps: (0, 0), empty, withheld: None, outcomes }
+        Self {
+            range,
+            span,
+            position,
+            starts,
+            partial,
+            full,
+            gaps: (0, 0),
+            jumped: 0,
+            empty,
+            withheld: None,
+            outcomes,
+        }
     }
 }
 
@@ -157,7 +171,8 @@ pub(crate) fn backlog(
             let lost = Gaps::between(topic.vnode(), id, offsets.clone()).offsets();
             lost + topic.vnode().jumped(id, offsets.clone())
         };
-        Some(RangeBacklog { gaps: (gaps(&backlog.partial), gaps(&backlog.full)), ..backlog })
+        let jumped = topic.vnode().jumped(id, backlog.partial.start..backlog.full.end);
+        Some(RangeBacklog { gaps: (gaps(&backlog.partial), gaps(&backlog.full)), jumped, ..backlog })
     };
     starts.into_iter().filter_map(range_backlog).collect()
 }

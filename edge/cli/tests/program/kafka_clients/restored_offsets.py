@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, Producer, ShareConsumer, TopicPartition
+from confluent_kafka import AcknowledgeType, Consumer, KafkaError, Producer, ShareConsumer, TopicPartition
 
 DEADLINE_SECONDS = 60
 BROKER = {"bootstrap.servers": os.environ["BOOTSTRAP"]}
@@ -28,6 +28,7 @@ def main() -> None:
     commit("behind", [TopicPartition(topic, 0, 3) for topic in ["fixed", "expired"]])
     for group, is_ordered in SHARE_GROUPS.items():
         malachi(f"config set --group {group} share.auto.offset.reset=earliest malachi.key.order={is_ordered}")
+    release_first_job("busy")
     malachi("backup create backup")
     malachi("topic alter fixed --partitions 3 --yes")
 
@@ -54,6 +55,7 @@ def main() -> None:
         equal([lag("fixed", "done"), lag("fixed", "behind")], [15, 22])
 
     write("jobs", "new", 1)
+    equal(lag("jobs", "busy"), 2)
     for group in SHARE_GROUPS:
         equal(take_jobs(group, 6), [f"old{number}" for number in range(5)] + ["new0"])
     equal(len(malachi("consume fixed --fail-on-loss").split()), 25)
@@ -123,6 +125,19 @@ def read(consumer: Consumer, partitions: int) -> list[str]:
 def commit(group: str, offsets: list[TopicPartition]) -> None:
     with reader([], group) as consumer:
         consumer.commit(offsets=offsets, asynchronous=False)
+
+
+def release_first_job(group: str) -> None:
+    """Finishes the others, which leaves outcomes above the group's start."""
+    malachi(f"config set --group {group} share.auto.offset.reset=earliest")
+    settings = {"group.id": group, "share.acknowledgement.mode": "explicit"}
+    with contextlib.closing(ShareConsumer(BROKER | settings)) as worker:
+        worker.subscribe(["jobs"])
+        jobs = worker.poll(DEADLINE_SECONDS)
+        equal(len(jobs), 5)
+        for job in jobs:
+            worker.acknowledge(job, AcknowledgeType.ACCEPT if job.offset() else AcknowledgeType.RELEASE)
+        equal(list(worker.commit_sync().values()), [None])
 
 
 def take_jobs(group: str, count: int) -> list[str]:
