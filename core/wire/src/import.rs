@@ -53,8 +53,8 @@ pub enum Step {
     } = 4,
     /// Makes the topic an ordinary one.
     Finish = 5,
-    /// Like `Finish`, without the source. The partitions jump above all offsets that it may have used, unless the topic
-    /// is compacted. Fails with `upgrade_pending` below machine version 7.
+    /// Like `Finish`, without the source. The partitions jump above all offsets that it may have used, except in most
+    /// compacted topics. Fails with `upgrade_pending` below machine version 7.
     ForceFinish = 190,
     /// Has a partition that ends at `offsets.start` continue at `offsets.end`, and stores no frame for them. Fails with
     /// `out_of_order` if it ends earlier, and with `upgrade_pending` below machine version 7.

@@ -134,7 +134,9 @@ impl Pair<'_> {
                 high = middle;
             }
         }
-        Ok(low)
+        // A restored changelog refuses the offsets inside its jump.
+        let (batches, _) = self.read_target(low).await?;
+        Ok(base_offset(&batches).map_or(low, |first| first.max(low)))
     }
 
     async fn has_bytes(&self, mut offset: u64, bytes: usize) -> Result<bool> {

@@ -31,7 +31,7 @@ pub enum Command {
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
     /// Opens an imported topic to producers. Idempotent.
     FinishImport { topic: TopicId } = 151,
-    /// Like `FinishImport`, and has each partition jump to `next`, unless the topic is compacted or was open already.
+    /// Like `FinishImport`, and has each partition jump to `next` if the topic may, and was not open already.
     ForceFinishImport { topic: TopicId, next: types::Offset } = 270,
     /// Has a range of a mirror jump to the end of `offsets`, if it ends within them. Idempotent.
     JumpImport { range: RangeId, offsets: std::ops::Range<types::Offset> } = 271,

@@ -171,11 +171,17 @@ impl Table for Jumps {
 impl Topic {
     /// Whether producers write to it, and its offsets jump when it replaces a lost source.
     ///
-    /// Those of a compacted topic do not. Kafka Streams rebuilds its state only if its checkpoint lies beyond the end
-    /// of the changelog, and would otherwise keep what the lost records have made of it.
+    /// Those of a compacted topic do not. A reader that keeps a table of it rebuilds that only if its offset is out of
+    /// range, and would otherwise keep what the lost records have made of it. Streams' own changelogs do jump, for
+    /// [the same end](Vnode::is_lost_checkpoint).
     #[must_use]
     pub fn may_jump(&self) -> bool {
-        self.life.undeleted() == Life::Open && !self.settings.is_compacted()
+        self.life.undeleted() == Life::Open && (!self.settings.is_compacted() || self.is_changelog())
+    }
+
+    /// Whether it is compacted, and named as Kafka Streams names the changelog of a store.
+    fn is_changelog(&self) -> bool {
+        self.settings.is_compacted() && self.name.as_str().ends_with("-changelog")
     }
 }
 
@@ -196,6 +202,18 @@ impl Vnode {
     #[must_use]
     pub fn jump_at(&self, range: RangeId, offset: Offset) -> Option<Range<Offset>> {
         self.tables.jumps.made(range).iter().find(|jump| jump.contains(&offset)).cloned()
+    }
+
+    /// Whether this is an offset in a changelog that only the lost source can have given out. It is out of range, so that
+    /// Streams rebuilds its store.
+    ///
+    /// An offset beyond the end would not do. Streams then takes the store for restored after one `poll.ms`, which is
+    /// often before its first fetch is answered. Below the end, it waits for that answer.
+    #[must_use]
+    pub fn is_lost_checkpoint(&self, range: RangeId, offset: Offset) -> bool {
+        self.jump_at(range, offset).is_some_and(|jump| jump.start < offset)
+            && self.stored(range.topic).is_some_and(|topic| topic.is_changelog() && !topic.is_importing())
+            && offset != self.start_of(range)
     }
 
     /// Whether the range jumps once its active segment is sealed. No producer may write to that segment.

@@ -360,7 +360,11 @@ impl Partition {
         let Ok(topic) = ctx.meta.resolve(self.asked.topic) else { return false };
         let Some(chain) = topic.chain(self.asked.partition) else { return false };
         let at = chain.position_at(self.next);
-        let Some(jump) = topic.vnode().jump_at(topic.range_id(at.range), at.next) else { return false };
+        let range = topic.range_id(at.range);
+        let Some(jump) = topic.vnode().jump_at(range, at.next) else { return false };
+        if topic.vnode().is_lost_checkpoint(range, at.next) {
+            return false;
+        }
         self.next += jump.end.since(at.next);
         true
     }
@@ -442,6 +446,9 @@ impl Partition {
         };
         ControlFlow::Break(match result {
             Ok(Found::Batches(batches)) => return self.take(deps, totals, place, batches),
+            Ok(Found::Gap(_)) if deps.ctx.meta.state_for(range.topic).is_lost_checkpoint(range, from) => {
+                State::Failed(Error::OutOfRange)
+            }
             Ok(Found::Gap(gap)) => {
                 if let Some(error) = self.error_at(deps.ctx, gap) {
                     skips.log_stop(deps.ctx, range, from);

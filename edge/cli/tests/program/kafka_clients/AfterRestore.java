@@ -71,6 +71,8 @@ class AfterRestore {
             "application.id", "counter",
             "state.dir", "state",
             "statestore.cache.max.bytes", "0",
+            // No fetch is answered this soon, as on a new connection with TLS and a login.
+            "poll.ms", "1",
             // The next run then takes this one's place at once.
             "group.instance.id", "only"));
         List<Long> found = new ArrayList<>();
