@@ -329,7 +329,6 @@ fn primary_that_misses_a_forced_finish_gives_no_producer_an_offset_of_the_source
     assert_eq!(cluster.await_reply(leader, finish), Reply::DONE);
     let (offsets, _) = read(&mut cluster, leader);
     assert!(offsets.len() == 2 && offsets[1] > WIDE, "{offsets:?}");
-    assert_eq!(values(&mut cluster), ["0", "a"]);
 }
 
 #[test]

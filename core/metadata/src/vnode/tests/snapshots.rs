@@ -120,8 +120,10 @@ fn non_contiguous_segments_are_rejected() {
     assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 0, 0, sealed(4)));
     assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 0, 0, sealed(6)));
     assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 2, 6, sealed(3)));
-    assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 2, 4, SegmentState::Active));
     // An active segment must be last and start at the range's `sealed_end`.
+    assert_inconsistent("an active segment does not start where its range ends", |vnode| {
+        put(vnode, ROOT, 2, 4, SegmentState::Active);
+    });
     assert_inconsistent("an active segment does not start where its range ends", |vnode| {
         put(vnode, ROOT, 1, 5, SegmentState::Active);
     });
