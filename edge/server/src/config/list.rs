@@ -234,9 +234,9 @@ const RATES: &[Setting] = &[
 const DASHBOARD: &[Setting] = &[
     advanced("DASHBOARD_AUTH_ENABLED", Bool, "true", "Requires authentication for `/metrics`, `/stream`, `/topic` and `/rate_limits`. Administration and `/api/v1` always require it."),
     basic("METRICS_TOKEN", Text, "", "A bearer token of at least 16 characters that allows `GET /metrics` and nothing else. It never expires and costs no password hash.").secret().needs("DASHBOARD_AUTH_ENABLED"),
-    basic("HTTP_TLS_CERTFILE", Text, "", "PEM certificate chain of both HTTP ports, which then serve only the probes without TLS. Where TLS is required, it defaults to that of the client port."),
-    basic("HTTP_TLS_KEYFILE", Text, "", "PEM private key for `MALACHI_HTTP_TLS_CERTFILE`."),
-    advanced("HTTP_TLS_PROXY", Bool, "false", "Declares that clients reach the HTTP ports only through a proxy that ends TLS. The ports then do not take the client port's certificate."),
+    advanced("HTTP_TLS_CERTFILE", Text, "", "PEM certificate chain of both HTTP ports, which then serve only the probes without TLS. Where TLS is required, it defaults to that of the client port."),
+    advanced("HTTP_TLS_KEYFILE", Text, "", "PEM private key for `MALACHI_HTTP_TLS_CERTFILE`."),
+    basic("HTTP_TLS_PROXY", Bool, "false", "Declares that clients reach the HTTP ports only through a proxy that ends TLS. The ports then do not take the client port's certificate."),
     advanced("HTTP_ALLOWED_HOSTS", List, "", "Host names that both HTTP ports answer to, besides `localhost`, IP addresses and the node's advertised hosts. This prevents DNS rebinding. `*` allows any name, and is the default in production."),
     advanced("DASHBOARD_CORS_ENABLED", Bool, "false", "Enables CORS on `/metrics` and `/stream`."),
     advanced("DASHBOARD_CORS_ORIGINS", List, "*", "Origins allowed by CORS.").needs("DASHBOARD_CORS_ENABLED"),
