@@ -515,6 +515,10 @@ pub async fn preview<R: Requester>(
             (vec![lossy(topic.as_deref().unwrap_or_default())], RetentionChange::Alter(changes.clone()))
         }
         Change::Configure(ConfigScope::Broker(_) | ConfigScope::Group(_), _) => return Ok(losses),
+        // The list of topics needs more permissions than the change.
+        Change::Configure(_, changes) if !changes.0.iter().any(|(name, _)| may_delete(&lossy(name))) => {
+            return Ok(losses);
+        }
         Change::Configure(scope, changes) => {
             let request = Request::PreviewConfigure { scope: scope.clone(), settings: changes.clone() };
             let topics = lowered_topics(broker, request, &mut losses).await?;
@@ -617,6 +621,13 @@ async fn losses_of<R: Requester>(
     let may_be_more = compaction["tombstones"] == true;
     let tombstones = Loss { cause: Cause::Tombstones, records: 0, may_be_more, ..superseded.clone() };
     Ok([parse_loss::<R>(topic, &loss)?, superseded, tombstones])
+}
+
+/// Whether a value of the cluster or of a policy decides when records are deleted.
+fn may_delete(name: &str) -> bool {
+    settings::is_retention_limit(name)
+        || settings::OF_COMPACTION.contains(&name)
+        || matches!(name, settings::SEGMENT_MS | settings::SEGMENT_BYTES)
 }
 
 fn names_compaction(change: &RetentionChange) -> bool {

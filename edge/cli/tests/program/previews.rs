@@ -121,6 +121,25 @@ fn removing_what_has_kept_records_asks_first() {
 }
 
 #[test]
+fn denied_preview_does_not_pass_for_an_empty_one() {
+    let (fixture, _broker, api) = start();
+    let fixture = &fixture;
+    ok(fixture, "topic create t");
+    ok(fixture, "produce t --sample 5");
+    api.new_user("ann", &[], None);
+    ok(fixture, "acl add allow ann alter_configs --cluster");
+    let as_ann = |line: &str| {
+        crate::shell::outcome(
+            fixture.cli(line).env("MALACHI_USER", "ann").env("MALACHI_PASS", "test-password"),
+        )
+    };
+    let error = as_ann("config set retention.ms=1s").unwrap_err();
+    assert!(error.contains("cannot tell which records this change deletes"), "{error}");
+    as_ann("config set max.message.bytes=500000").unwrap();
+    as_ann("config set retention.ms=30d --yes").unwrap();
+}
+
+#[test]
 fn reset_counts_skipped_and_repeated_records_apart() {
     let (fixture, _broker, api) = start();
     let fixture = &fixture;
@@ -154,6 +173,28 @@ fn reset_of_an_elastic_topic_counts_across_a_split() {
         |to: &str| backup::json(fixture, &format!("group reset t g {to} --dry-run"))["effect"].take();
     assert_eq!(effect("--to-end"), json!({ "skipped": 30, "repeated": 0, "exact": true }));
     assert_eq!(effect("--to-start"), json!({ "skipped": 0, "repeated": 10, "exact": true }));
+}
+
+#[test]
+fn no_preview_counts_the_jump_of_a_restored_topic() {
+    let (fixture, _broker, api) = start();
+    let fixture = &fixture;
+    let dir = fixture.dir.path().join("backup").display().to_string();
+    ok(fixture, "topic create t --partitions 2");
+    ok(fixture, "produce t --sample 5 --partition 0");
+    ok(fixture, "group create t g");
+    ok(fixture, &format!("backup create {dir}"));
+    ok(fixture, "topic delete t --yes");
+    ok(fixture, &format!("restore {dir} --topic t"));
+    ok(fixture, "produce t --sample 4 --partition 0");
+    let end = backup::json(fixture, "topic partitions t")[0]["end_offset"].take();
+    assert!(end.as_str().unwrap().parse::<u64>().unwrap() > 9, "{end}");
+
+    assert_eq!(preview(&api, "cleanup.policy", Some("compact")), json!([["compaction", 9]]));
+    assert_eq!(preview(&api, "retention.ms", Some("1s")), json!([["retention", 9]]));
+    let effect = |to: &str| backup::json(fixture, &format!("group reset t g {to} --yes"))["effect"].take();
+    assert_eq!(effect("--to-end"), json!({ "skipped": 9, "repeated": 0, "exact": true }));
+    assert_eq!(effect("--to-start"), json!({ "skipped": 0, "repeated": 9, "exact": true }));
 }
 
 #[test]
