@@ -4,11 +4,15 @@
 //! partitions' starts, then the groups' offsets, and then all high watermarks. It stores the first two only once every
 //! partition is copied up to its watermark. The last stable offset would not do: an open transaction can hold it below
 //! the output of one that has committed.
+//!
+//! Nothing tells which topics an application writes. So no checkpoint is stored while any topic has stopped, unless the
+//! source no longer has that topic either.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::Reason;
 use tokio::time::Instant;
 use types::mirror::Report;
@@ -88,9 +92,19 @@ impl Importer<'_> {
     /// Stores a checkpoint that the copy has reached. With or without one, it updates the topics' ages and settings,
     /// and the ACLs.
     pub(crate) async fn store_checkpoint(&self, checkpoint: Option<&Checkpoint>) -> Result<()> {
+        let stopped = self.entries_where(Entry::holds_back_checkpoints);
+        for Entry { original, .. } in &stopped {
+            self.remind(format!(
+                "the groups' offsets and the deletion of old records wait for the stopped topic {:?}; delete it \
+                 here, or leave it out with --exclude-topics",
+                original.name
+            ));
+        }
+        let is_held = !stopped.is_empty();
         let entries = self.entries_where(Entry::is_followed);
         let jobs = entries.iter().map(|entry| async move {
-            match Box::pin(self.store_topic(entry, checkpoint)).await.or_else(|error| self.tolerate(error)) {
+            let stored = Box::pin(self.store_topic(entry, checkpoint, is_held)).await;
+            match stored.or_else(|error| self.tolerate(error)) {
                 Err(error) if concerns_only_one_group(&error) => Ok(Some(error)),
                 result => result.map(|()| None),
             }
@@ -100,16 +114,20 @@ impl Importer<'_> {
         refusal.map_or(Ok(()), Err)
     }
 
-    async fn store_topic(&self, entry: &Entry, checkpoint: Option<&Checkpoint>) -> Result<()> {
+    async fn store_topic(&self, entry: &Entry, checkpoint: Option<&Checkpoint>, is_held: bool) -> Result<()> {
         let Some(topic) = &entry.copy else { return Ok(()) };
         let mut checkpoint_at = None;
         if let Some(checkpoint) = checkpoint
             && let Some(part) = checkpoint.topics.get(&topic.name)
             && part.original.identity == topic.identity
         {
-            match self.store_part(topic, part, &entry.starts).await {
-                Ok(()) => checkpoint_at = Some(checkpoint.began_at),
-                Err(error) => self.tolerate(error)?,
+            if is_held {
+                Box::pin(self.start_new_groups(topic, part)).await.or_else(|error| self.tolerate(error))?;
+            } else {
+                match self.store_part(topic, part, &entry.starts).await {
+                    Ok(()) => checkpoint_at = Some(checkpoint.began_at),
+                    Err(error) => self.tolerate(error)?,
+                }
             }
         }
         // A detached topic's name may now belong to another, with other settings.
@@ -128,6 +146,24 @@ impl Importer<'_> {
             }
         }
         result
+    }
+
+    /// Has the groups that the target lacks begin at the partitions' starts. Without offsets, they would skip everything.
+    async fn start_new_groups(&self, topic: &Topic, part: &Part) -> Result<()> {
+        if part.groups.is_empty() {
+            return Ok(());
+        }
+        let client = &self.checkpoint_client;
+        let stored = client.groups(&topic.name).await.map_err(cannot("list the groups of", topic))?;
+        for read in &part.groups {
+            if stored.binary_search(&Bytes::from(read.group.clone())).is_ok() {
+                continue;
+            }
+            self.groups.borrow_mut().remove(&(read.group.clone(), topic.name.clone()));
+            let uncommitted = GroupOffsets { offsets: Vec::new(), ..read.clone() };
+            self.store_group(topic, &uncommitted).await.or_else(|error| self.tolerate(error))?;
+        }
+        Ok(())
     }
 
     async fn store_part(&self, topic: &Topic, part: &Part, known_starts: &[u64]) -> Result<()> {

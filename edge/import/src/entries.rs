@@ -16,7 +16,7 @@ pub(crate) enum Status {
     /// Has to be attached, and delays the checkpoint.
     Waiting,
     Attached,
-    /// The target has recorded why. Checkpoints leave it out.
+    /// The target has recorded why.
     Stopped,
     /// Accepts producers, and is never changed again.
     Finished,
@@ -55,6 +55,11 @@ impl Entry {
     /// Whether checkpoints cover it.
     pub(crate) fn is_followed(&self) -> bool {
         matches!(self.status, Status::Waiting | Status::Attached)
+    }
+
+    /// Whether the source may have an application's output in it that is not being copied.
+    pub(crate) fn holds_back_checkpoints(&self) -> bool {
+        self.status == Status::Stopped && self.missing_since.is_none()
     }
 
     /// Includes the stopped topics, because the operator deletes one to have it copied again.

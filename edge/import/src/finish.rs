@@ -181,7 +181,7 @@ pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Pro
         }
         if let Some(stop) = &import.progress.stop {
             warn(format!(
-                "topic {name:?} has stopped, and may lack the output of committed input: {}",
+                "topic {name:?} has stopped, and lacks its source's later records: {}",
                 stop.detail
             ));
         }

@@ -32,6 +32,7 @@ const STABLE_OFFSETS_VERSION: i16 = 7;
 const PROBE_GROUP: &str = "~malachi-import-probe";
 
 /// What one group has committed on one topic of the source.
+#[derive(Clone)]
 pub(crate) struct GroupOffsets {
     pub(crate) group: String,
     pub(crate) topic: Rc<str>,

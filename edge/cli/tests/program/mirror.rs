@@ -222,6 +222,7 @@ async fn source_that_loses_its_tail_and_grows_again_stops_only_that_topic() {
     for name in ["t", "other"] {
         append(&create(&admin(source).await, name, &[]).await, 0..1, "a").await;
     }
+    regions.import("").unwrap();
     broker.stop();
     let directories = [source.log_dir(), source.raft_dir()];
     for directory in &directories {
@@ -247,8 +248,8 @@ async fn source_that_loses_its_tail_and_grows_again_stops_only_that_topic() {
     }
     shell::signal(&follower.child, "-CONT");
     regions.wait_for_stop("t", "diverged");
-    regions.wait_for_checkpoint("other");
-    assert_eq!([regions.values("t"), regions.values("other")], ["a lost", "a b c"]);
+    regions.wait_for_values("other", "a b c");
+    assert_eq!(regions.values("t"), "a lost");
     let metrics = target.http("/metrics").unwrap();
     for series in [r#"malachi_mirror_stopped{topic="t"} 1"#, r#"malachi_mirror_age_seconds{topic="other"}"#] {
         assert!(metrics.contains(series), "{metrics}");
@@ -675,6 +676,41 @@ async fn topic_follows_while_one_hangs_and_another_has_an_invalid_batch() {
 
     saboteur.gate.close();
     append(&hanging, 1..2, "b").await;
-    regions.wait_for_checkpoint("hanging");
-    assert_eq!([regions.values("hanging"), regions.values("damaged")], ["a b", "a"]);
+    regions.wait_for_values("hanging", "a b");
+    assert_eq!(regions.values("damaged"), "a");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn input_stays_unread_while_the_topic_of_its_output_has_stopped() {
+    let (_saboteur, regions) = Saboteur::start().await;
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let theirs = admin(&regions.source).await;
+    let input = create(&theirs, "input", &[]).await;
+    let output = create(&theirs, "output", &[]).await;
+    for (offset, value) in [(0, "a"), (1, "b"), (2, "c")] {
+        append(&input, offset..offset + 1, value).await;
+    }
+    append(&output, 0..1, "a").await;
+    commit(&input, 1).await;
+    regions.import("").unwrap();
+    append(&output, 1..2, "fragile").await;
+    commit(&input, 2).await;
+    let end = ImportedOffset { partition: 0, offset: 3, metadata: String::new() };
+    input.set_offsets("new", vec![end]).await.unwrap();
+    input.trim(&[1]).await.unwrap();
+
+    let _follower = regions.follow("");
+    regions.wait_for_stop("output", "invalid_batch");
+    wait_for("the new group", || regions.describe("input")["groups"] == 2);
+    let offset = |group: &str| {
+        let described = parse(regions.target.run(&format!("group describe input {group} --json")));
+        described["ranges"][0]["committed_offset"].clone()
+    };
+    assert_eq!([offset("g"), offset("new")], ["1", "1"]);
+    assert_eq!(regions.values("input"), "a b c");
+
+    // The source has no such output any more.
+    theirs.delete_topic("output").await.unwrap();
+    regions.wait_for_values("input", "b c");
+    assert_eq!([offset("g"), offset("new")], ["2", "3"]);
 }
