@@ -1,8 +1,8 @@
 //! The elastic topics that a Kafka consumer has read without a group.
 //!
 //! Such a consumer follows no rebalance, so it would miss the keys that a split moves, or take their history for new
-//! records. A *hold* therefore stops automatic splits and merges, until the topic's owner lifts it for good. Manual ones
-//! are not affected. It belongs to machine version 7.
+//! records. A *hold* therefore stops automatic splits and merges, until the topic's owner lifts it for good. Manual
+//! ones are not affected. It belongs to machine version 7.
 
 use bytes::BytesMut;
 use imbl::OrdMap;

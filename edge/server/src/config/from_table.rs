@@ -90,7 +90,7 @@ pub(super) fn started_with(values: &Values, environment: Environment) -> Setting
     let mut started = values.broker_config.clone().with(settings::CONNECTIONS_PER_ADDRESS, limit);
     for row in settings::ALL {
         let Some(variable) = row.variable else { continue };
-        // Setting these to their defaults keeps the vnodes from growing to five members, and lets lagging groups expire.
+        // Even at their defaults, these keep the vnodes from growing to five members, and let lagging groups expire.
         let differs_if_set =
             matches!(row.name, settings::VNODE_REPLICAS | settings::KAFKA_GROUP_RETENTION_MS);
         if differs_if_set && !values.is_set(variable.name) {

@@ -4,8 +4,8 @@
 //! commit, and the departure of the group's last member, are both older than the retention time. A position
 //! that the native protocol has ever written stays.
 //!
-//! A consumer with `auto.offset.reset=latest` would then skip the group's lag. So the lag is measured first, and a group
-//! that has one keeps its offsets, with two exceptions:
+//! A consumer with `auto.offset.reset=latest` would then skip the group's lag. So the lag is measured first, and a
+//! group that has one keeps its offsets, with two exceptions:
 //! - The operator has chosen the retention time.
 //! - The table of groups is *crowded*, which means half full. The oldest lagging groups then go, one at a time, until
 //!   it no longer is.

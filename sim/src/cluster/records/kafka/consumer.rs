@@ -25,8 +25,8 @@ use crate::invariants::{Violation, control, ensure};
 /// The special timestamps of ListOffsets.
 pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
-/// The client id of the ListOffsets that are no resets. The members here start at offset 0 without one, so under their id
-/// the broker would take such a check for the place where they began.
+/// The client id of the ListOffsets that are no resets. The members here start at offset 0 without one, so under
+/// their id the broker would take such a check for the place where they began.
 const INSPECTOR: &str = "inspector";
 const GAP_MARKER_VERSION: i16 = 11;
 const RACK_VERSION: i16 = 11;
