@@ -2,7 +2,11 @@
 //!
 //! The node refuses a batch without a sequence number that its client may have given up, and needs these facts for
 //! that. The connection decides one case itself: it drops such a batch if it has had to wait for a quota or for
-//! memory, and its client has closed. See `docs/internals/abandoned-writes.md`.
+//! memory, and its client has closed. See the broker's `runtime::abandonment`.
+//!
+//! A client's close arrives only behind all that it has sent. Under a low quota, the socket's receive buffer is
+//! therefore kept small, or the client's requests would time out in it. If a close is still stuck behind unsent data,
+//! one more request is stored, and its response provokes a reset.
 
 use std::collections::VecDeque;
 use std::time::Duration;

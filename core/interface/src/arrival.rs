@@ -1,5 +1,5 @@
 //! When a batch without a sequence number reached the node, from which the node tells whether its client may have
-//! given it up. See `docs/internals/abandoned-writes.md`.
+//! given it up. See the broker's `runtime::abandonment`.
 
 use std::time::Duration;
 

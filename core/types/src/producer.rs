@@ -1,7 +1,7 @@
 //! Idempotent producer ids and sequence numbers, which let a broker distinguish a retry from a new request.
 //!
-//! The broker owns the deduplication state and its expiry. `docs/developers/idempotence.md` explains why that
-//! state is sufficient.
+//! The broker owns the deduplication state and its expiry. Its `idempotence` module explains why that state is
+//! sufficient.
 
 use std::hash::Hasher as _;
 

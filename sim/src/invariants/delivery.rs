@@ -36,9 +36,8 @@
 //! INV-44: a committed position survives any fault that leaves its Raft group with a quorum.
 //!
 //! INV-53: an idempotent producer's request is stored once, however often it is sent.
-//! This invariant is an addition to the specification; `docs/developers/idempotence.md` gives its
-//! assumptions. No record of such a request is readable twice. If the broker lacks the state to deduplicate a
-//! retry, it refuses it with a specific error.
+//! No record of such a request is readable twice. If the broker lacks the state to deduplicate a retry, it refuses it
+//! with a specific error. The broker's `idempotence` module gives the assumptions.
 //!
 //! P-38: across any splits and merges, a reader that commits every page or follows every cursor receives each
 //! record exactly once.

@@ -1,4 +1,8 @@
 //! Measures this node's log volume, and its own part of that.
+//!
+//! A node's *usable space* is what its own replicas take, plus what is free. The cluster evens out the replicas'
+//! fractions of that, so the disks become full together, even if they hold other files. Whether a node is nearly full
+//! depends only on the used fraction of its volume.
 
 use placement::load::DiskUse;
 use storage::store::Status;

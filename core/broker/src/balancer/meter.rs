@@ -5,6 +5,12 @@
 //!
 //! A rate is a plain average, and the node that measured it keeps it. After a move, the old primary's part falls as
 //! fast as the new one's rises, and their sum stays the same.
+//!
+//! Only *lasting* load moves a range: the average, but no more than the busiest interval of the delay before. One
+//! interval lies between the two, so a short burst is never in both.
+//!
+//! What a node serves for a range that it does not lead is *immovable*. Just after a move, the former leader still
+//! counts it for the range, because Kafka's consumers stay until they are redirected.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -6,13 +6,17 @@
 //! 2. It asks one vnode's leader after another to plan, and passes on the loads that the moves so far will give.
 //! 3. Half a round later, each node reports its busy ranges to their vnodes' leaders, for the next survey.
 //!
-//! `placement::plan` chooses the moves. `docs/internals/balancing.md` has the reasons.
+//! `placement::plan` chooses the moves.
 //!
 //! Invariants:
 //! - Nothing is sent or proposed before the cluster has machine version 6.
 //! - Nothing here is stored, and no rule of safety depends on it. A move takes effect only in its proposer's term, and
 //!   only if the assignment is still the one that was read.
 //! - An idle range costs nothing while neither the nodes nor its vnode's assignments change.
+//!
+//! A node that stops takes its measurements with it, and its ranges then look lighter than they are. So no vnode plans
+//! for three delays after a busy node has stopped. One that was up for less than a delay does not count, or a node that
+//! flaps would stop all moves. For the same reason, only a stand-in for the *primary* keeps a range from moving.
 
 pub(crate) mod calls;
 mod coordinator;

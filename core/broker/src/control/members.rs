@@ -3,6 +3,10 @@
 //! The group's leader makes one change at a time, as chosen by `placement::rebalance`. New members join as
 //! learners and are promoted once they have caught up. Old members are removed once the rest can do without
 //! them. A leader that must leave transfers leadership first, and so does one with a slow disk.
+//!
+//! In three zones, any four voters have two in one zone, so no order of single changes keeps every zone below half. The
+//! leader keeps that time short: it promotes neither of two learners until both have caught up, and takes the step
+//! after a promotion at once.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! A slow node stays a voter and a follower, so the verdict never costs a replica or a quorum. It rests on the
 //! driver's test writes, which wait in no queue of the broker and continue after the work has moved away.
+//!
+//! At most one peer may be similarly slow, because load slows all replicas of a segment, and would follow the work.
 
 use std::time::Duration;
 

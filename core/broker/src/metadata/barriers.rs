@@ -12,6 +12,15 @@
 //! - A group passes the barrier only after a quorum-confirmed leader has returned a read index and the local
 //!   state has reached it. A sole voter is its own quorum, and passes within the step, without I/O.
 //! - Every barrier either succeeds or times out.
+//!
+//! | A node runs a barrier before it | If the barrier fails |
+//! |---|---|
+//! | Serves a vnode's topics after a start, or deletes data | It does neither |
+//! | Says that a topic or range is unknown | `unavailable` |
+//! | Denies a request | `stale_permissions` |
+//! | Starts a read at committed positions | A member of the vnode uses its own, and may redeliver |
+//! | Lists or describes topics, users or grants | The local state answers |
+//! | Looks up the user of a login, or extends sessions | The same, until the permissions expire |
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! A forced group continues from a snapshot whose index is far above any that the lost members can have
 //! reached. Observers and partial views therefore load it like any newer snapshot, without a restart.
+//!
+//! A node that sees such an index expels removed nodes when they connect, because those could form a quorum of the old
+//! group.
 
 use bytes::Bytes;
 use metadata::cluster::Cluster;

@@ -1,4 +1,8 @@
 //! A non-member's side of one partial view: polls a member for the changes to the topics that this node uses.
+//!
+//! A view is the vnode's state at one log index, without committed positions. A topic is dropped after a minute or two
+//! without use, so its absence means nothing unless `is_name_loaded` or `is_topic_loaded` holds. A node observes the
+//! whole vnode instead if it uses very many of its topics, or if retention has a byte limit for each node.
 
 use std::time::Duration;
 

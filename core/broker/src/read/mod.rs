@@ -10,6 +10,13 @@
 //!
 //! The caller leaves a [`ReadTag`], which `Node` returns with a [`ReadOutcome`]. A read or search that needs
 //! no I/O returns its result at once, because in a topic with many ranges nearly all of them are such.
+//!
+//! A disk thread checksums the batches that it reads, and the connection writes slices of the same buffer. There is no
+//! `sendfile`, because nothing could verify the bytes that the kernel sends. The tail cache and shared reads save that
+//! work instead. A topic's only reader would fill the page cache for nothing, so its large reads use direct I/O.
+//!
+//! An active segment's high watermark covers what is both committed and on the primary's disk, so a slow primary disk
+//! delays consumers but not producers. An unreadable range is never treated as consumed.
 
 mod caller;
 mod empty_intervals;

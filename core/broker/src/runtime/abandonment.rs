@@ -2,11 +2,29 @@
 //!
 //! A client that gave up on a request has sent it again, and then its later ones. Storing the first attempt after
 //! those would put an old value last. Each such batch therefore has a [`Receipt`], which the write path presents
-//! wherever the batch has waited. `docs/internals/abandoned-writes.md` has the reasoning.
+//! wherever the batch has waited.
 //!
 //! - Only a batch that has no offsets is refused, so it is certainly not stored.
 //! - A batch that has no receipt is never refused: one with a sequence number, with `acks=0`, or of the broker's own.
 //! - A primary may refuse a forwarded batch freely. Its sender knows the client, and decides whether to try again.
+//!
+//! A batch is refused if:
+//!
+//! - It reached the machine before the end of a *pause*, which is a long gap between two steps of the node.
+//! - It has waited too long when it is about to go to a primary, or to ask for a segment. That includes the wait for
+//!   the login and for the connection's earlier requests, except long polls.
+//! - Its client has closed, and the batch has waited for a moment, or its range has lost its primary.
+//! - A peer forwarded it, and that peer's connection has ended.
+//! - It follows a refused batch of the same connection and range, and would overtake the retry. The checksum identifies
+//!   that retry. A client may also rebuild or drop the batch, so this rule soon expires.
+//!
+//! A batch that has offsets is decided by its segment's quorum or seal. If the seal leaves it out, it is checked again.
+//! One that waits for its own node's new segment has no time limit: the registration succeeds only if no other segment
+//! came between, so a retry can only be behind it.
+//!
+//! The forwarding node can be paused after its last check. So its request carries the time by which it must reach the
+//! peer connection. When that connection times out, the node resets the socket, or its kernel would deliver the batch
+//! once the network heals.
 
 use std::time::Duration;
 

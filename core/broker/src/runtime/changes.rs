@@ -3,6 +3,9 @@
 //!
 //! A journal may name too much, but never too little. Whatever it cannot describe removes it, and without a journal
 //! every range counts as changed.
+//!
+//! All idle partitions are read again, behind a read barrier, before a response without records, because the client
+//! would take that for the end. They are also read when a redirect may be due.
 
 use std::collections::VecDeque;
 

@@ -9,6 +9,15 @@
 //! Records never pass through the leader, except as dead letters. Locks are only in its memory, so a new leader
 //! delivers the unacknowledged records again. A group that keeps its keys in order stores them: see [`ordered`]. The
 //! members belong to `kafka_groups`.
+//!
+//! Kafka keeps its locks at the partition's leader. Here that leader is only a hint, and nothing fences it, whereas a
+//! vnode's leader has a term, and grants only after a read barrier.
+//!
+//! A fetch first *settles* its acknowledgements, then *acquires* offsets, and reads them. It *concludes* by returning
+//! those that did not fit, which counts as no delivery, and by reporting the *holes* that had no record as finished.
+//! One that has less than `MinBytes` returns its offsets before it waits, so that no lock's time runs meanwhile.
+//!
+//! A member learns of a topic only once the group has a row there, or `latest` would skip what is produced in between.
 
 pub(crate) mod calls;
 mod dead_letters;

@@ -2,6 +2,9 @@
 //!
 //! Retention takes one segment of an upload after another, and a rewrite for each would copy the rest many times. A
 //! vnode's leader therefore looks for remainders only when it takes over, and twice in each `erasure.rewrite.ms`.
+//!
+//! The new name contains the family of the original, which a manifest must name. Every sweep keeps a rewrite as long as
+//! its original, so a take-over cannot delete it before its own first manifest.
 
 use std::time::Duration;
 

@@ -1,6 +1,14 @@
 //! Tiered storage's background work: uploads, eviction, backup rounds, the sweep and folding.
 //!
 //! Each is an async function, which `jobs` runs. Reads of remote data are in `replica`.
+//!
+//! Nothing in the location is overwritten, and the writer reads every part back. Eviction needs a manifest that names
+//! the upload, and the location's word that all its parts still exist. Segments stay local until the transaction ledger
+//! has passed them, and a range's newest ones for a while longer, because retries of native producers are refused once
+//! their first attempt may have been evicted.
+//!
+//! Repair uses the location as its last source. A damaged upload is detached once a replica is verified, and is then
+//! uploaded again. A recall verifies each replica before it detaches the upload.
 
 mod calls;
 mod copy;

@@ -5,6 +5,21 @@
 //! ```
 //!
 //! Safety needs no single coordinator: of two attempts at one round, only one can create the manifest.
+//!
+//! The cluster owns the location if it has committed the newest manifest's nonce, and is *fenced* otherwise. A fenced
+//! cluster writes `protected/ROUND` for its last manifest, and every sweep keeps what that reaches.
+//!
+//! Each node writes *packs* of the batches that have no upload yet, the quietest topics first. A topic whose uploads
+//! lag is cut at its uploaded prefix. A compacted one keeps its previous backup instead, because a prefix could lack a
+//! key entirely. If a topic is behind, or no pause held, `archive::common_cut` gives the manifest's `held` exports,
+//! which a restore prefers.
+//!
+//! An unavailable vnode keeps its previous exports, and there is no sweep. If the newest manifests are damaged, those
+//! come from the last intact one, unless a later sweep may be deleting its objects. The vnode is then listed as
+//! omitted.
+//!
+//! The sweep first reads all kept manifests, exports and lists, and stops if one is unreadable. It spares the uploads
+//! of the last two rounds. A copying restore names its own with a round a week ahead, and so needs no hold.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! For a moment, no AddPartitionsToTxn or AddOffsetsToTxn begins a transaction. Those requests wait, and are then sent
 //! to the next coordinator. Producers of transaction version 2 send neither, and are not held up. Safety does not rest
 //! on any of this.
+//!
+//! Passing the connections' ages on would not do. The client's connection to the next coordinator is as old as one that
+//! may hold a delayed end from an earlier term of that node.
 
 use std::time::Duration;
 

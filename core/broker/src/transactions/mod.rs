@@ -10,6 +10,21 @@
 //! - A transaction begins only once all markers of the previous one are durable.
 //! - Every transaction ends without its producer: an open one times out, and markers are retried for as long as
 //!   their topic exists.
+//!
+//! 1. **Add.** A request, or in transaction version 2 a primary's question, adds a partition to the id's row.
+//! 2. **Offsets.** The group's coordinator has the topic added, and that topic's vnode holds the offsets as *pending*.
+//! 3. **Decide.** EndTxn, a timeout or InitProducerId stores the outcome. EndTxn is answered then.
+//! 4. **Markers.** The coordinator takes the outcome to each partition and to the pending offsets.
+//! 5. **Complete.** This shares the next transaction's first entry. A new coordinator that lacks it repeats the
+//!    markers.
+//!
+//! An id's producer ids are equal to its topic's number modulo the number of topics, so a partition finds the
+//! coordinator from a batch alone. The row keeps the previous id and epoch until the next transaction begins, so a
+//! repeated request gets the same answer. Pending offsets can arrive after their transaction's abort, so a vnode's
+//! leader asks about old ones.
+//!
+//! After a forced recovery, one COMMIT marker proves a lost decision, and the other open transactions are aborted.
+//! Every id gets a new producer id, so no epoch or number is used twice.
 
 mod handover;
 mod invariants;

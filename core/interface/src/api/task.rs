@@ -1,6 +1,9 @@
 //! Computations whose time grows with the metadata or with records. The driver runs them off the core thread.
 //!
 //! A task owns its input and has no effects, so tasks may finish late and in any order.
+//!
+//! Reads come before snapshots and background work, which share half of the threads. A consumer's task is paid for from
+//! its user's share of the reply memory until it ends, which bounds the queue.
 
 use std::fmt;
 use std::sync::Arc;

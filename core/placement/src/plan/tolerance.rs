@@ -2,6 +2,9 @@
 //!
 //! A load is measured from a limited number of requests, and is never the same twice. The planner sees every pair of
 //! nodes and of ranges in every round, so it would find even a rare error soon, and move a range for it.
+//!
+//! A busy follower moves to even out the numbers only if its new disk is much emptier, and a quiet one only if the
+//! numbers are uneven without the busy ranges too. Otherwise the rules for numbers and disks would undo each other.
 
 use super::RangeLoad;
 use crate::load::NodeLoad;

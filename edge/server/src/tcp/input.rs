@@ -2,6 +2,9 @@
 //!
 //! The kernel goes on receiving while the process is paused, or while a connection does not read. The time of a read
 //! therefore says nothing. What is known is when the socket was last empty, and that a waiting reader is woken soon.
+//!
+//! A connection that had a request in its socket during a pause thus gets one error. Its retry passes, because the
+//! socket has been empty in between, so a machine that is paused again and again still makes progress.
 
 use std::future::{Future, poll_fn};
 use std::io;

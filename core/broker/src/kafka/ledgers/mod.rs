@@ -9,6 +9,14 @@
 //!
 //! A range that is not being written, and has neither an open transaction nor unscanned records, is visited only as
 //! often as [`Pace`] allows.
+//!
+//! Unlike Kafka, the broker leaves out aborted batches, and a Fetch response lists no aborted transactions. A client
+//! could not apply such a list to a batch that was rebuilt for it, and would drop a producer's next transaction if an
+//! ABORT marker were lost.
+//!
+//! A COMMIT marker that is lost before the ledger has it is written again, if its producer has aborted nothing since
+//! and has no later batch in the range. Otherwise the transaction counts as aborted there. Transactional batches that a
+//! scan found lost stay lost for committed reads and compaction, even if a replica is restored.
 
 mod scan;
 

@@ -2,7 +2,6 @@
 //!
 //! Such a batch does not say who sent it. So a connection's first batch for a range waits behind a *barrier*: every
 //! other node confirms that the batches which it had received by then have their results.
-//! `docs/internals/broker-switches.md` has the reasoning, and what remains impossible.
 //!
 //! - A connection's batches for a range leave in the order of their arrival. Other connections do not wait for them.
 //! - Every node that begins to get a range's batches tells the others by its barrier. A node that has found no other
@@ -12,6 +11,34 @@
 //! - A batch that cannot wait any longer is refused. It goes on unconfirmed only if a node is gone, a table is full,
 //!   or the input that is still unread is unlikely to matter.
 //! - Only the connections of a barrier's own user can hold it up, and for [`BARRIER_TIME_MAX`] at most.
+//!
+//! ```text
+//! producer ── b1 ──▶ A
+//! producer ── b2 ──────────────────▶ B     holds b2
+//!                    A ◀─ barrier ── B
+//!                    A ───── b1 ───▶ B     stores b1
+//!                    A ◀── result ── B
+//!                    A ─── answer ─▶ B     stores b2
+//! ```
+//!
+//! librdkafka, Java and KafkaJS switch without waiting for their batches in flight, whenever they refresh their
+//! metadata. So it would not help to name the new leader later.
+//!
+//! A allows `b1` a moment to arrive, has its connections of that user *flush* their unread input, and waits for the
+//! results of the range's batches. Two barriers could wait for each other's batches, so each has a rank, and waits only
+//! for the batches behind lower ones. A leader's rank highest, since producers switch to leaders.
+//!
+//! If the wait is long, B refuses the held batches with a retriable error, because a retry is visible and overtaking is
+//! not. The barrier outlasts those refusals, so a retry waits only for what A had at the first attempt.
+//!
+//! No broker can keep the order if the network or the client holds `b1` back, if a failed batch is retried after a
+//! later one, or if A and B cannot reach each other. Nor do the nodes wait in these cases, because that would stall
+//! producers that have not switched:
+//!
+//! - `b1` is its connection's first batch for the range, and stays unread for over two seconds.
+//! - `b1` is unread behind batches of another range, which a higher barrier holds for over a second.
+//! - The producer follows a second move while its batches from before the first are unread or held.
+//! - Either node's table of barriers is full.
 
 mod questions;
 mod settling;

@@ -11,6 +11,19 @@
 //! - A swap follows the seal and the verification of all its replicas, and precedes the deletion of the old ones.
 //! - A range's clean offset advances only after a pass that left out no segment of it or its ancestors.
 //! - A tombstone goes only when it has been below the clean offset for `delete.retention.ms`.
+//!
+//! A pass maps the keys from the range's *clean offset* on, as far as its memory allows. It applies the map to the
+//! range's ancestors and then to the range, and rewrites only the segments that lose records or can be merged. It keeps
+//! the headers of each producer's recent batches, so that retries are still recognized.
+//!
+//! A replacement needs as many replicas as the segments that it replaces. While a node is down and there is no spare, a
+//! pass therefore covers only the segments that were written without that node.
+//!
+//! A segment that cannot be read could bring a deleted key back, so the clean offset stays before it. The range's row
+//! records the cause, for `explain`. If a swap removes a segment that a backup still needs, the backup pauses the
+//! topic's compaction and takes a later cut.
+//!
+//! In any topic, an *erasing* pass removes the records below a range's start and those of its expired keys.
 
 mod erasure;
 mod output;

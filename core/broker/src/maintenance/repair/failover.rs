@@ -4,6 +4,10 @@
 //! committing the seal to the metadata. A committed seal is then handled like any other metadata change.
 //!
 //! A loss can affect thousands of ranges. Those without waiting writes take their turn in a [`Backlog`].
+//!
+//! A replica that dropped a torn tail may have lost an acknowledged write. If that could matter, silent replicas get a
+//! minute, while the segment serves neither writes nor reads. A node that takes over starts that wait again. The seal
+//! then reserves offsets, and records the silent replicas as witnesses.
 
 use std::time::Duration;
 

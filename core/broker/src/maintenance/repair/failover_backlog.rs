@@ -3,6 +3,9 @@
 //! They have slots of their own, so a producer's failover never waits for one. They keep a slot until their seal has
 //! committed, so that they fill neither the disks' queues nor the Raft log ahead of it. While more urgent failovers
 //! run, they have only a few slots, but never none.
+//!
+//! A failover that has not begun is dropped if its primary is back at its turn. A short pause therefore costs a node
+//! only a few of its idle segments.
 
 use std::time::Duration;
 

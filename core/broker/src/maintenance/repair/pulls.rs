@@ -8,6 +8,10 @@
 //!
 //! The repair rate limit holds at both ends, whichever leaders order the copies. The target counts what it reads. It
 //! also tells the source of each read, and learns from the answer how long to leave that source alone.
+//!
+//! The records go straight from a source to the target, so all nodes share the rebuild of a lost one, even if one vnode
+//! has all its segments. If an order fails, the leader copies the rest itself. That tells it which end is at fault, and
+//! gets around a broken link between the two.
 
 use std::time::Duration;
 

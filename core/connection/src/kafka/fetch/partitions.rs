@@ -3,6 +3,10 @@
 //!
 //! Each partition is either *due* or *idle*. The node reads the due ones. An idle one was at its end, and the client
 //! has asked the same of it since, so the node reads it only if it may have changed.
+//!
+//! Partitions take turns, because a response may be too small for all, and only one of its batches may exceed a limit.
+//! One that has got records moves to the back, and so does one that comes first and delivers nothing, so that a read
+//! that hangs cannot hold the front. The order belongs to the connection, and so needs no session.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -226,7 +226,7 @@ impl<H: Host> Connection<H> {
         }
     }
 
-    /// Tells the node once it has the batches that it waits for. See `docs/internals/broker-switches.md`.
+    /// Tells the node once it has the batches that it waits for. See the broker's `kafka::switches`.
     fn confirm_flush(&mut self, is_blocked: bool) {
         let (Some(before), Some(login)) = (self.flush_before, &self.login) else { return };
         let is_sending = |task: &Task| task.header.key == ApiKey::Produce && !task.allows_overlap;

@@ -1,13 +1,27 @@
 //! Keeps the automatic assignments of the vnodes that this node leads in order, also with balancing off.
 //!
 //! `decision` says what one range needs: its first assignment, other nodes by rule 1 of the planner, or another leader.
-//! This module decides which ranges to look at, and stores the result. `docs/internals/balancing.md` has the rules.
+//! This module decides which ranges to look at, and stores the result.
 //!
 //! Invariants:
 //! - A range is visited only after a change to itself, its topic, the [`Inputs`] or the vnode's leader.
 //! - One step's proposals are in flight at a time, so the next step plans on what they have stored.
 //! - Every changed row is visited again, also if another owner proposed it. That catches a proposer's stale view of the nodes.
 //! - A range whose change failed is visited again, unless another node leads its vnode by then.
+//!
+//! A visit makes the first of these changes that applies:
+//!
+//! 1. A first assignment, with the nodes of the open or newest segment. A healthy range does not move.
+//! 2. Other nodes, to follow the topic's factor and rules, or to leave a node that is draining, removed, nearly full or
+//!    dead for too long. One that is merely down stays.
+//! 3. A return to the preferred leader, once that has been healthy for the balance delay.
+//! 4. A stand-in: after a failover, the replica that opens the next segment becomes the leader.
+//!
+//! A failover stores nothing for a range without an open segment, which uses its leader again as soon as that is back.
+//! While returns are off it must not, so it gets a stored stand-in too.
+//!
+//! A drain counts the rows that name its node, and so cannot end before them. Without a successor, the draining node
+//! keeps its place as a follower.
 
 mod backlog;
 mod decision;

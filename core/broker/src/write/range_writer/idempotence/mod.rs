@@ -1,8 +1,7 @@
 //! Deduplicates the requests of idempotent producers.
 //!
 //! The primary keeps a [`table`] of recent requests per range, and rebuilds it on demand from earlier
-//! segments with [`state_recovery`]. The range writer consults it before every append. See
-//! `docs/developers/idempotence.md` for the correctness argument.
+//! segments with [`state_recovery`]. The range writer consults it before every append.
 //!
 //! - A request is checked only while its range has an open segment, against everything in the range and its
 //!   ancestors.
@@ -14,6 +13,20 @@
 //! therefore remembers all its Kafka producers, in a snapshot in its metadata. The primary's [`kafka_table`] has
 //! what has changed since. [`kafka_recovery`] rebuilds that, [`snapshots`] adds it to the snapshot if the primary
 //! has failed, and [`kafka_limit`] bounds both.
+//!
+//! The table has a *horizon*: every batch that it lacks was appended at or before that time. No batch gets an append
+//! time before its `first_sent_at`. So a request that is absent, and was first sent after the horizon, has never been
+//! appended. Clock skew and pauses can cause a refusal, but not a duplicate. A new primary's horizon is the opening of
+//! its segment, and it reads earlier segments backwards to lower it.
+//!
+//! - A range treats its ancestors' batches as its own. After a merge, only one parent may have stored its sub-batch,
+//!   and the child appends the other. Records without a key are routed by producer and sequence, so every retry agrees.
+//! - A producer whose clock is ahead can advance append times by up to a day.
+//! - For a while after a clock is corrected, a primary recovers its history before any request counts as new.
+//! - A retry of a batch that was lost with a majority of its replicas is appended again.
+//!
+//! A segment is not deleted, compacted or evicted before the snapshot covers it, unless it is older than the producers'
+//! retention. If its records are lost first, their producer's next batch can get `OUT_OF_ORDER_SEQUENCE_NUMBER`.
 
 mod chunk;
 mod kafka_limit;
