@@ -26,7 +26,7 @@
 //!
 //! A allows `b1` a moment to arrive, has its connections of that user *flush* their unread input, and waits for the
 //! results of the range's batches. Two barriers could wait for each other's batches, so each has a rank, and waits only
-//! for the batches behind lower ones. A leader's rank highest, since producers switch to leaders.
+//! for the batches behind lower ones. A leader's barriers rank highest, since producers switch to leaders.
 //!
 //! If the wait is long, B refuses the held batches with a retriable error, because a retry is visible and overtaking is
 //! not. The barrier outlasts those refusals, so a retry waits only for what A had at the first attempt.
