@@ -135,7 +135,7 @@ fn non_contiguous_segments_are_rejected() {
     });
     assert_inconsistent("a segment has no range", |vnode| put(vnode, range(9), 0, 0, sealed(1)));
     // A wrong `sealed_end` is also detected when another range's segments follow.
-    assert_inconsistent(mismatch, |vnode| {
+    assert_inconsistent(end, |vnode| {
         vnode.tables.ranges.get_mut(ROOT).unwrap().sealed_end = Offset(8);
         let leaf = vnode.tables.ranges.get_mut(range(5)).unwrap();
         (leaf.next_segment_seq, leaf.sealed_end) = (SegmentSeq(1), Offset(1));
