@@ -82,32 +82,18 @@ test("a produced tombstone reaches every partition that holds its key", async ({
   const dialog = page.getByRole("dialog");
   const holders = async () =>
     (await cluster.api("POST", `/topics/${topic}/records/delete-key`, { key: "k", dry_run: true })).deleted;
-  async function produceTombstone() {
-    // No hash chooses both.
-    for (const partition of [1, 3]) await produce(cluster, topic, partition, 1);
-    expect(await holders()).toHaveLength(2);
-    await page.goto(`/topics/${topic}/records`);
-    await button(page, "Produce").click();
-    await dialog.getByLabel("Key", { exact: true }).fill("k");
-    await dialog.getByLabel("Tombstone").check();
-    await expect(dialog).toContainText("not compacted, so a tombstone removes nothing");
-    await capture(page, "tombstone");
-    await confirm(page, "Produce");
-    await expect(page.getByText(/also in partition [13]/)).toBeVisible();
-    expect(await holders()).toEqual([]);
-  }
   await cluster.api("POST", "/topics", { topic, partitions: 4 });
-  await produceTombstone();
-
-  // As on a topic that is too large for one request's search.
-  await page.route(`**/topics/${topic}/records`, async (route) => {
-    if (route.request().method() !== "POST") return route.fallback();
-    const response = await route.fetch({
-      postData: { ...route.request().postDataJSON(), key_search: false },
-    });
-    const tombstone_copies = { partitions: [], complete: false };
-    await route.fulfill({ json: { ...(await response.json()), tombstone_copies } });
-  });
-  await produceTombstone();
+  // No hash chooses both.
+  for (const partition of [1, 3]) await produce(cluster, topic, partition, 1);
+  expect(await holders()).toHaveLength(2);
+  await page.goto(`/topics/${topic}/records`);
+  await button(page, "Produce").click();
+  await dialog.getByLabel("Key", { exact: true }).fill("k");
+  await dialog.getByLabel("Tombstone").check();
+  await expect(dialog).toContainText("not compacted, so a tombstone removes nothing");
+  await capture(page, "tombstone");
+  await confirm(page, "Produce");
+  await expect(page.getByText(/also in partition [13]/)).toBeVisible();
+  expect(await holders()).toEqual([]);
   await cluster.api("DELETE", `/topics/${topic}`);
 });

@@ -37,7 +37,6 @@ pub mod producer;
 pub mod replay;
 #[cfg(feature = "tcp")]
 mod tcp;
-pub mod tombstones;
 pub mod topic_setup;
 
 /// Compiles the example in the README.

@@ -4,7 +4,7 @@ import { notifications } from "@mantine/notifications";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { Plus } from "lucide-react";
 import { useState } from "react";
-import { api, unwrap, type Schema } from "@/api/client";
+import { api, unwrap } from "@/api/client";
 import { Confirm, Notice } from "@/components";
 import { PREFIX } from "@/lib/deployment";
 import { recordPath } from "@/lib/url";
@@ -22,16 +22,15 @@ interface Props {
   onClose: () => void;
 }
 
-/** Completes the broker's search for the key of a stored tombstone. Returns the other partitions that got one. */
-async function finishSearch(topic: string, key: string, { partitions, complete }: Schema<"TombstoneCopies">) {
-  if (complete) return partitions;
+/** Deletes the key of a stored tombstone from the other partitions. Returns those that held it. */
+async function deleteElsewhere(topic: string, key: string) {
   try {
     const rest = await deleteKey(topic, { key });
     warnOfOpenTransactions(rest);
-    return [...partitions, ...rest.deleted.flatMap(({ partition }) => partition ?? [])];
+    return rest.deleted.flatMap(({ partition }) => partition ?? []);
   } catch (error) {
     warnThatKeyMayRemain(`The other partitions could not be searched for it. ${(error as Error).message}`);
-    return partitions;
+    return [];
   }
 }
 
@@ -55,13 +54,15 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
         ...(tombstone ? { tombstone } : isBase64 ? { value_base64: value.replace(/\s/g, "") } : { value }),
         headers: headers.map(({ name, value }) => [name, value]),
       };
-      const { ids, tombstone_copies } = await unwrap(
+      const { ids } = await unwrap(
         api.POST("/api/v1/topics/{topic}/records", {
           params: { path: { topic } },
           body: { records: [record], partition },
         }),
       );
-      return { ids, others: tombstone_copies ? await finishSearch(topic, key, tombstone_copies) : [] };
+      // An elastic topic has one history for each key.
+      const searches = tombstone && key && partition === undefined && setup?.kind !== "elastic";
+      return { ids, others: searches ? await deleteElsewhere(topic, key) : [] };
     },
     onSuccess({ ids, others }) {
       // Notifications are outside the router, where a `Link` cannot be.

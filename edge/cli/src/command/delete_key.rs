@@ -73,7 +73,11 @@ pub(super) async fn run(Args { target, key, dry_run, consent }: Args) -> anyhow:
     } else if !asks {
         print::note(&effect);
     }
-    super::tombstones::warn_of_unstable(&unstable);
+    if !unstable.is_empty() {
+        print::note(&format_args!(
+            "warning: partitions {unstable:?} were searched only up to an open transaction; repeat this once it ends"
+        ));
+    }
     Ok(())
 }
 

@@ -49,7 +49,6 @@ mod segment;
 mod server;
 mod subscribe;
 mod tier;
-mod tombstones;
 mod topic;
 mod transaction;
 mod trash;

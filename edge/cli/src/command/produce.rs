@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 use types::limits;
 
 use super::explain::Shape;
-use super::tombstones::Copier;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, RetryLog};
 use crate::input::batcher::{self, Batcher, Config, Format};
@@ -66,14 +65,10 @@ pub(crate) struct Args {
     /// Add a header to every record, as NAME=VALUE or NAME:VALUE. May be repeated
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
     header: Vec<Header>,
-    /// Send each record with an empty value as a tombstone, which deletes its key from a compacted topic. In a fixed
-    /// topic, the command reads the topic to find every partition that holds the key
+    /// Send each record with an empty value as a tombstone, which deletes its key from a compacted topic. It goes to
+    /// one partition; `topic delete-key` finds a key in all
     #[arg(long, short = 'Z')]
     tombstones: bool,
-    /// Send a tombstone only to the partition that its key hashes to, without reading the topic. That is right only if
-    /// Java's hash has placed all records, and the topic has never grown
-    #[arg(long)]
-    no_key_search: bool,
     /// Create the topic first; fails if it already exists
     #[arg(long, conflicts_with = "partition")]
     create: bool,
@@ -215,10 +210,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (receipts, awaited) = mpsc::channel(args.in_flight.into());
     let receipts = args.print_ids.then_some(receipts);
     let printer = tokio::spawn(print_ids(awaited));
-    let searches = args.partition.is_none() && !args.no_key_search;
     let mut sender = Sender {
         receipts,
-        copier: searches.then(|| Copier::new(client.clone(), options, args.topic.clone())),
         producer: match args.partition {
             Some(partition) => client.partition_producer(&args.topic, partition, args.in_flight.into()),
             None => client.producer(&args.topic, args.in_flight.into()),
@@ -266,8 +259,6 @@ struct Sender {
     producer: Producer,
     /// Set with `--print-ids`.
     receipts: Option<mpsc::Sender<Vec<Receipt>>>,
-    /// Set unless each tombstone is to go to one partition.
-    copier: Option<Copier>,
     batcher: Batcher,
     progress: print::Progress,
     interrupt: Interrupt,
@@ -293,9 +284,6 @@ impl Sender {
         // Store everything before an invalid line too, so that the result does not depend on timing.
         self.send_partial_batch().await?;
         self.producer.flush().await?;
-        if let Some(copier) = &mut self.copier {
-            copier.finish().await?;
-        }
         sent.map(|()| outcome)
     }
 
@@ -367,10 +355,6 @@ impl Sender {
     }
 
     async fn send(&mut self, batch: Batch) -> anyhow::Result<()> {
-        let tombstones = self.batcher.take_tombstones();
-        if let Some(copier) = &mut self.copier {
-            copier.prepare(&mut self.producer, &batch, tombstones).await?;
-        }
         if let Some(printer) = &self.receipts {
             let receipts = self.producer.send_with_receipts(batch).await?;
             // The printer's error is reported at the end.

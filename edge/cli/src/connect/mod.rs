@@ -37,17 +37,6 @@ pub(crate) const ADMIN: Login = Login { user: "admin", password: "admin123" };
 /// Default for commands that both produce and consume.
 pub(crate) const APP: Login = Login { user: "app", password: "app123" };
 
-/// Replaces the default login of a command that produces, which may not read, by that of one that consumes.
-pub(crate) fn for_reading(mut options: Options) -> Options {
-    if let Credentials::DevelopmentPassword { user, password } = &mut options.credentials
-        && *user == PRODUCER.user
-    {
-        CONSUMER.user.clone_into(user);
-        CONSUMER.password.clone_into(password);
-    }
-    options
-}
-
 /// Parses the value of `--compression`.
 pub(crate) fn parse_compression(name: &str) -> Result<Compression, String> {
     let known = Compression::ALL.into_iter().find(|compression| compression.name() == name);

@@ -110,10 +110,6 @@ pub(crate) struct Batcher {
     partial: BytesMut,
     batch: Batch,
     full: Option<Batch>,
-    /// The tombstones of `batch` that name no partition.
-    tombstones: Vec<Record>,
-    /// Those of the last batch that was taken.
-    taken_tombstones: Vec<Record>,
     line: u64,
     has_noted_blank: bool,
 }
@@ -125,8 +121,6 @@ impl Batcher {
             partial: BytesMut::new(),
             batch: Batch::default(),
             full: None,
-            tombstones: Vec::new(),
-            taken_tombstones: Vec::new(),
             line: 0,
             has_noted_blank: false,
         }
@@ -168,14 +162,8 @@ impl Batcher {
 
     /// Takes the current batch. An incomplete line stays buffered.
     pub(crate) fn take(&mut self) -> Batch {
-        self.taken_tombstones = std::mem::take(&mut self.tombstones);
         let next = Batch::with_capacity(self.batch.bytes());
         std::mem::replace(&mut self.batch, next)
-    }
-
-    /// The tombstones that name no partition, of the last batch that was returned.
-    pub(crate) fn take_tombstones(&mut self) -> Vec<Record> {
-        std::mem::take(&mut self.taken_tombstones)
     }
 
     /// Whether the current batch has no records.
@@ -305,9 +293,6 @@ impl Batcher {
         match partition {
             Some(partition) => self.batch.push_to(partition, &record),
             None => self.batch.push(&record),
-        }
-        if partition.is_none() && record.is_tombstone() {
-            self.tombstones.push(record);
         }
         Ok(())
     }

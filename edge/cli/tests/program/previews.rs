@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::backup::{self, command, ok, refused};
 use crate::http::client::{Http, with_console};
 use crate::http::records::RECORDS;
-use crate::process::{Broker, Fixture, wait_for};
+use crate::process::{Broker, Fixture};
 
 fn start() -> (Fixture, Broker, Http) {
     let (fixture, api) = with_console(Fixture::new());
@@ -211,83 +211,19 @@ fn delete_key_promises_removal_only_on_a_compacted_topic() {
     assert_eq!(by_http()["compacted"], true);
 }
 
-/// Creates `t`, and stores each key in one of its four partitions that Java's hash does not choose.
-fn misplace(fixture: &Fixture, api: &Http, keys: &[&str]) -> Vec<u32> {
-    let java = types::keyspace::KeyHash::murmur2(4).unwrap();
+/// A search in each batch or request would make a stream of tombstones cost the square of its length.
+#[test]
+fn produced_tombstone_reads_nothing_and_only_delete_key_searches_the_topic() {
+    let (fixture, _broker, api) = start();
+    let fixture = &fixture;
     ok(fixture, "topic create t --partitions 4 --compact");
-    let store = |key: &&str| {
-        let partition = (java.of(key.as_bytes()) + 1) % 4;
-        api.post(RECORDS, json!({ "partition": partition, "records": [{ "key": key, "value": "v" }] })).ok();
-        partition
-    };
-    keys.iter().map(store).collect()
-}
-
-/// The number of partitions in which the last record of `key` is a value.
-fn holders(fixture: &Fixture, key: &str) -> usize {
-    backup::json(fixture, &format!("topic delete-key t {key} --dry-run"))["deleted"].as_array().unwrap().len()
-}
-
-#[test]
-fn tombstone_over_http_reaches_the_partitions_that_hold_its_key() {
-    let (fixture, _broker, api) = start();
-    let fixture = &fixture;
-    let partitions = misplace(fixture, &api, &["a", "kept"]);
-    let tombstone = |key: &str| json!([{ "key": key, "tombstone": true }]);
-    let copies = |api: &Http, body: Value| api.post(RECORDS, body).ok()["tombstone_copies"].take();
-    let found = copies(&api, json!({ "records": tombstone("a") }));
-    assert_eq!(holders(fixture, "a"), 0);
-    assert_eq!(found, json!({ "partitions": [partitions[0]], "complete": true }));
-    assert_eq!(
-        copies(&api, json!({ "records": tombstone("a") })),
-        json!({ "partitions": [], "complete": true })
-    );
-
-    assert!(copies(&api, json!({ "records": tombstone("kept"), "key_search": false })).is_null());
-    let elsewhere = (partitions[1] + 1) % 4;
-    assert!(copies(&api, json!({ "records": tombstone("kept"), "partition": elsewhere })).is_null());
-    let writer = api.new_user("writer", &["produce"], None);
-    assert_eq!(copies(&writer, json!({ "records": tombstone("kept") }))["complete"], false);
-    assert_eq!(holders(fixture, "kept"), 1);
-}
-
-#[test]
-fn tombstone_from_the_command_line_reaches_the_partitions_that_hold_its_key() {
-    let (fixture, _broker, api) = start();
-    let fixture = &fixture;
-    misplace(fixture, &api, &["a", "b", "again", "json", "streamed", "kept"]);
-    let produce = |options: &str, input: &str| {
-        crate::process::write(&fixture.dir.path().join("input"), input);
-        let output = fixture.cli(&format!("produce t --file input {options}")).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
-    let note = produce("-K: --tombstones", "a:\nb:\nagain:\nagain:new\nabsent:\n");
-    produce("--format json", r#"{"key":"json","tombstone":true}"#);
-    assert_eq!(["a", "b", "again", "json"].map(|key| holders(fixture, key)), [0, 0, 1, 0]);
-    assert!(note.contains("wrote 3 more tombstone(s)"), "{note}");
-
-    // A tombstone deletes the values of earlier lines, and none of later ones.
-    let mut lines = Vec::from_iter((0..4).map(|at| json!({ "key": "mixed", "value": "v", "partition": at })));
-    lines.insert(2, json!({ "key": "mixed", "tombstone": true }));
-    produce("--format json", &Vec::from_iter(lines.iter().map(Value::to_string)).join("\n"));
-    let left = backup::json(fixture, "topic delete-key t mixed --dry-run")["deleted"].take();
-    assert!(
-        left.as_array().unwrap().iter().map(|value| &value["partition"]).eq([&json!(2), &json!(3)]),
-        "{left}"
-    );
-
-    produce("-K: --tombstones --no-key-search", "kept:\n");
-    assert_eq!(holders(fixture, "kept"), 1);
-    api.new_user("writer", &["produce"], None);
-    let mut as_writer = fixture.cli("produce t --file input -K: --tombstones --user writer");
-    let output = as_writer.env("MALACHI_PASS", "test-password").output().unwrap();
-    let warning = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && warning.contains("may not consume"), "{warning}");
-
-    let mut stream = fixture.cli("produce t -K: --tombstones");
-    let mut stream = stream.stdin(std::process::Stdio::piped()).spawn().unwrap();
-    std::io::Write::write_all(stream.stdin.as_mut().unwrap(), b"streamed:\n").unwrap();
-    wait_for("a copy before the input ends", || holders(fixture, "streamed") == 0);
-    assert!(stream.wait().unwrap().success());
+    let elsewhere = (types::keyspace::KeyHash::murmur2(4).unwrap().of(b"k") + 1) % 4;
+    ok(fixture, &format!("produce t --sample 1 --key k --partition {elsewhere}"));
+    let input = fixture.dir.path().join("input");
+    crate::process::write(&input, "k:\n");
+    ok(fixture, &format!("produce t --file {} -K: --tombstones", input.display()));
+    api.post(RECORDS, json!({ "records": [{ "key": "k", "tombstone": true }] })).ok();
+    assert_eq!(ok(fixture, "consume t --json").lines().count(), 3);
+    let deleted = backup::json(fixture, "topic delete-key t k --yes")["deleted"].take();
+    assert_eq!((&deleted[0]["partition"], &deleted[1]), (&json!(elsewhere), &Value::Null));
 }

@@ -12,7 +12,6 @@ mod in_time_order;
 mod page;
 mod query;
 mod tail;
-mod tombstones;
 mod topic;
 
 use axum::Extension;
@@ -20,7 +19,6 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use broker::{Dispatch, Reply};
 use bytes::Bytes;
-use client::tombstones::KeySearch;
 use serde::{Deserialize, Serialize};
 use types::cursor::Cursor;
 use types::record::Record;
@@ -33,7 +31,6 @@ use wire::{ApiKey, Effect, Payload, Reason};
 
 use self::page::RecordPage;
 use self::query::{Read, RecordQuery};
-use self::tombstones::TombstoneCopies;
 use self::topic::Topic;
 use super::{AnyCaller, ApiError, Caller, Json, Path, Query, Shared};
 use crate::budget::ConnectionBudget;
@@ -58,9 +55,6 @@ struct ProduceRecords {
     records: Vec<NewRecord>,
     /// Sends every record to this partition of a fixed topic, instead of the one that its key hashes to.
     partition: Option<u32>,
-    /// If false, a tombstone goes only to the partition that its key hashes to, which saves reading the topic. That is
-    /// right only if Java's hash has placed all records, and the topic has never grown.
-    key_search: Option<bool>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -70,18 +64,12 @@ struct RecordsStored {
     /// The id of each record, in the request's order. Null if the broker could not tell all of them.
     #[schema(required)]
     ids: Option<Vec<String>>,
-    /// Absent unless the request has caused a search for the keys of its tombstones.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tombstone_copies: Option<TombstoneCopies>,
 }
 
 /// Produce records
 ///
 /// After a 4xx, nothing was stored. After `errors.records.outcome_unknown`, any of the records may be stored,
 /// and a retry may duplicate them. The body may have `Content-Encoding: gzip`.
-///
-/// Without `partition`, a tombstone also goes to every other partition of a fixed topic that holds its key. Finding
-/// those reads the topic once for each request, and needs the right to consume.
 #[utoipa::path(
     post,
     path = "/api/v1/topics/{topic}/records",
@@ -112,36 +100,23 @@ async fn produce_records(
         // A valid request pays when it is sent.
         caller.budget.throttle_produce(bytes, &caller.activity).await;
     }
-    let (produce, hashed) = produce?;
-    let mut found = None;
-    if let Some(search) = KeySearch::begin(&mut caller, &topic, &hashed).await? {
-        let mut reader = Topic::unchecked(caller, topic.clone());
-        found = Some(Box::pin(tombstones::find(&mut reader, &topic, search)).await);
-        caller = reader.caller;
-    }
+    let produce = produce?;
     let encoded = produce.records.clone();
-    let reply =
-        caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await.map_err(with_outcome)?;
-    let (stored, ids) = match reply {
-        Reply::Ok(Payload::Stored(stored)) => (stored, None),
+    match caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await.map_err(with_outcome)? {
+        Reply::Ok(Payload::Stored(stored)) => Ok(Json(RecordsStored { stored, ids: None })),
         Reply::Ok(Payload::StoredAt(at)) => {
-            (at.count, at.ids(&encoded).map(|ids| ids.iter().map(ToString::to_string).collect()))
+            let ids = at.ids(&encoded).map(|ids| ids.iter().map(ToString::to_string).collect());
+            Ok(Json(RecordsStored { stored: at.count, ids }))
         }
-        _ => return Err(ApiError::unexpected_reply()),
-    };
-    let tombstone_copies = match found {
-        Some(found) => Some(found.write(&mut caller, &topic).await?),
-        None => None,
-    };
-    Ok(Json(RecordsStored { stored, ids, tombstone_copies }))
+        _ => Err(ApiError::unexpected_reply()),
+    }
 }
 
-/// Also returns the tombstones whose keys are to be searched for.
 fn parse_produce(
     topic: &str,
     body: &bytes::Bytes,
     frame_bytes_max: usize,
-) -> Result<(broker::Produce, Vec<Record>), ApiError> {
+) -> Result<broker::Produce, ApiError> {
     let Json::<ProduceRecords>(body) = extract::parse(body)?;
     if body.records.is_empty() {
         return Err(ApiError::invalid("records must have at least one record"));
@@ -151,9 +126,7 @@ fn parse_produce(
         record.into_record(now).map_err(|error| ApiError::invalid(format!("records[{index}]: {error}")))
     });
     let records = records.collect::<Result<Vec<_>, _>>()?;
-    let produce = produce_request(topic, &records, body.partition, frame_bytes_max)?;
-    let searches = body.partition.is_none() && body.key_search != Some(false);
-    Ok((produce, records.into_iter().filter(|record| searches && record.is_tombstone()).collect()))
+    produce_request(topic, &records, body.partition, frame_bytes_max)
 }
 
 fn produce_request(
@@ -185,10 +158,6 @@ fn with_outcome(error: ApiError) -> ApiError {
         cause.as_str(),
         cause.description(),
     );
-    outcome_unknown(message)
-}
-
-fn outcome_unknown(message: String) -> ApiError {
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "records", "outcome_unknown", message)
 }
 

@@ -31,14 +31,9 @@ pub(super) struct Topic {
 impl Topic {
     /// Fails if the topic does not exist or the caller may not consume it.
     pub(super) async fn open(caller: Caller, name: String) -> Result<Self, ApiError> {
-        let mut topic = Self::unchecked(caller, name);
+        let mut topic = Self { caller, name: Some(name.into()) };
         topic.check_access().await?;
         Ok(topic)
-    }
-
-    /// Leaves any refusal to the first request.
-    pub(super) fn unchecked(caller: Caller, name: String) -> Self {
-        Self { caller, name: Some(name.into()) }
     }
 
     /// The node's decoder if `is_wanted`. Fails if the node has none.
