@@ -13,8 +13,10 @@ fn passwords() -> [&'static [u8]; 4] {
     STANDARD_USERS.map(|(_, _, password, _)| password.as_bytes())
 }
 
+/// HMAC pads its key with zeros, so a SCRAM credential also matches its password with zeros appended.
 pub(super) fn is_development_password(password: &[u8]) -> bool {
-    passwords().contains(&password)
+    let len = password.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    passwords().contains(&&password[..len])
 }
 
 /// Whether a SCRAM verifier, in its stored form, was made from one. CPU-intensive.

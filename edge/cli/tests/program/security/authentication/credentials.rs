@@ -102,6 +102,27 @@ fn only_the_latest_password_logs_in_with_either_tool() {
 }
 
 #[test]
+fn credential_of_a_development_password_admits_no_padded_one_in_production() {
+    let mut ports = Ports::new();
+    let broker = ports.fixture.start();
+    ports.alter(Some("app123")).unwrap();
+    ports.api.login(USER, "app123\0");
+    assert!(broker.stop().success());
+
+    ports.fixture = ports
+        .fixture
+        .with("MALACHI_CONFIG_ENV", "prod")
+        .with("MALACHI_REQUIRE_TLS", "false")
+        .with("MALACHI_ADMIN_PASS", "plum-Orbit-47-ladder");
+    let mut broker = ports.fixture.start();
+    broker.allow_log(" WARN ");
+    for password in ["app123", "app123\0"] {
+        assert!(log_in(&ports.fixture, &auth(USER, password)).is_err(), "{password:?}");
+        assert_eq!(ports.api.try_login(USER, password).status, 401, "{password:?}");
+    }
+}
+
+#[test]
 fn replaced_credential_leaves_connections_open_but_opens_no_more() {
     let ports = Ports::new();
     let _broker = ports.fixture.start();
