@@ -472,6 +472,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
             InternalEvent::SegmentDeleted(segment)
         }
+        Command::ChangeLosses { topic, .. } => InternalEvent::LossesChanged(topic),
         Command::OpenLedger { range } => InternalEvent::LedgerChanged(range),
         Command::AdvanceLedger(it) => InternalEvent::LedgerChanged(it.range),
         Command::Compact { range, step: metadata::vnode::CompactionStep::Pause } => {

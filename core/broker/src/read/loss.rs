@@ -2,6 +2,8 @@
 //!
 //! A read still tries every replica first, so records that an operator restores are served even if their loss was
 //! accepted. See [`metadata::vnode::LossState`].
+//!
+//! A reader learns of a loss only once the metadata has it. Whoever then asks any node for the topic's gaps finds it.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,18 +11,22 @@ use std::time::Duration;
 
 use metadata::machine::Version;
 use metadata::vnode::{Command, LossState, LossStep};
-use types::collections::SharedSort;
+use types::collections::{SharedSort, SortedMap};
 use types::{Instant, LostOffsets, Offset, OpenGap, RangeId, SegmentId, TopicId};
 
+use super::range_reader::{Answer, RangeReader};
 use super::{Gap, Reader};
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::runtime::tags::Proposal;
+use crate::runtime::tags::read::ReadTag;
 
 /// Maximum number of findings that a node remembers.
 const FINDINGS_MAX: usize = 256;
 /// The time between two attempts to record a finding.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a read waits for its finding to be recorded, before it fails as unavailable.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether losses can be accepted, and so stop readers. Until then, readers pass them as in release 0.6.
 ///
@@ -34,6 +40,15 @@ pub(crate) fn stops_at_losses(meta: &Catalog) -> bool {
 pub(super) struct Findings {
     all: VecDeque<Finding>,
     retry_at: Instant,
+    /// The reads that wait for their findings to be recorded.
+    held: SortedMap<ReadTag, Held>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Held {
+    topic: TopicId,
+    gap: Gap,
+    until: Instant,
 }
 
 #[derive(Debug)]
@@ -55,14 +70,21 @@ impl Finding {
 }
 
 impl Findings {
-    /// Gives a gap at `from` its state, and records a loss that it has found within a segment.
-    pub(super) fn judge(&mut self, ctx: &mut Context, range: RangeId, from: Offset, gap: &mut Gap) {
+    /// Gives a gap at `from` its state, and records a loss that it has found within a segment. Returns `None` if the
+    /// read has to wait for that.
+    pub(super) fn judge(
+        &mut self,
+        ctx: &mut Context,
+        tag: ReadTag,
+        (range, from): (RangeId, Offset),
+        mut gap: Gap,
+    ) -> Option<Gap> {
         let vnode = ctx.meta.state_for(range.topic);
         let is_enforced = stops_at_losses(&ctx.meta);
         let offsets = from..gap.next;
         let Some((segment, row)) = vnode.segment_at(range, from).filter(|(_, row)| row.start <= from) else {
             gap.state = is_enforced.then(|| vnode.state_of_gaps(ctx.meta.cluster(), range, offsets));
-            return;
+            return Some(gap);
         };
         // Only a forced removal leaves a node in a replica set, and it gives up whatever the others lack.
         let is_forced = !gap.is_corrupt
@@ -70,17 +92,38 @@ impl Findings {
             && vnode.found_losses(range, offsets.clone()).next().is_none();
         let is_accepted = is_forced || is_accepted(&ctx.meta, segment, offsets.clone());
         gap.state = is_enforced.then_some(if is_accepted { LossState::Accepted } else { LossState::Certain });
-        self.insert(ctx, Finding { segment, offsets, is_settled: is_accepted });
+        let finding = Finding { segment, offsets, is_settled: is_accepted };
+        let must_wait = finding.is_unrecorded(&ctx.meta) && can_record(ctx, range.topic);
+        self.insert(ctx, finding);
+        if must_wait {
+            self.held.insert(tag, Held { topic: range.topic, gap, until: ctx.rt.now.plus(HOLD_TIMEOUT) });
+            return None;
+        }
+        Some(gap)
+    }
+
+    pub(super) fn cancel(&mut self, tag: ReadTag) {
+        self.held.remove(&tag);
+    }
+
+    fn take_held(&mut self, is_due: impl Fn(&Held) -> bool) -> Vec<(ReadTag, Gap)> {
+        let due = self.held.iter().filter(|(_, held)| is_due(held));
+        let due = Vec::from_iter(due.map(|(tag, held)| (*tag, held.gap)));
+        for (tag, _) in &due {
+            self.held.remove(tag);
+        }
+        due
     }
 
     fn insert(&mut self, ctx: &mut Context, finding: Finding) {
         let is_same = |other: &Finding| other.segment == finding.segment && other.offsets == finding.offsets;
+        let is_proposed = self.all.iter().any(|other| is_same(other) && !other.is_settled);
+        if !is_proposed && finding.is_unrecorded(&ctx.meta) {
+            propose(ctx, finding.segment.range, LossStep::Found, vec![finding.offsets.clone()]);
+        }
         if let Some(known) = self.all.iter_mut().find(|other| is_same(other)) {
             known.is_settled = finding.is_settled;
             return;
-        }
-        if finding.is_unrecorded(&ctx.meta) {
-            propose(ctx, finding.segment.range, LossStep::Found, vec![finding.offsets.clone()]);
         }
         if self.all.len() >= FINDINGS_MAX {
             self.all.pop_front();
@@ -89,7 +132,7 @@ impl Findings {
     }
 
     /// Records the findings whose proposal was lost, or that were made before the upgrade was finalized.
-    pub(super) fn retry(&mut self, ctx: &mut Context) {
+    fn retry(&mut self, ctx: &mut Context) {
         if self.all.is_empty() || ctx.rt.now < self.retry_at {
             return;
         }
@@ -122,9 +165,29 @@ impl Findings {
     }
 }
 
+impl RangeReader {
+    pub(super) fn on_losses_changed(&mut self, ctx: &mut Context, topic: TopicId) {
+        for (tag, gap) in self.losses.take_held(|held| held.topic == topic) {
+            self.answer(ctx, tag, Answer::Loss(Some(gap)));
+        }
+    }
+
+    pub(super) fn tick_losses(&mut self, ctx: &mut Context) {
+        self.losses.retry(ctx);
+        let now = ctx.rt.now;
+        for (tag, _) in self.losses.take_held(|held| held.until <= now) {
+            self.answer(ctx, tag, Answer::Loss(None));
+        }
+    }
+}
+
+fn can_record(ctx: &Context, topic: TopicId) -> bool {
+    ctx.serves_topic(topic) && ctx.meta.state_for(topic).version() >= Version::RELEASE_0_7
+}
+
 fn propose(ctx: &mut Context, range: RangeId, step: LossStep, offsets: Vec<Range<Offset>>) {
     let topic = range.topic;
-    if ctx.serves_topic(topic) && ctx.meta.state_for(topic).version() >= Version::RELEASE_0_7 {
+    if can_record(ctx, topic) {
         let offsets = offsets.into_iter().map(|offsets| LostOffsets::new(range.seq, offsets)).collect();
         ctx.propose(&Command::ChangeLosses { topic, step, offsets }, Proposal::Ignore);
     }

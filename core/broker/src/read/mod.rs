@@ -158,6 +158,7 @@ impl Reader {
                 self.resume_fsynced_searches(ctx, writer);
                 self.revalidate_watermarks(ctx, writer, [segment.range]);
             }
+            E::LossesChanged(topic) => self.ranges.on_losses_changed(ctx, *topic),
             E::VerificationPassed(segment, records, _) => {
                 if let Some(start) = ctx.meta.segment(*segment).map(|row| row.start) {
                     let end = Offset(start.0.saturating_add(*records));
@@ -201,7 +202,7 @@ impl Reader {
                     self.check_invariants();
                 }
                 self.ranges.tick();
-                self.ranges.losses.retry(ctx);
+                self.ranges.tick_losses(ctx);
             }
             ReadTimer::LongPoll(tag) => self.end_waits(ctx, vec![tag], ReadOutcome::TimedOut),
             ReadTimer::Search(tag) => self.resume_search(ctx, writer, tag, false),

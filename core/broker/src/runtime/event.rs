@@ -82,6 +82,8 @@ pub(crate) enum InternalEvent {
     SegmentSealed(SegmentId),
     /// The range's ledger was opened, or has advanced.
     LedgerChanged(RangeId),
+    /// Offsets of the topic were found lost or readable, or their loss was accepted.
+    LossesChanged(TopicId),
     SegmentDeleted(SegmentId),
     /// Compaction has swapped these out, or discarded them before their swap.
     SegmentsReplaced(Vec<SegmentId>),

@@ -86,10 +86,11 @@ impl Reader {
             let stable = self.ranges.stable_for(ctx, writer, caller, range);
             result = Poll::Ready(visible_part(batches, stable, at));
         }
-        if let Poll::Ready(Ok(Found::Gap(gap))) = &mut result
+        if let Poll::Ready(Ok(Found::Gap(gap))) = result
             && gap.is_loss()
         {
-            self.ranges.losses.judge(ctx, range, at.from, gap);
+            let judged = self.ranges.losses.judge(ctx, caller.tag, (range, at.from), gap);
+            result = judged.map_or(Poll::Pending, |gap| Poll::Ready(Ok(Found::Gap(gap))));
         }
         match &result {
             Poll::Pending => self.ranges.suspend(caller.tag, at),
@@ -165,11 +166,17 @@ struct Target {
 #[derive(Debug)]
 pub(super) enum Answer {
     Admitted,
-    Watermark { succeeded: bool },
+    Watermark {
+        succeeded: bool,
+    },
     Disputed,
-    Barrier { confirmed: bool },
+    Barrier {
+        confirmed: bool,
+    },
     Stored(SegmentId, Result<Arc<Vec<Batch>>, StoreFailure>),
     Decoded(Box<Batches>),
+    /// The loss that the read has found, unless it could not be recorded in time.
+    Loss(Option<Gap>),
 }
 
 impl RangeReader {
@@ -213,6 +220,7 @@ impl RangeReader {
     pub(super) fn cancel(&mut self, tag: ReadTag) {
         self.suspended.remove(&tag);
         self.findings.remove(&tag);
+        self.losses.cancel(tag);
     }
 
     /// Returns the tag of a suspended read to its caller, unless the read was cancelled.
@@ -243,6 +251,7 @@ impl RangeReader {
             }
             Answer::Watermark { succeeded: false } => return Poll::Ready(Err(ReadError::Unavailable)),
             Answer::Watermark { succeeded: true } => {}
+            Answer::Loss(gap) => return Poll::Ready(gap.map(Found::Gap).ok_or(ReadError::Unavailable)),
             Answer::Disputed => {
                 caller.was_disputed = true;
                 return Poll::Ready(Err(ReadError::Unavailable));

@@ -66,6 +66,25 @@ fn batch_corrupt_in_every_replica_is_skipped() {
     }
 }
 
+/// `malachi consume` takes an empty list for an acceptance, and may ask another node than it reads from.
+#[test]
+fn reader_learns_of_a_loss_only_once_every_node_can_list_it() {
+    use crate::api::kafka::fetch::{Error, PartitionFetch};
+    use crate::tests::kafka_fetch::{at, kafka_fetch, open_gaps, results};
+    let (mut cluster, replica_nodes) = with_sealed_segment();
+    cluster.advance(Duration::from_secs(10));
+    replica_nodes.iter().for_each(|node| cluster.nodes[*node].log.flip(".log", IN_B));
+    // A fetch that continues needs no read barrier.
+    let request = kafka_fetch(&[PartitionFetch { continues: true, ..at(&cluster.nodes[0], 1) }], 100);
+    cluster.hold(|_, _, message| matches!(message, peer::Message::Raft(_)));
+    let lost = [Err(Error::Lost)];
+    assert_ne!(results(cluster.call(0, request.clone())), lost);
+    cluster.release();
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(results(cluster.call(0, request)), lost);
+    assert_eq!(open_gaps(cluster.call(1, wire::Request::ListGaps { topic: name("t") })).len(), 1);
+}
+
 /// Applies `mask` to the vnode's snapshot on two of its three members. Node 3 is no member.
 fn with_damaged_snapshots(mask: u8) -> Cluster {
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
