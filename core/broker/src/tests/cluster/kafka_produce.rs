@@ -2,7 +2,7 @@
 
 use ::kafka::batch::{self, Codec, NATIVE_BYTES_MAX};
 use peer::Message;
-use types::settings::{LOCAL_RETENTION_MS, REMOTE_STORAGE};
+use types::settings::{LOCAL_RETENTION_MS, REMOTE_STORAGE, TIMESTAMP_AFTER_MS};
 
 use super::write_order::with_primary;
 use super::*;
@@ -10,6 +10,8 @@ use crate::api::kafka::Exchange;
 use crate::api::kafka::produce::{self as api, Error};
 use crate::payload::KafkaBatch;
 use crate::tests::ranges::low_and_high_keys;
+
+const NO_LIMIT: &str = "9223372036854775807";
 
 /// A batch of producer 0 if `first` is set. Each record has its value as its key.
 pub(super) fn batch_of(first: Option<i32>, values: &[&str]) -> KafkaBatch {
@@ -186,6 +188,10 @@ fn retry_is_recognized_after_a_long_outage_or_much_other_data() {
     ];
     for (megabytes, minutes, restarts, lead_ms) in cases {
         let mut broker = TestBroker::with_topic_on(OnDisk);
+        assert_eq!(
+            broker.call(crate::tests::policies::alter("t", TIMESTAMP_AFTER_MS, NO_LIMIT)),
+            Reply::DONE
+        );
         let request = to(0, batch_at(broker.wall.0 + lead_ms, Some(0), &["a"]));
         assert_eq!(offset(broker.call(request.clone())), Ok(0));
         (0..megabytes).for_each(|_| assert!(offset(broker.call(other.clone())).is_ok()));
@@ -201,6 +207,7 @@ fn retry_is_recognized_after_a_long_outage_or_much_other_data() {
 fn with_evicted_batch(lead_ms: u64, configure: impl Fn(&mut Config)) -> (Cluster, Request) {
     location::store().objects().clear();
     let mut cluster = Cluster::tiered(InMemory, 1, configure);
+    cluster.configure_topic(TIMESTAMP_AFTER_MS, NO_LIMIT);
     let request = to(0, batch_at(cluster.nodes[0].wall.0 + lead_ms, Some(0), &["a"]));
     for at in 0..16 {
         let next = if at == 4 { request.clone() } else { to(0, batch_of(None, &["other"])) };

@@ -390,15 +390,15 @@ fn stop_at_loss_holds_only_the_readers_before_a_sealed_gap() {
 
 #[test]
 fn committed_search_by_time_ends_at_the_stable_offset_also_after_an_uncommitted_one() {
-    const LATE: u64 = 1 << 50;
     let mut fixture = Fixture::new();
-    let batch = batch_at(LATE as i64, Producer { id: PRODUCER, epoch: ProducerEpoch(0) }, 0, "open", false);
+    let late = fixture.cluster.nodes[fixture.other].wall.0 + 600_000;
+    let batch = batch_at(late as i64, Producer { id: PRODUCER, epoch: ProducerEpoch(0) }, 0, "open", false);
     let id = fixture.cluster.nodes[fixture.other]
         .send(writes::Request::Append { topic: topic(), batches: vec![(0, batch)] });
     fixture.answer(open(1));
     assert_eq!(offset(fixture.cluster.await_reply(fixture.other, id)), Ok(1));
     for node in [fixture.primary, fixture.other] {
-        for target in [reads::Target::Time(LATE), reads::Target::MaxTimestamp] {
+        for target in [reads::Target::Time(late), reads::Target::MaxTimestamp] {
             for (is_committed, expected) in [(true, None), (false, Some(1)), (true, None)] {
                 let request = reads::Request::ListOffsets {
                     topic: topic(),

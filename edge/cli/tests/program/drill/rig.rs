@@ -287,11 +287,6 @@ impl<const N: usize> Rig<N> {
         (!is_even).then(|| format!("{cause}: {}", String::from_utf8_lossy(&explanation.text)))
     }
 
-    /// The moves of ranges that the nodes have counted since they started. `None` if one does not answer.
-    pub(crate) fn balance_moves(&self) -> Option<u64> {
-        (0..N).map(|index| self.metric_sum(index, "malachi_balance_moves_total")).sum()
-    }
-
     /// Waits until the cluster is healthy and every writer has a new acknowledgement, then records the fault.
     /// `repair_time` is recovery time that the caller has already waited.
     #[track_caller]
