@@ -329,7 +329,7 @@ groups:
       - alert: MalachiKafkaRequestsFailing
         expr: |
           sum by (job, api, error) (rate(malachi_kafka_errors_total{
-            error=~"KAFKA_STORAGE_ERROR|NOT_ENOUGH_REPLICAS|COORDINATOR_.*|GROUP_MAX_.*|INVALID_COMMIT_.*"
+            error=~"CORRUPT_MESSAGE|KAFKA_STORAGE_ERROR|NOT_ENOUGH_REPLICAS|COORDINATOR_.*|GROUP_MAX_.*|INVALID_COMMIT_.*"
           }[2m])) > 0
         for: 10m
         labels: { severity: warning }
