@@ -94,7 +94,7 @@ impl Properties {
         Ok((Some(tls), sasl))
     }
 
-    /// Whoever gives a certificate, a login or a misspelt protocol does not expect clear text.
+    /// A user who gives a certificate, a login or a misspelt protocol does not expect clear text.
     fn check_nothing_is_protected(&self) -> Result<(), String> {
         let is_about_security = |key: &&String| {
             key.split(['.', '_', '-']).any(|word| {

@@ -8,14 +8,15 @@ use wire::{Payload, Reason, Str};
 use super::{Outcome, propose, ready, resolve_topic};
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::read::{Reader, loss_token, stops_at_losses};
 use crate::runtime::tags::admin::TopicChange;
 
 /// A restore names its uploads with the round that is this far ahead.
 const RESTORE_HORIZON_MS: u128 = 7 * 24 * 3600 * 1000;
 
-pub(crate) fn list_gaps(ctx: &Context, reader: &Reader, topic: &Str) -> Outcome {
-    let mut gaps = reader.open_gaps(&ctx.meta, resolve_topic(&ctx.meta, topic)?);
+pub(crate) fn list_gaps(meta: &Catalog, reader: &Reader, topic: &Str) -> Outcome {
+    let mut gaps = reader.open_gaps(meta, resolve_topic(meta, topic)?);
     gaps.truncate(OpenGap::LIST_MAX);
     ready(Payload::Gaps(gaps))
 }

@@ -27,6 +27,7 @@ use crate::api::session::Session;
 use crate::context::Context;
 use crate::kafka::import::resolve;
 use crate::kafka_groups::{COMMIT_METADATA_BYTES_MAX, coordinator_vnode, group_name};
+use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::runtime::CallResult;
 use crate::runtime::tags::admin::{AdminCall, TopicChange};
@@ -139,7 +140,7 @@ impl Admin {
             }
             Op::Step(Step::ForceFinish) => {
                 let (topic, _) = found?;
-                promotion::check_version(ctx, topic)?;
+                promotion::check_version(&ctx.meta, topic)?;
                 let next = ctx.meta.state_for(topic).continuation(topic, ctx.rt.wall);
                 let finish = Command::ForceFinishImport { topic, next };
                 self.serve(id, move |job| promotion::promote(job, topic, finish))
@@ -148,13 +149,13 @@ impl Admin {
                 if !offsets.is_empty() && offsets.end.is_bounded() =>
             {
                 let (topic, _) = found?;
-                promotion::check_version(ctx, topic)?;
+                promotion::check_version(&ctx.meta, topic)?;
                 let chain = ctx.meta.state_for(topic).chain(topic, partition);
                 let range = chain.ok_or(Reason::NoSuchRange)?.leaf();
                 self.serve(id, move |job| promotion::jump(job, range, offsets))
             }
             Op::Step(Step::Grow { total }) => {
-                let command = growth_command(ctx, found?.0, total, topics::attribution(ctx, session))?;
+                let command = growth_command(&ctx.meta, found?.0, total, topics::attribution(ctx, session))?;
                 self.capacity.propose(ctx, id, session, command, TopicChange::Grow(name))
             }
             Op::Step(Step::Report { report, settings }) => {
@@ -174,12 +175,12 @@ impl Admin {
     }
 }
 
-fn growth_command(ctx: &Context, topic: TopicId, total: u32, by: Attribution) -> Result<Command, Reason> {
-    if ctx.meta.state_for(topic).version() >= Version::RELEASE_0_7 {
+fn growth_command(meta: &Catalog, topic: TopicId, total: u32, by: Attribution) -> Result<Command, Reason> {
+    if meta.state_for(topic).version() >= Version::RELEASE_0_7 {
         return Ok(Command::GrowMirror { topic, total, by });
     }
     // The vnode follows a finalized cluster in a moment. Until then, it would mark nothing for the groups.
-    if ctx.meta.cluster().version() >= Version::RELEASE_0_7 {
+    if meta.cluster().version() >= Version::RELEASE_0_7 {
         return Err(Reason::Unavailable);
     }
     Ok(Command::GrowImport { topic, total, by })

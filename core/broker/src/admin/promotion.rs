@@ -27,7 +27,7 @@ use super::{Admin, Deps, Outcome, ready, topics};
 use crate::api::action::SealCause;
 use crate::context::Context;
 use crate::jobs::calls::Call;
-use crate::metadata::retriable_if_stale;
+use crate::metadata::{Catalog, retriable_if_stale};
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::admin::TopicChange;
@@ -39,12 +39,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
 
 /// Fails unless the topic's vnode has the commands that make it jump.
-pub(super) fn check_version(ctx: &Context, topic: TopicId) -> Result<(), Reason> {
-    if ctx.meta.cluster().version() < Version::RELEASE_0_7 {
+pub(super) fn check_version(meta: &Catalog, topic: TopicId) -> Result<(), Reason> {
+    if meta.cluster().version() < Version::RELEASE_0_7 {
         return Err(Reason::UpgradePending);
     }
     // The vnode follows a finalized cluster in a moment.
-    if ctx.meta.state_for(topic).version() < Version::RELEASE_0_7 {
+    if meta.state_for(topic).version() < Version::RELEASE_0_7 {
         return Err(Reason::Unavailable);
     }
     Ok(())

@@ -20,6 +20,7 @@ use super::job::{Job, NODE_TIMEOUT};
 use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::kafka_groups::Subscribers;
+use crate::metadata::Catalog;
 use crate::metadata::leader_calls::Retry;
 use crate::runtime::InternalEvent;
 use crate::runtime::elastic_readers::{OBSERVATION_PERIOD, Observation, Readers};
@@ -76,8 +77,8 @@ pub(super) fn kafka_nodes(ctx: &Context) -> Vec<NodeId> {
 }
 
 /// The topic's name, unless a reader could no longer put a hold on it.
-fn name_if_unheld(ctx: &Context, topic: TopicId) -> Option<TopicName> {
-    let live = ctx.meta.resolve(topic).ok()?;
+fn name_if_unheld(meta: &Catalog, topic: TopicId) -> Option<TopicName> {
+    let live = meta.resolve(topic).ok()?;
     live.vnode().can_hold_splits(topic).then(|| live.name.clone())
 }
 
@@ -120,7 +121,7 @@ fn unmatched_readers(ctx: &mut Context) -> Vec<NewReaders> {
     let unmatched = ctx.rt.elastic_readers.keep_unmatched(|(topic, _)| is_unheld(*topic));
     let by_topic = unmatched.chunk_by(|a, b| a.0 == b.0).map(|readers| NewReaders {
         topic: readers[0].0,
-        name: name_if_unheld(ctx, readers[0].0).expect("the others were dropped"),
+        name: name_if_unheld(&ctx.meta, readers[0].0).expect("the others were dropped"),
         clients: readers.iter().map(|(_, client)| client.clone()).collect(),
     });
     by_topic.collect()
@@ -165,7 +166,9 @@ enum Verdict {
 }
 
 async fn examine(job: &Job, topic: TopicId) -> Verdict {
-    let Some(name) = job.with(move |ctx| name_if_unheld(ctx, topic)).await else { return Verdict::Unsure };
+    let Some(name) = job.with(move |ctx| name_if_unheld(&ctx.meta, topic)).await else {
+        return Verdict::Unsure;
+    };
     let before = find_subscribers(job, [name.clone()].into()).await;
     let nodes = job.with(|ctx| kafka_nodes(ctx)).await;
     let observed = job.ask_each(nodes, ObserveReaders { topic }, OBSERVATION_PERIOD + NODE_TIMEOUT).await;

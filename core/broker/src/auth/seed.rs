@@ -111,7 +111,7 @@ impl Seeder {
 }
 
 /// The next command of [`Login::Reinstate`](crate::api::request::Login::Reinstate). The permission comes last, so that
-/// whoever knows the account's earlier password never has it.
+/// a client with the account's earlier password never has it.
 pub(super) fn reinstatement(ctx: &Context, name: &str) -> Result<Command, Reason> {
     let seed =
         ctx.rt.config.seed_users.iter().find(|seed| *seed.name == *name).ok_or(Reason::UserNotFound)?;

@@ -138,7 +138,7 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
             trash::undelete(ctx, &mut node.tier, id, &topic, wanted, force)
         }
         R::AcceptLoss { topic, loss } => accept_loss::serve(ctx, id, &topic, loss),
-        R::ListGaps { topic } => accept_loss::list_gaps(ctx, &node.reader, &topic),
+        R::ListGaps { topic } => accept_loss::list_gaps(&ctx.meta, &node.reader, &topic),
         R::AcceptGaps { topic, gaps } => accept_loss::accept_gaps(ctx, &node.reader, id, &topic, gaps),
 
         // Settings and policies.

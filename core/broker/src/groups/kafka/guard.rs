@@ -18,7 +18,7 @@ use crate::api::event::RequestId;
 use crate::api::kafka::share_groups::SHARE;
 use crate::context::Context;
 use crate::groups::commit::Error;
-use crate::metadata::MetadataError;
+use crate::metadata::{Catalog, MetadataError};
 use crate::runtime::tags::groups::{KafkaAnswer, KafkaQuery};
 
 /// How long after its last request a group that has passed still counts as running natively.
@@ -67,7 +67,7 @@ impl Guard {
             Ok(Some(group)) if group.protocol == SHARE => Err(Error::Meta(MetadataError::WrongGroupKind)),
             Ok(Some(_)) => Err(Error::KafkaMembers),
             Ok(None) => Ok(()),
-            Err(_) if self.passed_at.contains_key(key) || has_no_kafka_commit(ctx, key) => Ok(()),
+            Err(_) if self.passed_at.contains_key(key) || has_no_kafka_commit(&ctx.meta, key) => Ok(()),
             Err(_) => Err(Error::Meta(MetadataError::Unavailable)),
         };
         if result.is_ok() {
@@ -87,7 +87,7 @@ impl Guard {
 }
 
 /// `false` also if this node does not store the group's positions.
-fn has_no_kafka_commit(ctx: &Context, key: &GroupKey) -> bool {
-    ctx.meta.holds_positions(key.topic)
-        && ctx.meta.resolve(key.topic).is_ok_and(|topic| !topic.has_kafka_commit(&key.group))
+fn has_no_kafka_commit(meta: &Catalog, key: &GroupKey) -> bool {
+    meta.holds_positions(key.topic)
+        && meta.resolve(key.topic).is_ok_and(|topic| !topic.has_kafka_commit(&key.group))
 }

@@ -41,7 +41,7 @@ fn note_reader(
     topic: TopicId,
     partitions: impl Iterator<Item = u32>,
 ) {
-    if !ctx.meta.state_for(topic).can_hold_splits(topic) {
+    if !ctx.meta.resolve(topic).is_ok_and(|live| live.vnode().can_hold_splits(topic)) {
         return;
     }
     let now = ctx.rt.now;

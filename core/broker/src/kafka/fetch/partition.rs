@@ -20,6 +20,7 @@ use crate::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch};
 use crate::api::maintenance_config::SkipOrigin;
 use crate::context::Context;
 use crate::kafka::Deps;
+use crate::metadata::Catalog;
 use crate::payload::{Frames, Projection};
 use crate::probe::probe;
 use crate::read::{Batches, Caller, Found, Gap};
@@ -309,7 +310,7 @@ impl Partition {
             }
             let step = match place {
                 Ok(place) => self.read(deps, totals, skips, place, resumed.take()),
-                Err(State::Failed(Error::OutOfRange)) if self.pass_jump(deps.ctx) => continue,
+                Err(State::Failed(Error::OutOfRange)) if self.pass_jump(&deps.ctx.meta) => continue,
                 Err(State::Failed(Error::OutOfRange)) if self.pass_expired_replay(deps, skips) => continue,
                 Err(state) => break state,
             };
@@ -356,8 +357,8 @@ impl Partition {
 
     /// Passes a jump below the first retained offset, and returns whether it has. The client would otherwise reset its
     /// offset, by default to the end, although none of the records that it waits for has expired.
-    fn pass_jump(&mut self, ctx: &Context) -> bool {
-        let Ok(topic) = ctx.meta.resolve(self.asked.topic) else { return false };
+    fn pass_jump(&mut self, meta: &Catalog) -> bool {
+        let Ok(topic) = meta.resolve(self.asked.topic) else { return false };
         let Some(chain) = topic.chain(self.asked.partition) else { return false };
         let at = chain.position_at(self.next);
         let range = topic.range_id(at.range);
@@ -446,7 +447,13 @@ impl Partition {
         };
         ControlFlow::Break(match result {
             Ok(Found::Batches(batches)) => return self.take(deps, totals, place, batches),
-            Ok(Found::Gap(_)) if deps.ctx.meta.state_for(range.topic).is_lost_checkpoint(range, from) => {
+            Ok(Found::Gap(_))
+                if deps
+                    .ctx
+                    .meta
+                    .resolve(range.topic)
+                    .is_ok_and(|topic| topic.vnode().is_lost_checkpoint(range, from)) =>
+            {
                 State::Failed(Error::OutOfRange)
             }
             Ok(Found::Gap(gap)) => {

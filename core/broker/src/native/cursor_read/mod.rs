@@ -203,8 +203,9 @@ impl CursorRead {
                 Ok(Found::Removed) => match self.scan.until {
                     // The scan was planned before the removal, and reads the later ranges by itself.
                     Some(until) => {
-                        let vnode = deps.ctx.meta.state_for(self.topic);
-                        let gap = Gap::expired(vnode, range, position.next..until);
+                        let topic =
+                            deps.ctx.meta.resolve(self.topic).expect("the range was just found in it");
+                        let gap = Gap::expired(topic.vnode(), range, position.next..until);
                         self.skip(deps.ctx, skips, gap);
                     }
                     None => self.leave_removed_ranges(deps.ctx, skips),
@@ -270,7 +271,7 @@ impl CursorRead {
         }
         let end = end?.min(self.scan.until.unwrap_or(Offset(u64::MAX)));
         let range = RangeId { topic: self.topic, seq: before.range };
-        Some(Gap::expired(meta.state_for(self.topic), range, before.next..end))
+        Some(Gap::expired(meta.resolve(self.topic).ok()?.vnode(), range, before.next..end))
     }
 
     /// Until when the read waits for the location, whatever wait the client has asked for.
@@ -516,13 +517,15 @@ impl CursorRead {
     /// Starts a new pass outside all removed ranges. The offsets that were not read there count as expired.
     fn leave_removed_ranges(&mut self, ctx: &mut Context, skips: &mut SkipTracker) {
         let Ok(topic) = ctx.meta.resolve(self.topic) else { return };
-        let unread: Vec<_> = topic.unread_removed(&self.positions).collect();
+        let with_gap = |(from, to): (SpanPosition, Offset)| {
+            let range = RangeId { topic: self.topic, seq: from.range };
+            (from, Gap::expired(topic.vnode(), range, from.next..to))
+        };
+        let unread: Vec<_> = topic.unread_removed(&self.positions).map(with_gap).collect();
         probe!("read: a reader has missed records of a removed range", !unread.is_empty());
         let positions = positions::leave_removed(topic, &self.positions);
         self.restart_at(positions);
-        for (from, to) in unread {
-            let range = RangeId { topic: self.topic, seq: from.range };
-            let gap = Gap::expired(ctx.meta.state_for(self.topic), range, from.next..to);
+        for (from, gap) in unread {
             self.report_gap(ctx, skips, from, gap);
         }
     }
