@@ -55,7 +55,7 @@ pub(crate) struct OffsetsOf {
 /// The topics with positions of a group, each with whether a Kafka client has written them.
 #[derive(Debug, Codec)]
 pub(crate) struct TopicsOf {
-    group: GroupName,
+    pub(super) group: GroupName,
 }
 
 /// The groups of these coordinator topics.

@@ -16,6 +16,7 @@ pub(crate) mod cluster_wide;
 pub(crate) mod credentials;
 mod drain;
 pub(crate) mod flags;
+pub(crate) mod group_backlog;
 pub(crate) mod group_offsets;
 pub(crate) mod group_starts;
 pub(crate) mod growth;
@@ -165,6 +166,9 @@ impl Admin {
                 deps.ctx.emit(InternalEvent::SummariesWanted);
             }
             InternalEvent::GroupTopicsWanted(group, user) => self.find_group_topics(deps, group, user),
+            InternalEvent::GroupBacklogWanted(group) => {
+                self.jobs.spawn(|job| group_backlog::check(job, group.clone()))
+            }
             InternalEvent::NewElasticReaders => self.jobs.spawn(ungrouped_readers::match_new_readers),
             InternalEvent::SplitWanted(topic) => {
                 self.jobs.spawn(|job| ungrouped_readers::check_split(job, *topic))

@@ -297,6 +297,9 @@ impl Groups {
                 let key = GroupKey { topic: *topic, group: group.clone() };
                 self.members.coordinator.announce_skip(&self.members.local.env(deps.ctx), &key);
             }
+            E::GroupBacklogChecked { group, is_caught_up } => {
+                self.on_backlog_checked(deps, group, *is_caught_up)
+            }
             E::MetadataAdvanced => self.catch_up(deps.ctx),
             _ => return,
         }

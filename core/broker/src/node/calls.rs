@@ -10,6 +10,7 @@ use crate::admin::announcement::AnnounceLeader;
 use crate::admin::awaited_failovers::ExpediteFailovers;
 use crate::admin::awaited_seals::CompleteSeal;
 use crate::admin::capacity::TurnRequest;
+use crate::admin::group_backlog::IsCaughtUp;
 use crate::admin::group_starts::{ReadTraces, WatchStarts};
 use crate::admin::growth::LearnGrowth;
 use crate::admin::handover::PrepareHandover;
@@ -49,6 +50,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         ListFenced::KIND => serve::<ListFenced>(job, body).await,
         AskFigures::KIND => serve::<AskFigures>(job, body).await,
         FindMembers::KIND => serve::<FindMembers>(job, body).await,
+        IsCaughtUp::KIND => serve::<IsCaughtUp>(job, body).await,
         FindSubscribers::KIND => serve::<FindSubscribers>(job, body).await,
         ObserveReaders::KIND => serve::<ObserveReaders>(job, body).await,
         WatchStarts::KIND => serve::<WatchStarts>(job, body).await,

@@ -165,6 +165,8 @@ pub(crate) enum InternalEvent {
     // From `native` and `groups`.
     /// The connection has begun to fetch, so its commits are those of a consumer.
     FirstFetch(ConnectionId),
+    /// Offsets of this Kafka group are due to expire, unless it has unread records in another topic.
+    GroupBacklogWanted(GroupName),
 
     // From `kafka`.
     /// Kafka consumers have begun to fetch elastic topics, and may belong to no group.
@@ -185,6 +187,11 @@ pub(crate) enum InternalEvent {
     // From `admin`.
     /// Follows each `GroupTopicsWanted`.
     GroupTopicsFound(GroupName, Arc<str>, Arc<tags::kafka_groups::GroupTopics>),
+    /// Follows each `GroupBacklogWanted`.
+    GroupBacklogChecked {
+        group: GroupName,
+        is_caught_up: bool,
+    },
     /// Follows each `SplitWanted`.
     SplitChecked {
         topic: TopicId,

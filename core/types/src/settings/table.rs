@@ -298,8 +298,8 @@ table! {
     native(KAFKA_GROUP_RETENTION_MS, Kind::Millis(1, YEAR_MS), WEEK)
         .higher_is_safer()
         .for_cluster(variable("KAFKA_GROUP_RETENTION_MS", After("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
-            "Time after which an empty Kafka group is deleted with its offsets. Unless you set this, it keeps them in \
-             each topic where it has unread records, while the table of groups is less than half full.",
+            "Time after which an empty Kafka group is deleted with its offsets. Unless you set this, it keeps them all \
+             while it has unread records in any topic and the table of groups is less than half full.",
         ))
         => kafka_group_retention: Duration,
     native("kafka.transactional.id.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)

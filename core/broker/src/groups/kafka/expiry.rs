@@ -1,16 +1,18 @@
 //! Deletes the offsets of abandoned Kafka groups, because applications generate group names.
 //!
-//! The leader of each topic's vnode decides for that topic, so no census is needed. Offsets go once their last
+//! The leader of each topic's vnode decides for that topic. Offsets go once their last
 //! commit, and the departure of the group's last member, are both older than the retention time. A position
 //! that the native protocol has ever written stays.
 //!
 //! A consumer with `auto.offset.reset=latest` would then skip the group's lag. So the lag is measured first, and a
-//! group that has one keeps its offsets, with two exceptions:
+//! group that has one in any topic keeps its offsets in all of them, with two exceptions:
 //! - The operator has chosen the retention time.
-//! - The table of groups is *crowded*, which means half full. The oldest lagging groups then go, one at a time, until
-//!   it no longer is.
+//! - The table of groups is *crowded*, which means half full. The offsets without a lag then go, and after them the
+//!   oldest with one, one at a time, until it no longer is.
 //!
 //! In both cases, the time until the expiry is part of the group's headroom.
+//!
+//! `admin::group_backlog` looks at the other topics, for one group at a time. The search waits for it.
 
 use std::time::Duration;
 
@@ -18,17 +20,18 @@ use bytes::Bytes;
 use metadata::machine::Version;
 use metadata::vnode::{Command, ExpireGroup};
 use peer::message::group::GroupKey;
-use types::collections::SortedSet;
+use types::collections::{SortedMap, SortedSet};
 use types::settings::{KAFKA_GROUP_RETENTION_MS, Source};
 use types::{GroupName, TopicId, VnodeId, WallTime, limits};
 use wire::response::{GroupProgress, GroupState, Headroom};
 
 use crate::api::action::LogEvent;
 use crate::context::Context;
+use crate::groups::lag::coordinates;
 use crate::metadata::Catalog;
-use crate::runtime::VnodeResult;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::groups::{ExpiryProposal, GroupsTimer};
+use crate::runtime::{InternalEvent, VnodeResult};
 
 const GROUPS_PER_STEP: usize = 256;
 /// An idle group is measured, and costs as much as this many others.
@@ -47,6 +50,10 @@ pub(in crate::groups) struct Expiry {
     evictable: SortedSet<(WallTime, GroupKey)>,
     /// The one whose turn it is.
     evicting: Option<GroupKey>,
+    /// The topics without a lag that wait for a look at their group's other topics. They count as queries in flight.
+    unchecked: SortedMap<GroupName, Vec<TopicId>>,
+    /// Those whose group has no lag anywhere, during their last measurement.
+    cleared: SortedSet<GroupKey>,
 }
 
 impl Expiry {
@@ -109,22 +116,58 @@ impl Expiry {
     ) {
         self.queries_in_flight -= 1;
         let has_its_turn = self.evicting.take().is_some_and(|evicting| evicting == *key);
+        let is_cleared = self.cleared.remove(key);
         // The end of a range is unknown, as after a restart. The next search decides, so no lag goes unreported.
         let Some(lag) = lag else { return };
         let Some(at) = expired_commit(ctx, key).filter(|_| is_abandoned) else { return };
-        if lag == 0 || has_its_turn || is_retention_chosen(ctx) {
+        let is_dispensable = lag == 0 && (is_cleared || is_crowded(ctx, key));
+        if is_dispensable || has_its_turn || is_retention_chosen(ctx) {
             let topic = key.topic;
             let group = Bytes::copy_from_slice(key.group.as_bytes());
             let name = ctx.meta.topic_display_name(topic);
             let report = LogEvent::OffsetsExpired { topic: name, group: types::name::escape(&group), lag };
             let expire = ExpireGroup { topic, group, idle_since: WallTime(at.0.saturating_add(1)) };
             ctx.propose_as_leader(&Command::ExpireGroup(expire), ExpiryProposal(Box::new(report)));
+        } else if lag == 0 {
+            self.await_backlog_check(ctx, key);
         } else if is_crowded(ctx, key) {
             self.evictable.insert((at, key.clone()));
             if self.evictable.len() > EVICTIONS_MAX {
                 self.evictable.pop_last();
             }
         }
+    }
+
+    fn await_backlog_check(&mut self, ctx: &mut Context, key: &GroupKey) {
+        if self.unchecked.is_empty() {
+            ctx.emit(InternalEvent::GroupBacklogWanted(key.group.clone()));
+        }
+        self.unchecked.entry(key.group.clone()).or_default().push(key.topic);
+        self.queries_in_flight += 1;
+    }
+
+    /// Returns the groups to measure again, because records or members may have come meanwhile. Each must lead to
+    /// [`Self::on_answer`].
+    pub(super) fn on_backlog_checked(
+        &mut self,
+        ctx: &mut Context,
+        group: &GroupName,
+        is_caught_up: bool,
+    ) -> Vec<GroupKey> {
+        let topics = self.unchecked.remove(group).expect("a check ends once");
+        if let Some(next) = self.unchecked.keys().next() {
+            ctx.emit(InternalEvent::GroupBacklogWanted(next.clone()));
+        }
+        let mut keys = Vec::new();
+        for topic in topics {
+            if is_caught_up && coordinates(ctx, topic) {
+                keys.push(GroupKey { topic, group: group.clone() });
+            } else {
+                self.queries_in_flight -= 1;
+            }
+        }
+        self.cleared.extend(keys.iter().cloned());
+        keys
     }
 }
 

@@ -13,7 +13,7 @@ use metadata::vnode::{self, OffsetChanges};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
 use types::collections::SharedSort;
-use types::{Codec, NodeId, TopicId, WallTime};
+use types::{Codec, GroupName, NodeId, TopicId, WallTime};
 use wire::response::{GroupInfo, KafkaGroup, MemberClient, MemberInfo};
 use wire::{Payload, Reason};
 
@@ -89,7 +89,17 @@ impl Groups {
 
     /// Measures the next idle groups. Their Kafka coordinators are asked afterwards, so that the answers are fresh.
     pub(super) fn expire_offsets(&mut self, deps: &mut Deps<'_>) {
-        for key in self.expiry.step(deps.ctx) {
+        let idle = self.expiry.step(deps.ctx);
+        self.measure_idle_groups(deps, idle);
+    }
+
+    pub(super) fn on_backlog_checked(&mut self, deps: &mut Deps<'_>, group: &GroupName, is_caught_up: bool) {
+        let cleared = self.expiry.on_backlog_checked(deps.ctx, group, is_caught_up);
+        self.measure_idle_groups(deps, cleared);
+    }
+
+    fn measure_idle_groups(&mut self, deps: &mut Deps<'_>, keys: Vec<GroupKey>) {
+        for key in keys {
             self.measure_lag(deps, key, LagRequester::Expiry).expect("only queries are limited");
         }
     }

@@ -218,7 +218,7 @@ impl LagTracker {
             rows: Vec::new(),
             next_row: 0,
             reading: SortedMap::new(),
-            reads_left: if (shared_round.is_some() || requester == LagRequester::Expiry) && !is_sparse {
+            reads_left: if (shared_round.is_some() || is_for_expiry(requester)) && !is_sparse {
                 SURVEY_READS_MAX
             } else {
                 limits::LAG_READS_MAX
@@ -425,6 +425,7 @@ impl LagTracker {
             LagRequester::Client { id, .. } => ctx.reply(id, Err(Reason::Unavailable)),
             LagRequester::Job(tag) => ctx.rt.complete_job(tag, Measured::Unavailable),
             LagRequester::Explain(tag) => ctx.rt.complete_job(tag, GroupEvidence::Err(Reason::Unavailable)),
+            LagRequester::CaughtUp(tag) => ctx.rt.complete_job(tag, false),
             LagRequester::Survey => self.continue_survey(ctx),
             LagRequester::Sweep => ctx.rt.timers.set(GroupsTimer::LagSweep, ctx.rt.now),
             // Nothing expires on an absent topic, but the expiry waits for its answer.
@@ -482,6 +483,9 @@ impl LagTracker {
                 self.on_group_surveyed(ctx, key, &assessment.progress, has_native_members);
             }
             LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag, assessment.progress),
+            LagRequester::CaughtUp(tag) => {
+                ctx.rt.complete_job(tag, lag.records == 0 && seen.appended.is_some())
+            }
             LagRequester::Expiry => {
                 let is_known = lag.records > 0 || seen.appended.is_some();
                 query_kafka_group(ctx, key, KafkaQuery::Expiry { lag: is_known.then_some(lag.records) });
@@ -538,7 +542,11 @@ impl LagTracker {
 
 /// Whether someone waits for the result.
 fn is_query(requester: LagRequester) -> bool {
-    !matches!(requester, LagRequester::Survey | LagRequester::Sweep | LagRequester::Expiry)
+    !matches!(requester, LagRequester::Survey | LagRequester::Sweep) && !is_for_expiry(requester)
+}
+
+fn is_for_expiry(requester: LagRequester) -> bool {
+    matches!(requester, LagRequester::Expiry | LagRequester::CaughtUp(_))
 }
 
 /// A position that is beyond the end of its range. Only the positions from the start of the measurement

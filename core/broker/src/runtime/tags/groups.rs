@@ -149,4 +149,6 @@ pub(crate) enum LagRequester {
     Sweep,
     /// The last look at a Kafka group before its offsets expire. It reads as little as a survey.
     Expiry,
+    /// The same look, for the expiry in another of the group's topics. The job learns whether the lag is known to be 0.
+    CaughtUp(super::JobTag),
 }

@@ -372,6 +372,57 @@ fn lagging_group_outlasts_the_retention_unless_the_table_is_crowded_or_an_operat
 }
 
 #[test]
+fn group_keeps_its_offsets_in_all_topics_while_one_has_a_lag_or_does_not_answer() {
+    use crate::admin::group_backlog::IsCaughtUp;
+    use crate::jobs::calls::Call;
+
+    const DAY_MS: u64 = 86_400_000;
+    let mut cluster = with_kafka_port(Cluster::with_nodes(3));
+    cluster.reshard(4);
+    cluster.advance(Duration::from_secs(5));
+    let name_of = |topic: &str| TopicName::new(topic.as_bytes()).unwrap();
+    let leader_of =
+        |topic: &str| cluster.leader(cluster.nodes[0].node.ctx.meta.vnode_for_name(&name_of(topic)));
+    let mut names = (0..100).map(|it| format!("t{it}"));
+    let other: &'static str = names.find(|it| leader_of(it) != leader_of("t")).unwrap().leak();
+    for topic in ["t", other] {
+        cluster.succeed(0, create(topic));
+        assert_eq!(cluster.call(0, produce(topic, &["a", "b", "c"])), produced(3));
+    }
+    for (group, topic, offset) in
+        [("behind", "t", 3), ("behind", other, 1), ("done", "t", 3), ("done", other, 3)]
+    {
+        let node = coordinator(&cluster, group);
+        let reply = ask(&mut cluster, node, commit_on(name_of(topic), group, offset));
+        assert_eq!(reply, GroupReply::OffsetsChanged { partitions: 1 });
+    }
+    let wall = cluster.nodes[0].wall.0 + 8 * DAY_MS;
+    for node in &mut cluster.nodes {
+        node.wall.0 = wall;
+    }
+    let expired = |cluster: &Cluster| {
+        let events = cluster.nodes.iter().flat_map(|node| &node.log_events);
+        Vec::from_iter(events.filter_map(|event| match event {
+            LogEvent::OffsetsExpired { group, .. } => Some(group.clone()),
+            _ => None,
+        }))
+    };
+
+    cluster.hold(|_, _, message| matches!(message, Message::Job { kind, .. } if *kind == IsCaughtUp::KIND));
+    cluster.advance(Duration::from_secs(1300));
+    assert!(!cluster.held.is_empty());
+    cluster.time_out_held();
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(expired(&cluster), Vec::<String>::new());
+
+    cluster.hold = None;
+    cluster.time_out_held();
+    cluster.advance(Duration::from_secs(1300));
+    assert_eq!(expired(&cluster), ["done", "done"]);
+    assert_eq!(offset_in(cluster.call(0, query("behind", true))), Some(3));
+}
+
+#[test]
 fn no_node_lets_a_native_client_move_the_offsets_of_a_running_kafka_group() {
     let (mut cluster, leader, group) = cluster_with_remote_coordinator();
     let group: &'static str = group.leak();
