@@ -6,6 +6,10 @@
 //!
 //! Every failure leaves the start unknown, and another consumer of that name can only lower the member's own. Both make
 //! the group repeat records after a split, and not skip them.
+//!
+//! The exception is a member that stays silent in a partition for the whole watch, while such a consumer begins there.
+//! The nodes then see the same requests as if the member had begun, because clients fetch on other connections than the
+//! one to their coordinator.
 
 use std::time::Duration;
 
