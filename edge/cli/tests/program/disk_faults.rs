@@ -165,6 +165,11 @@ fn removed_segment_directory_stops_acknowledgements_into_it() {
         broker.kill();
         let _broker = start(&fixture);
         load.wait_writable(&fixture);
+        assert!(
+            malachi(&fixture, "admin", &["consume", "t0"]).is_err(),
+            "the destroyed records are not missed"
+        );
+        malachi(&fixture, "admin", &["topic", "accept-loss", "t0", "--yes"]).unwrap();
         load.assert_nothing_lost(&fixture);
     }
 }
