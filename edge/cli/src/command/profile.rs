@@ -151,7 +151,7 @@ fn save(file: &Profiles, args: &Save, is_new: bool) -> anyhow::Result<()> {
     let status = if is_current {
         "it is the current profile".to_owned()
     } else {
-        format!("select it with `malachi profile use {}`", types::text::quote(&name))
+        format!("select it with `malachi profile use {}`", types::text::quote(name))
     };
     Ok(print::line(&format_args!("Profile {name:?} saved in {}; {status}", path.display()))?)
 }

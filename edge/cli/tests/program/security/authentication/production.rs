@@ -51,7 +51,8 @@ fn development_passwords_of_a_directory_log_in_nowhere() {
     let report = fixture.run("config check").unwrap();
     let mut broker = fixture.start();
     broker.allow_log(" WARN ");
-    let ways: [&(dyn Fn(&str, &str) -> bool + Sync); 4] = [
+    type LogIn<'a> = &'a (dyn Fn(&str, &str) -> bool + Sync);
+    let ways: [LogIn<'_>; 4] = [
         &|user, password| log_in(&fixture, &auth(user, password)).is_ok(),
         &|user, password| connect(kafka).offer("PLAIN", format!("\0{user}\0{password}")).is_ok(),
         &|user, password| connect(kafka).scram(user, password).is_ok(),
