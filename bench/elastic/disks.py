@@ -1,7 +1,7 @@
 """Five nodes, of which one has a quarter of the others' space. Mounting their volumes needs root.
 
-They take about 10 GB of memory. The small one is fuller by its journal, by the balancer's slack and by the writes
-between two passes, each of which is about 5% of so small a disk.
+They take about 10 GB of memory. The small one is fuller by its journal, by the balancer's slack and by the
+writes between two passes, each of which is about 5% of so small a disk.
 """
 
 import shutil

@@ -1,7 +1,7 @@
 """Six nodes, and four hot partitions that share a leader.
 
-Their twelve replicas cannot be divided evenly, because a leader also serves the group. The best that is possible
-leaves the busiest node at 1.1 to 1.2 times the mean.
+Their twelve replicas cannot be divided evenly, because a leader also serves the group. The best that is
+possible leaves the busiest node at 1.1 to 1.2 times the mean.
 """
 
 import contextlib

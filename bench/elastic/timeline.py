@@ -1,9 +1,9 @@
 """Grows three nodes to six, kills one, and drains back to three, under producers and a group.
 
-The reported load is that of `cluster status`. The measured load, which the picture shows, does not rely on the
-balancer: it adds the bytes that a node has served to those that the producers wrote to its open segments. Its
-limits are wider because it leaves out the cost of requests. After a move it changes in two steps: the appends
-go at once, and the consumers follow when the former leader redirects them.
+The reported load is that of `cluster status`. The measured load, which the picture shows, does not rely on
+the balancer: it adds the bytes that a node has served to those that the producers wrote to its open segments.
+Its limits are wider because it leaves out the cost of requests. After a move it changes in two steps: the
+appends go at once, and the consumers follow when the former leader redirects them.
 """
 
 import statistics

@@ -19,9 +19,10 @@ parts. It exits with 1 if a step fails or a target is missed.
 |           | disk    | Disk space for each replica of one record, without the journal             |
 |           | pause   | The pause of busy partitions after one kill. Repeat a close result         |
 
-A step fails if one of its waits exceeds WAIT_SECONDS (180). KEEP=1 leaves the nodes' data, whose deletion can take
-minutes. The balance and replacement delays are shortened. Packets come from the kernel's counters in a network
-namespace, so they include bare TCP acknowledgements. The logs stay in target/compat/logs/large-benchmark.
+A step fails if one of its waits exceeds WAIT_SECONDS (180). KEEP=1 leaves the nodes' data, whose deletion can
+take minutes. The balance and replacement delays are shortened. Packets come from the kernel's counters in a
+network namespace, so they include bare TCP acknowledgements. The logs stay in
+target/compat/logs/large-benchmark.
 """
 
 # ruff: noqa: E402

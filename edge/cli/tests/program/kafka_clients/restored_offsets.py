@@ -1,4 +1,7 @@
-"""Reads restored topics with librdkafka's defaults, from offsets of their originals. mod.rs starts the broker."""
+"""Reads restored topics with librdkafka's defaults, from offsets of their originals.
+
+mod.rs starts the broker.
+"""
 
 import contextlib
 import json
@@ -12,7 +15,8 @@ from confluent_kafka import AcknowledgeType, Consumer, KafkaError, Producer, Sha
 
 DEADLINE_SECONDS = 60
 BROKER = {"bootstrap.servers": os.environ["BOOTSTRAP"]}
-# `empty` has no record in the backup, `expired` loses the restored ones, and the source adds a partition to `fixed`.
+# `empty` has no record in the backup, `expired` loses the restored ones, and the source adds a partition to
+# `fixed`.
 PARTITIONS = {"fixed": 3, "elastic": 2, "empty": 1, "expired": 1}
 SHARE_GROUPS = {"queue": "false", "ordered": "true"}
 
