@@ -60,7 +60,8 @@ fn one_read_on_any_node_holds_splits_across_restarts_until_the_topic_is_unpinned
 
 #[test]
 fn member_holds_no_split_but_a_second_consumer_with_its_client_id_does() {
-    let cases: [(&[(usize, u64)], usize, &[bool]); 3] =
+    type Readers = &'static [(usize, u64)];
+    let cases: [(Readers, usize, &[bool]); 3] =
         [(&[(1, 7)], 2, &[]), (&[(1, 7), (1, 8)], 1, &[true]), (&[(1, 7), (2, 8)], 1, &[false])];
     for (readers, partitions, held) in cases {
         let cluster = &mut cluster();

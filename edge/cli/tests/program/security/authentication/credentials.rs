@@ -118,7 +118,7 @@ fn credential_of_a_development_password_admits_no_padded_one_in_production() {
     broker.allow_log(" WARN ");
     for password in ["app123", "app123\0"] {
         assert!(log_in(&ports.fixture, &auth(USER, password)).is_err(), "{password:?}");
-        assert_eq!(ports.api.try_login(USER, password).status, 401, "{password:?}");
+        assert_eq!(ports.api.try_login(USER, password).status, 403, "{password:?}");
     }
 }
 
