@@ -12,6 +12,9 @@ use crate::invariants::Violation;
 
 /// Maximum wall-clock skew in either direction.
 pub(super) const CLOCK_STEP_MS: i64 = 4 * 3_600_000;
+/// How far ahead a record's timestamp may be: the default hour, plus [`CLOCK_STEP_MS`]. A node takes its stepped clock
+/// for the cluster time here, and would otherwise rightly refuse the records of a producer whose clock is right.
+pub(super) const TIMESTAMP_LEAD_MS: &str = "18000000";
 
 impl World {
     /// Usually heals the network, picks the next fault, and schedules another change.

@@ -242,7 +242,8 @@ fn raft() {
 
 #[test]
 fn loss() {
-    exceeds(&run("loss", 0..8), &[("records_dropped", 1000), ("damaged", 10)]);
+    // Like 0, 2, 5 and 7, the last two destroy segments.
+    exceeds(&run("loss", (0..8).chain([10, 12])), &[("records_dropped", 1000), ("damaged", 10)]);
 }
 
 /// These seeds upgrade to the canary, roll back and finalize under faults.

@@ -270,6 +270,7 @@ impl Records {
     pub(super) fn configure(&self, config: &mut Config) {
         let Some(settings) = self.settings else { return };
         config.set("replication.factor", settings.replication_factor);
+        config.set(types::settings::TIMESTAMP_AFTER_MS, super::fault_schedule::TIMESTAMP_LEAD_MS);
         config.segment_bytes = settings.segment_bytes;
         config.prepare_segments = settings.prepares_segments;
         config.scrub.interval = Some(Duration::from_secs(3));

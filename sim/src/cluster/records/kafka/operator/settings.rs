@@ -6,6 +6,7 @@ use types::settings::{self, Definition, Kind, Scope};
 use wire::request::SettingChanges;
 
 use super::state;
+use crate::cluster::fault_schedule::TIMESTAMP_LEAD_MS;
 use crate::cluster::records::bytes;
 use crate::cluster::world::World;
 
@@ -82,6 +83,7 @@ fn values(definition: &'static Definition) -> &'static [&'static str] {
         "tier.backup.interval.ms" | "tier.kept.spacing.ms" => &["1000", "4000"],
         // Records carry their numbers in their timestamps.
         settings::TIMESTAMP_TYPE => &["CreateTime"],
+        settings::TIMESTAMP_AFTER_MS => &[TIMESTAMP_LEAD_MS],
         // The checks of the Raft groups assume one size for the whole run.
         "vnode.replication.factor" => &[],
         // Each world chooses whether it balances.
