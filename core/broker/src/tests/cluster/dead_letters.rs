@@ -197,6 +197,14 @@ impl Fixture {
         if offset < stored.start { Some(RunState::Finished) } else { run.map(|run| run.state) }
     }
 
+    /// The letter of a lost record waits for the operator.
+    #[track_caller]
+    fn accept_loss_of(&mut self, offset: u64) {
+        self.cluster.advance(30 * SECOND);
+        assert_ne!(self.state("g", 0, offset), Some(RunState::Finished));
+        assert_eq!(crate::tests::kafka_fetch::accept_gaps(|request| self.call(request)), 1);
+    }
+
     #[track_caller]
     fn await_finished(&mut self, partition: u32, offsets: Range<u64>) {
         for _ in 0..600 {
@@ -567,6 +575,7 @@ fn lost_record_of_a_split_topic_gets_a_dead_letter_that_says_so() {
     it.lose(b"lost");
 
     it.add_target(create("dlq"));
+    it.accept_loss_of(1);
     it.await_finished(0, 0..3);
     it.await_finished(1, 0..3);
     let mut letters = it.letters(0);
@@ -591,6 +600,7 @@ fn lost_record_is_not_taken_for_an_aborted_one() {
     it.lose(b"lost");
 
     it.add_target(create("dlq"));
+    it.accept_loss_of(1);
     it.await_finished(0, 0..3);
     assert_eq!(values(&it.letters(0)), [Some("before"), None, Some("after")]);
     assert_eq!(it.stats().incomplete_letters, 1);
