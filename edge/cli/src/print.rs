@@ -15,7 +15,7 @@ pub(crate) fn line(text: &dyn Display) -> io::Result<()> {
     write_line(io::stdout(), |is_terminal| shown(text, is_terminal))
 }
 
-/// Like [`line`], with a style for the first `part` of `text`.
+/// Like [`line()`], with a style for the first `part` of `text`.
 pub(crate) fn styled_line(style: Style, part: &str, text: &dyn Display) -> io::Result<()> {
     write_line(io::stdout(), |is_terminal| style.paint_part(part, text, is_terminal))
 }
