@@ -3,7 +3,7 @@
 //! A read still tries every replica first, so records that an operator restores are served even if their loss was
 //! accepted. See [`metadata::vnode::LossState`].
 //!
-//! A reader learns of a loss only once the metadata has it. Whoever then asks any node for the topic's gaps finds it.
+//! A reader learns of a loss only once the metadata has it. Any node then lists it among the topic's gaps.
 
 use std::collections::VecDeque;
 use std::ops::Range;

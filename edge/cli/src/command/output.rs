@@ -30,8 +30,7 @@ pub(crate) enum Format {
     Kv,
     /// For people: record number, key, headers and value, with control characters escaped
     Full,
-    /// One JSON object per line, from which `produce --format json` restores any record exactly, and its partition if
-    /// the topics have equally many
+    /// One JSON object per line, from which `produce --format json` restores any record exactly
     Json,
     /// Like json, but a value that is a JSON object or array is nested instead of quoted
     JsonNested,

@@ -46,8 +46,7 @@ pub(crate) enum Format {
     Raw,
     /// Key and value separated by a tab
     Kv,
-    /// A JSON object with key, value, timestamp and headers. The value is a string or any other JSON. A record
-    /// from `consume` keeps its partition if the topics have equally many
+    /// A JSON object with key, value (a string or any JSON), timestamp and headers, as `consume` prints it
     #[value(alias = "json-nested")]
     Json,
     /// The whole input is the value of one record, byte for byte
