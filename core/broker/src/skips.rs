@@ -7,7 +7,7 @@
 //! - A skip is counted once per consumer group, and once for all readers without a group, however often it
 //!   repeats before a commit. If more records expire in between, only the new ones are added.
 //! - A Kafka client names no group, so the accepted losses that it passes are counted and logged per user.
-//! - A native reader is told of every loss that it passes.
+//! - A native reader gets an event for each loss that it passes.
 //! - The history is bounded, so a skip that was evicted from it is counted again.
 
 use std::collections::VecDeque;

@@ -421,7 +421,7 @@ impl Switches {
         }
     }
 
-    /// Every move of a range that takes records seals a segment.
+    /// Every move of a range with an active segment seals that segment.
     fn on_sealed(&mut self, ctx: &Context, range: RangeId) {
         let Some(usage) = self.ranges.get_mut(&range).filter(|_| ctx.meta.is_range_active(range)) else {
             return;
