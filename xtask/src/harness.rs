@@ -14,6 +14,14 @@ use crate::shell::{Result, cargo, check_status, command, json_path, output, vari
 /// `--lib` adds the native module of the Python package.
 const TARGETS: &str = "--lib --bins --tests --examples";
 
+/// Process tests that keep the processors busy against the clock of a lock, a login or a timeout. Beside others they
+/// would get too little done before it ends, so they run afterwards, one at a time.
+const RUN_ALONE: [&str; 3] = [
+    "kafka_clients::ordered_queue::keys_stay_in_order_through_crashes_failovers_handovers_and_a_split",
+    "replay::long_replay_resumes_after_a_restart_and_keeps_each_keys_order_through_splits",
+    "security::logins::two_hundred_consumers_from_one_address_return_after_a_restart_for_one_hash",
+];
+
 pub(crate) struct Binary {
     path: String,
     /// The directory of its package.
@@ -98,8 +106,25 @@ impl Binary {
 
     /// Runs every test that this machine can run, and prints a `SKIPPED` line for each of the others.
     pub(crate) fn run(&self, threads: usize) -> Result {
-        let mut command = self.command();
-        command.args(["--include-ignored", "--exact", &format!("--test-threads={threads}")]);
+        let skipped = self.skipped()?;
+        let command = |threads: usize| {
+            let mut command = self.command();
+            command.args(["--include-ignored", "--exact", &format!("--test-threads={threads}")]);
+            command.args(skipped.iter().flat_map(|name| ["--skip", name]));
+            command
+        };
+        println!("Running {}", self.path);
+        if self.kind() != Kind::Processes {
+            return run_quietly(&mut command(threads));
+        }
+        let together = run_quietly(command(threads).args(RUN_ALONE.iter().flat_map(|name| ["--skip", name])));
+        let alone = run_quietly(command(1).args(RUN_ALONE));
+        together.and(alone)
+    }
+
+    /// Prints and returns the tests that will not run.
+    fn skipped(&self) -> Result<Vec<String>> {
+        let mut skipped = Vec::new();
         for (name, needs) in self.ignored()? {
             // A drill takes minutes and needs the whole machine.
             let is_drill = name.starts_with("drills::");
@@ -111,11 +136,10 @@ impl Binary {
             };
             if let Some(reason) = reason {
                 println!("SKIPPED {name}: {reason}");
-                command.args(["--skip", &name]);
+                skipped.push(name);
             }
         }
-        println!("Running {}", self.path);
-        run_quietly(&mut command)
+        Ok(skipped)
     }
 }
 

@@ -15,8 +15,13 @@ use crate::{check, console, python, target_dir};
 const BUILD: Stage = Stage::new("build", "test build");
 /// The sequences of stages that start together after `BUILD`.
 const AFTER_BUILD: [&[Stage]; 3] = [
-    &[Stage::new("processes", "test processes"), Stage::new("edge", "test edge")],
-    &[Stage::new("python", "test python"), Stage::new("console", "test console")],
+    // Beside the process tests, a browser takes ten times as long, and can pass its timeouts.
+    &[
+        Stage::new("processes", "test processes"),
+        Stage::new("edge", "test edge"),
+        Stage::new("console", "test console"),
+    ],
+    &[Stage::new("python", "test python")],
     &[
         Stage::new("core", "test core").in_background(),
         Stage::new("doctests", "test doctests").in_background(),
@@ -41,8 +46,8 @@ const OPTIONAL_TOOLS: [(&str, &str); 9] = [
     ("minio", "MinIO and curl, the tests with S3"),
     ("haproxy", "HAProxy, the tests behind a proxy"),
 ];
-/// A process test uses about a fifth of a processor.
-const PROCESS_TESTS_PER_PROCESSOR: usize = 4;
+/// A process test uses about a third of a processor.
+const PROCESS_TESTS_PER_PROCESSOR: usize = 3;
 /// More at once would make the tests compete for the disk.
 const PROCESS_TESTS_MAX: usize = 24;
 
