@@ -1,4 +1,4 @@
-"""Measures the CPU time that clients cost Malachi and Kafka, and writes docs/performance/cpu.md.
+"""Measures the CPU time that clients cost Malachi and Kafka, and writes target/performance/cpu.md.
 
 `make compare` runs this. ONLY selects loads, as in 'read,groups-*'. BINARY names a build of Malachi, and
 BASELINE an older one to measure as well. It exits with 1 if a measurement fails, but not for a missed target.
@@ -32,7 +32,7 @@ def parse() -> argparse.Namespace:
     add("--warm-up", type=int, help="rounds before those (%(default)s)")
     add("--again", action="store_true", help="also repeat the measurements that are saved already")
     add("--render", action="store_true", help="only write the page, from the saved results")
-    add("--docs", type=Path, default=ROOT / "docs", help="where to write the results and the page")
+    add("--docs", type=Path, default=ROOT / "target", help="where to write the results and the page")
     add("--dir", type=Path, default=ROOT / "target", help="a directory on the disk under test")
     add("--profiler", help="runs beside each measurement, with the nodes' ids, as in 'perf record -p'")
     parser.set_defaults(**FULL)
