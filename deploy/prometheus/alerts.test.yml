@@ -413,7 +413,7 @@ tests:
           - exp_labels: { severity: warning, job: malachi, topic: t, group: g }
             exp_annotations:
               summary: Retention deleted records of t before g committed them
-              runbook: docs/operators/alerts.md#malachiconsumerlostrecords
+              runbook: docs/operators/alerts.md#malachiconsumerlostrecords-1
 
   - interval: 1m
     input_series:

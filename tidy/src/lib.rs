@@ -8,10 +8,12 @@
 #![cfg(test)]
 #![allow(clippy::unwrap_used)]
 
+mod alerts;
 mod broker_layers;
 #[path = "../../xtask/src/capabilities.rs"]
 mod capabilities;
 mod catalog;
+mod citations;
 mod code;
 mod commands;
 mod compiled_documents;
@@ -28,6 +30,7 @@ mod markdown;
 mod mutants;
 mod portability;
 mod publishing;
+mod references;
 mod simulated_driver;
 mod topic_lookups;
 mod tree;

@@ -16,7 +16,7 @@ fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The anchors that GitHub generates for the headings in `text`.
-fn anchors(text: &str) -> Vec<String> {
+pub(crate) fn anchors(text: &str) -> Vec<String> {
     let mut anchors = Vec::new();
     for (_, heading) in prose(text).filter(|(_, line)| line.starts_with('#')) {
         let mut slug = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
@@ -49,7 +49,9 @@ fn violations(path: &str, text: &str) -> Vec<String> {
         {
             found.push(format!("{path}:{number}: longer than {COLUMNS_MAX} columns"));
         }
-        let links = line.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next());
+        let inline = line.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next());
+        let defined = line.strip_prefix('[').and_then(|rest| rest.split_once("]: ")).map(|(_, link)| link);
+        let links = inline.chain(defined);
         let broken = links.filter(|link| !link.contains(':') && !resolves(path, text, link));
         found.extend(broken.map(|link| format!("{path}:{number}: broken link {link}")));
     }
@@ -68,6 +70,7 @@ fn rules_detect_violations() {
     let count = |text: &str| violations("docs/new.md", text).len();
     assert_eq!(count("# A `b`?\n## A b\n[x](#a-b) [x](#a-b-1) [x](../README.md)"), 0);
     assert_eq!(count("[x](#gone) [x](gone.md) [x](../README.md#gone)"), 3);
+    assert_eq!(count("[x]: ../README.md\n[y]: ../README.md#gone"), 1);
     let long = "x".repeat(COLUMNS_MAX + 1);
     assert_eq!(count(&format!("|{long}\n```\n{long}\n```\n{long}")), 1);
 }
