@@ -32,8 +32,8 @@ In a pipe, tables give sizes in bytes and durations in milliseconds. Progress ba
 ";
 
 const OTHER_SPELLINGS: &str = "\
-`ring`, `reshard`, `rebalance` and `flag` also work without `cluster`, as in release 0.5. So do many habits from
-Kafka's tools, such as `malachi topics --bootstrap-server HOST --describe --topic orders`.
+`ring`, `reshard`, `rebalance` and `flag` also work without `cluster`. So do many habits from Kafka's tools,
+such as `malachi topics --bootstrap-server HOST --describe --topic orders`.
 ";
 
 const ERRORS_INTRO: &str = r#"# Error reference

@@ -3,6 +3,8 @@
 //! Clap's definition has one spelling of each command, which the help, the completions and the reference list.
 //! [`respell`] rewrites the other spellings into it before parsing.
 
+#[cfg(all(test, feature = "server"))]
+mod documented;
 pub(crate) mod help;
 mod hints;
 mod respell;

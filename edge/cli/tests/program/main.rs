@@ -67,6 +67,8 @@ mod from_kafka;
 #[cfg(feature = "server")]
 mod fuzz;
 #[cfg(feature = "server")]
+mod guides;
+#[cfg(feature = "server")]
 mod http;
 #[cfg(feature = "server")]
 mod idempotence;
