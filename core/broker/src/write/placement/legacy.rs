@@ -1,8 +1,8 @@
-//! The placement of release 0.5: every node computes a range's nodes from a hash, and a range returns to that primary.
+//! Placement by hash: every node computes a range's nodes by itself, and a range returns to that primary.
 //!
-//! It serves the ranges that have no assignment, because the cluster is not finalized or has not reached them yet. It
-//! also orders the stand-ins of a manual assignment. Nodes of both releases must agree on all of this, so nothing here
-//! may change. The next release deletes this module.
+//! It serves the ranges that have no assignment: those that the balancer has not reached yet, and all of them below
+//! `Version::RELEASE_0_6`. It also orders the stand-ins of a manual assignment. During a rolling upgrade, nodes of two
+//! releases must agree on all of this, so nothing here may change.
 
 use metadata::cluster::NodeState;
 use placement::rank::{Item, rank, ring_from, round_robin};
