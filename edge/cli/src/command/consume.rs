@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if since.zip(until).is_some_and(|(since, until)| since > until) {
         bail!(failure::usage("--since is later than --until (a duration counts back from now)"));
     }
-    let reading = Reading::open("consume", &read, &connect).await?;
+    let reading = Reading::open("consume", &read, &connect, follow).await?;
     if let Some(id) = id {
         return reading.print_record(&id).await;
     }

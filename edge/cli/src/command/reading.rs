@@ -1,8 +1,8 @@
 //! What `consume` and `subscribe` share: their common flags, and the loop that prints records and events.
 //!
 //! A record is committed only after it has been written and flushed, so delivery is at-least-once even if the
-//! process is killed. If the output is a [`Pipe`], its reader must also have gone on to later records. With
-//! `--exec`, the command must have succeeded.
+//! process is killed. If the output is a [`Pipe`], its reader must also have gone on to later records, and have kept
+//! the pipe open. With `--exec`, the command must have succeeded.
 
 use std::io::StdoutLock;
 use std::process::ExitCode;
@@ -35,8 +35,8 @@ pub(super) struct ReadArgs {
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
     topic: String,
     /// Join this consumer group: share the topic's ranges with its other members, resume from its committed
-    /// position, and commit printed records. If a pipe's reader reads ahead and then fails, it misses committed
-    /// records; --exec does not (default: no group, and nothing is committed)
+    /// position, and commit printed records. If a pipe's reader exits early, the group gets its latest records
+    /// again. Only --exec also notices a failure after the last record (default: no group, and nothing is committed)
     #[arg(long, short, short_alias = 'G', value_parser = NonEmptyStringValueParser::new())]
     pub(super) group: Option<String>,
     /// Name of this member within --group. A later process with the same name makes this one exit (default:
@@ -125,6 +125,7 @@ impl<'a> Reading<'a> {
         command: &str,
         args: &'a ReadArgs,
         connect: &ConnectArgs,
+        follows: bool,
     ) -> anyhow::Result<Self> {
         if args.member.is_some() && args.group.is_none() {
             anyhow::bail!(failure::usage("--member requires --group (a member belongs to a consumer group)"));
@@ -140,7 +141,7 @@ impl<'a> Reading<'a> {
             args.topic
         );
         output.caption(&print::printable(&heading))?;
-        let pipe = Pipe::of_stdout().filter(|_| args.group.is_some() && args.exec.is_none());
+        let pipe = Pipe::of_stdout(follows).filter(|_| args.group.is_some() && args.exec.is_none());
         Ok(Self {
             args,
             client,
@@ -215,7 +216,14 @@ impl<'a> Reading<'a> {
             outcome = pipe.poll_taken(&consumer).map(|_| Outcome::Stopped).map_err(Into::into);
         }
         // After an error, the last records may not have been printed.
-        if self.args.group.is_some() && !self.has_unprinted && self.is_all_processed(&outcome).await {
+        let is_processed =
+            self.args.group.is_some() && !self.has_unprinted && self.is_all_processed(&outcome).await;
+        match &mut self.pipe {
+            Some(pipe) if is_processed => pipe.commit_processed(&consumer),
+            Some(pipe) => pipe.commit_if_reader_survives(&consumer).await,
+            None => {}
+        }
+        if is_processed && self.pipe.as_ref().is_none_or(|pipe| pipe.uncommitted() == 0) {
             match consumer.commit().await {
                 Ok(()) => {}
                 Err(Error::AssignmentLost) => {
@@ -238,8 +246,15 @@ impl<'a> Reading<'a> {
     /// A reader that is still running can fail after this process has exited, so it gets a warning too.
     fn report_pipe_commits(&self) {
         let (Some(pipe), Some(group)) = (&self.pipe, &self.args.group) else { return };
+        let is_closed = output::is_closed();
+        if is_closed && let count @ 1.. = pipe.uncommitted() {
+            let message = format!(
+                "the pipe was closed, so the last {count} record(s) that the reader took are not committed"
+            );
+            warn("pipe_uncommitted", &self.args.topic, &message);
+        }
         let Some(message) = pipe.warning(&print::printable(group)) else { return };
-        if output::is_closed() {
+        if is_closed {
             warn("pipe_closed", &self.args.topic, &format!("the pipe was closed. {message}"));
         } else {
             warn(
@@ -280,7 +295,7 @@ impl<'a> Reading<'a> {
         tokio::select! {
             biased;
             event = consumer.next_up_to(pipe.chunk_records()) => return event,
-            () = pipe.linger() => drop(consumer.commit()),
+            () = pipe.outlast_holds() => commit_all(pipe, consumer),
         }
         consumer.next_up_to(pipe.chunk_records()).await
     }
@@ -289,9 +304,10 @@ impl<'a> Reading<'a> {
         let mut follows_records = false;
         while let Some(event) = self.next_event(consumer, follows_records).await {
             follows_records = matches!(event, Ok(Event::Records(_)));
-            if let (Err(_), Some(pipe)) = (&event, &mut self.pipe) {
+            // The next owner of a range waits for the commit.
+            if let (Err(_) | Ok(Event::Assigned { .. }), Some(pipe)) = (&event, &mut self.pipe) {
                 pipe.linger().await;
-                drop(consumer.commit());
+                commit_all(pipe, consumer);
             }
             let topic = consumer.has_many_topics().then(|| consumer.topic());
             let event = match topic {
@@ -360,6 +376,14 @@ impl<'a> Reading<'a> {
             return Err(failure::error(client::Reason::DataLoss, cause));
         }
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Also commits the losses that were reported after the last records.
+fn commit_all(pipe: &mut Pipe, consumer: &StreamConsumer) {
+    pipe.commit_processed(consumer);
+    if pipe.uncommitted() == 0 {
+        drop(consumer.commit());
     }
 }
 

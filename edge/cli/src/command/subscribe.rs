@@ -23,7 +23,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let reading = Reading::open("subscribe", &args.read, &args.connect).await?;
+    let reading = Reading::open("subscribe", &args.read, &args.connect, true).await?;
     let mut consumer = reading.consumer().window(args.window.unwrap_or(0));
     if let Some(heartbeat) = args.heartbeat {
         consumer = consumer.heartbeat(heartbeat);

@@ -170,29 +170,41 @@ fn a_group_does_not_commit_what_the_reader_of_its_pipe_has_not_finished() {
     topic.produce(1000..2000);
     let lag =
         |group: &str| topic.run(topic.client.group_lag("t", group.as_bytes())).map_or(0, |it| it.records);
-    for (group, flags) in [("exact", " --batch-records 1"), ("chunked", "")] {
-        let mut reader = command(&fixture, fixture.port, &format!("consume t --group {group}{flags}"));
+    let spawn = |line: &str| {
+        let mut reader = command(&fixture, fixture.port, line);
         let mut child = reader.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut pipe = child.stdout.take().unwrap();
-        pipe.read_exact(&mut [0; 351 * 5]).unwrap();
-        // Finished records are committed while the command runs.
-        wait_for("a commit", || (1..=if flags.is_empty() { 999 } else { 650 }).contains(&lag(group)));
-        drop(pipe);
-        let output = child.wait_with_output().unwrap();
-        let warning = String::from_utf8(output.stderr).unwrap();
-        assert!(
-            output.status.success() && warning.contains(&format!("commits {} record", 1000 - lag(group))),
-            "{warning}"
-        );
-        let advice = warning.rsplit("`malachi ").next().unwrap().trim_end_matches(['`', '\n']);
-        assert!(command(&fixture, fixture.port, advice).output().unwrap().stdout.starts_with(b"1000\n"));
-        assert!(lag(group) >= 650, "{group}: {}", lag(group));
-    }
+        (child.stdout.take().unwrap(), child)
+    };
+    // This reader may have read ahead, and handled none.
+    let (mut pipe, child) = spawn("consume t --group failed");
+    pipe.read_exact(&mut [0; 351 * 5]).unwrap();
+    drop(pipe);
+    let output = child.wait_with_output().unwrap();
+    let again = command(&fixture, fixture.port, "consume t --group failed --limit 1").output().unwrap();
+    assert_eq!(String::from_utf8(again.stdout).unwrap(), "1000\n");
+    let warning = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && warning.contains("are not committed"), "{warning}");
+
+    // A follower commits what its reader has outlived, and nothing of a burst that ends the reader.
+    let (mut pipe, child) = spawn("consume t --group exact --follow");
+    pipe.read_exact(&mut [0; 1000 * 5]).unwrap();
+    wait_for("the commit", || {
+        topic.run(topic.client.group_lag("t", b"exact")).is_ok_and(|it| it.records == 0)
+    });
+    topic.produce(2000..2100);
+    pipe.read_exact(&mut [0; 50 * 5]).unwrap();
+    drop(pipe);
+    let warning = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+    assert!(warning.contains("commits 1000 record"), "{warning}");
+    let advice = warning.rsplit("`malachi ").next().unwrap().trim_end_matches(['`', '\n']);
+    assert!(command(&fixture, fixture.port, advice).output().unwrap().stdout.starts_with(b"1000\n"));
+    assert_eq!(lag("exact"), 100);
+
     // This reader outlives the command, which therefore cannot see it fail.
     let outlived = command(&fixture, fixture.port, "consume t --group ahead --limit 7").output().unwrap();
     let warning = String::from_utf8(outlived.stderr).unwrap();
     assert!(warning.contains("still running. The group commits 7 record(s)"), "{warning}");
-    assert_eq!(lag("ahead"), 993);
+    assert_eq!(lag("ahead"), 1093);
     let full = std::fs::File::create("/dev/full").unwrap();
     assert!(
         !command(&fixture, fixture.port, "consume t --group exact")
@@ -202,5 +214,5 @@ fn a_group_does_not_commit_what_the_reader_of_its_pipe_has_not_finished() {
             .status
             .success()
     );
-    assert_eq!(lag("exact"), 650);
+    assert_eq!(lag("exact"), 100);
 }
