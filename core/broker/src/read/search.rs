@@ -3,7 +3,8 @@
 //! Append times never decrease within a range. The search therefore skips entire segments by their seal
 //! times, and queries only the segment that contains the timestamp. Segments that a wrong clock dated in the
 //! future are skipped by the opening times of their successors. Where the clock may have been slow, the search
-//! for the start of a period begins that much earlier.
+//! for the start of a period begins that much earlier. It also ends before a loss that may have held a later record,
+//! unless an operator has accepted that, so that the reader learns of it.
 //!
 //! It sends one replica request at a time. It first waits for a high watermark that covers the acknowledged
 //! records: it queries a remote primary, and lets a local one finish its fsync.
@@ -12,7 +13,7 @@ use std::ops::RangeInclusive;
 use std::task::Poll;
 use std::time::Duration;
 
-use metadata::vnode::Segment;
+use metadata::vnode::{LossState, Segment};
 use storage::store;
 use types::collections::SortedMap;
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, WallTime};
@@ -21,7 +22,7 @@ use super::end_check::{EndWaiter, WATERMARK_WAIT};
 use super::high_watermark::locate::Location;
 use super::high_watermark::{WatermarkWaiter, Watermarks};
 use super::range_reader::remote::location_error;
-use super::{Reader, complete};
+use super::{Reader, complete, stops_at_losses};
 use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
@@ -386,11 +387,12 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
         return Step::Done(TimeOffset::At(watermarks.readable_end(ctx, writer, range)));
     }
     if let Some((segment, entry)) = first_candidate(ctx, writer, watermarks, search) {
-        if !entry.is_active() && ctx.are_replicas_removed(entry) {
-            // Stop before the lost segment, so that the reader learns of it.
-            return Step::Done(TimeOffset::At(next.max(entry.start)));
+        let from = next.max(entry.start);
+        if entry.end().is_some_and(|end| end <= from || ctx.are_replicas_removed(entry)) {
+            // Stop before the lost tail or segment, so that the reader learns of it.
+            return Step::Done(TimeOffset::At(from));
         }
-        return Step::QueryReplica(segment, next.max(entry.start));
+        return Step::QueryReplica(segment, from);
     }
     let end = watermarks.readable_end(ctx, writer, range);
     // Even a split or merged range may get records until its segment is sealed.
@@ -398,7 +400,7 @@ fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &S
     Step::Done(if can_grow { TimeOffset::At(end) } else { TimeOffset::After(end) })
 }
 
-/// The first segment that may have a record from `search.next` on, at or after the sought time.
+/// The first segment that may have, or have lost, a record from `search.next` on, at or after the sought time.
 fn first_candidate<'a>(
     ctx: &'a Context,
     writer: &Writer,
@@ -423,10 +425,21 @@ fn first_candidate<'a>(
             let sought = if Some(*id) > older { sought_in(ctx, segment, search) } else { at };
             sealed >= sought
         };
-        has_records(segment)
+        (has_records(segment) || has_open_gap(ctx, search, segment))
             && segment.sealed_at().is_none_or(is_late_enough)
             && !ended_before(ctx, *id, segment, earliest)
     })
+}
+
+/// Whether the search must stop at offsets that `segment` has lost. The end of a period has to include them instead.
+fn has_open_gap(ctx: &Context, search: &Search, segment: &Segment) -> bool {
+    let Some((end, next_start)) = segment.end().zip(segment.next_start()) else { return false };
+    let gap = end.max(search.next)..next_start;
+    let vnode = ctx.meta.state_for(search.range.topic);
+    !gap.is_empty()
+        && !search.is_upper_bound
+        && stops_at_losses(&ctx.meta)
+        && vnode.state_of_gaps(ctx.meta.cluster(), search.range, gap) != LossState::Accepted
 }
 
 /// The last segment that was sealed before a slow period, but at a later date than any in it. It separates that period

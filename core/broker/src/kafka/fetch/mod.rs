@@ -262,10 +262,16 @@ fn projection(topic: Live<'_>, chain: Chain<'_>, link: Link, from: Offset) -> Pr
 /// The error of a Kafka reader that has reached `gap`, unless it may pass.
 fn error_at(ctx: &Context, gap: Gap) -> Option<Error> {
     match gap.state {
-        Some(LossState::Accepted) => None,
-        Some(LossState::Suspected) => Some(Error::Storage),
-        Some(LossState::Certain) => Some(Error::Lost),
+        Some(state) => error_of(state),
         None => (gap.is_loss() && ctx.rt.config.settings().stop_at_loss).then_some(Error::Storage),
+    }
+}
+
+fn error_of(state: LossState) -> Option<Error> {
+    match state {
+        LossState::Accepted => None,
+        LossState::Suspected => Some(Error::Storage),
+        LossState::Certain => Some(Error::Lost),
     }
 }
 

@@ -17,8 +17,9 @@ use super::lookup::Outcome;
 use super::{projection, start_of};
 use crate::api::kafka::fetch::{Error, Listed};
 use crate::kafka::Deps;
+use crate::metadata::Catalog;
 use crate::payload::{self, MalformedBatch, Projection};
-use crate::read::{Batches, Caller, Found, Search};
+use crate::read::{Batches, Caller, Found, Search, stops_at_losses};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::read::TimeOffset;
 
@@ -143,11 +144,32 @@ impl TimeSearch {
         } else {
             cache.save(deps.ctx.rt.now, progress);
         }
+        if matches!(result, Poll::Ready(Ok(_)))
+            && let Some(error) = progress.error_at_passed_gaps(&deps.ctx.meta)
+        {
+            return Poll::Ready(Err(error));
+        }
         result
     }
 }
 
 impl Progress {
+    /// No summary covers the records that were lost between two segments, so any of them may have been the result.
+    fn error_at_passed_gaps(&self, meta: &Catalog) -> Option<Error> {
+        if self.at.is_none() || !stops_at_losses(meta) {
+            return None;
+        }
+        let topic = meta.resolve(self.partition.0).ok()?;
+        let chain = topic.chain(self.partition.1)?;
+        let found = self.best.map_or(self.end, |best| best.offset);
+        let states = chain.links().filter_map(|link| {
+            let start = topic.start_of_keys(link.range.seq, chain.span());
+            let passed = start..Offset(found.saturating_sub(link.base));
+            (!passed.is_empty()).then(|| topic.vnode().state_of_gaps(meta.cluster(), link.range, passed))
+        });
+        super::error_of(states.max()?)
+    }
+
     /// `None` if a split or a deletion may have taken the best record out of the partition.
     fn resume(mut self, span: KeySpan, start: u64) -> Option<Self> {
         if let Some(scan) = &mut self.scan {

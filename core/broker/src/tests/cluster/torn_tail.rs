@@ -223,6 +223,28 @@ fn with_gap_after_torn_write(nodes: usize, is_late_torn: bool) -> (Cluster, [usi
     (cluster, [primary, late])
 }
 
+#[test]
+fn search_by_time_passes_a_lost_tail_only_once_it_is_accepted() {
+    use crate::api::kafka::fetch::{Error, Reply as Listed, Target};
+    use crate::tests::kafka_fetch::{accept_gaps, list};
+    let (mut cluster, [node, _]) = with_gap_after_torn_write(3, false);
+    let segments = cluster.segments(node, "t");
+    let at_ms = segments[0].1.sealed_at().unwrap().0 - 1000;
+    let seek = |cluster: &mut Cluster| {
+        let reply = cluster.call(node, wire::Request::SeekTime { topic: name("t"), at_ms });
+        let Reply::Ok(wire::Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
+        types::cursor::Cursor::decode(&cursor).unwrap().positions[0].next
+    };
+    let listed = |result| Reply::from(Listed::Offsets { results: vec![result], leader_epoch: 0 });
+    assert_eq!(seek(&mut cluster), Offset(1));
+    assert_eq!(cluster.call(node, list(Target::Time(1 << 60))), listed(Err(Error::Storage)));
+    let before_the_gap = cluster.call(node, list(Target::Time(0)));
+    assert_eq!(accept_gaps(|request| cluster.call(node, request)), 1);
+    assert_eq!(seek(&mut cluster), segments[1].1.start);
+    assert_eq!(cluster.call(node, list(Target::Time(1 << 60))), listed(Ok(None)));
+    assert_eq!(cluster.call(node, list(Target::Time(0))), before_the_gap);
+}
+
 fn reports_missing_records(cluster: &mut Cluster, node: usize) -> bool {
     let mut cursor = None;
     for _ in 0..3 {
