@@ -334,7 +334,6 @@ impl Groups {
             GroupsTimer::Positions(key) => request_positions(deps.ctx, key),
             GroupsTimer::Eviction => {
                 self.evict_fetched_positions(deps.ctx);
-                self.members.guard.forget_idle_groups(deps.ctx.rt.now);
                 self.streams.end_silent_streams(deps, &mut self.members);
                 self.streams.end_outdated_streams(deps, &mut self.members);
                 self.members.evict_silent_members(deps.ctx);

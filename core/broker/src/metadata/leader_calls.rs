@@ -68,6 +68,10 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         Groups(GroupsCall::Commit(..) | GroupsCall::Members(_) | GroupsCall::Evict(_)) => {
             (3 * BACKOFF, seconds(10))
         }
+        // Outlasts an election. A commit may wait for two of them, and its client for 10 s.
+        Groups(GroupsCall::Kafka(call)) if matches!(call.1, tags::groups::KafkaQuery::Guard) => {
+            (seconds(3), seconds(1))
+        }
         // Ends before a forwarded `explain` times out.
         Groups(GroupsCall::Kafka(_)) => (5 * BACKOFF, seconds(1)),
         // Outlasts most elections, because a client that gets an error backs off for longer.

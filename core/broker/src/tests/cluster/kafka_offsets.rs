@@ -450,24 +450,31 @@ fn no_node_lets_a_native_client_move_the_offsets_of_a_running_kafka_group() {
 }
 
 #[test]
-fn silent_kafka_coordinator_stops_only_the_native_commits_that_may_be_a_kafka_groups() {
+fn native_commit_waits_for_a_silent_kafka_coordinator_and_never_passes_without_it() {
     let (mut cluster, leader, group) = cluster_with_remote_coordinator();
     let cursor = fetch_page(&mut cluster, 0, &Fetch { max: 1000, ..fetch("t") }).cursor;
-    assert_eq!(cluster.call(OUTSIDER, commit("t", "running", &cursor)), Reply::DONE);
-    let mut names = (0..100).map(|it| format!("n{it}"));
-    let new: &'static str = names.find(|it| coordinator(&cluster, it) != leader).unwrap().leak();
+    // A node's messages to itself cannot be held.
+    let [running, new] = [("r", OUTSIDER), ("n", leader)].map(|(prefix, node)| -> &'static str {
+        let mut names = (0..100).map(|it| format!("{prefix}{it}"));
+        names.find(|it| coordinator(&cluster, it) != node).unwrap().leak()
+    });
+    assert_eq!(cluster.call(OUTSIDER, commit("t", running, &cursor)), Reply::DONE);
     let group: &'static str = group.leak();
-    cluster.hold(|_, _, message| matches!(message, Message::KafkaGroup { .. }));
-    let cases = [
-        (OUTSIDER, "running", Reply::DONE),
-        (leader, new, Reply::DONE),
-        (leader, group, failed(Reason::Unavailable)),
-    ];
-    for (node, group, expected) in cases {
+    let mut commit_during_silence = |node: usize, group: &'static str, timeouts: u32| {
+        cluster.hold(|_, _, message| matches!(message, Message::KafkaGroup { .. }));
         let id = cluster.nodes[node].send(commit("t", group, &cursor));
-        cluster.advance(Duration::from_millis(100));
-        cluster.time_out_held();
-        assert_eq!(cluster.await_reply(node, id), expected, "{group}");
+        for _ in 0..timeouts {
+            cluster.advance(Duration::from_millis(100));
+            cluster.time_out_held();
+        }
+        cluster.hold = None;
+        cluster.await_reply(node, id)
+    };
+    for (node, group) in [(OUTSIDER, running), (leader, new), (leader, group)] {
+        assert_eq!(commit_during_silence(node, group, 3), failed(Reason::Unavailable), "{group}");
+    }
+    for (node, group) in [(OUTSIDER, running), (leader, new)] {
+        assert_eq!(commit_during_silence(node, group, 1), Reply::DONE, "{group}");
     }
 }
 
