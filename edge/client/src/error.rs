@@ -209,7 +209,8 @@ pub struct Loss {
 /// The cause of a [`Loss`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossCause {
-    /// Retention deleted the records.
+    /// Retention deleted the records. Without a count, they are tombstones that may have outlived
+    /// `delete.retention.ms`, so keys that the consumer has read may be deleted.
     Retention,
     /// No replica has the records intact.
     Damage,
@@ -224,6 +225,10 @@ impl std::fmt::Display for Loss {
         match self.count {
             Some(1) => write!(f, "1 unread record was {cause}"),
             Some(count) => write!(f, "{count} unread records were {cause}"),
+            None if self.cause == LossCause::Retention => f.write_str(
+                "compaction may have removed unread tombstones (delete.retention.ms), so keys that were read earlier \
+                 may be deleted; rebuild any copy of them from the beginning",
+            ),
             None => write!(f, "an unknown number of unread records were {cause}"),
         }
     }

@@ -8,7 +8,8 @@ use types::codec::Codec;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Notices {
     /// Unread records before the page's cursor that retention has deleted. An upper bound if the reader has
-    /// only some of their range's keys.
+    /// only some of their range's keys. In a stream, [`LOST_UNKNOWN`](super::Page::LOST_UNKNOWN) says that compaction
+    /// may have removed unread tombstones.
     pub expired: u64,
     /// The stream has delivered all records of its ranges.
     pub at_end: bool,

@@ -11,6 +11,7 @@ mod acks;
 mod notices;
 mod rewind;
 mod supervision;
+mod tombstones;
 
 use std::collections::VecDeque;
 
@@ -313,6 +314,9 @@ impl Streams {
     fn continue_stream(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
         let stream = self.streams.get_mut(&id).expect("the caller has found the stream");
         let count = stream.max.min(stream.window.saturating_sub(stream.in_flight));
+        if let (Some(notifier), Some(progress)) = (&mut stream.notifier, &stream.progress) {
+            notifier.note_missed_tombstones(deps.ctx, progress.key.topic, &progress.positions);
+        }
         let notices = stream.notifier.as_mut().and_then(Notifier::take_unsent);
         if count == 0 && notices.is_none() {
             return stream.set_state(StreamState::Starved, deps.ctx.rt.now);
@@ -663,6 +667,7 @@ fn assign(
 ) -> Result<(), Reason> {
     let member = share.map(|share| share.cursor.clone());
     let continued = stream.progress.as_ref().filter(|_| !is_reset);
+    let is_continued = continued.is_some();
     let reset_epoch = continued
         .map_or_else(|| deps.ctx.positions.committed_epoch(&deps.ctx.meta, &key), |old| old.reset_epoch);
     // This precedes every failure, because ending the stream needs its progress.
@@ -683,6 +688,10 @@ fn assign(
     progress.positions = positions::resolve_in(topic, kept, &start, spans);
     let Some(notifier) = &mut stream.notifier else { return Ok(()) };
     notifier.ticket = deps.reader.next_ticket();
+    if !is_continued {
+        let committed_at = deps.ctx.positions.committed_at(&deps.ctx.meta, &progress.key);
+        notifier.reading_since = committed_at.unwrap_or(deps.ctx.rt.wall);
+    }
     notifier.note_assignment(deps.ctx, topic, share, is_reset)
 }
 

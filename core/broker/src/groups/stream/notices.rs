@@ -1,10 +1,12 @@
 //! Tells a stream's client what has changed for it, in pushes that have no records and need no credit.
 
 use metadata::vnode::Live;
-use types::{Generation, Instant, RangeId};
+use types::cursor::SpanPosition;
+use types::{Generation, Instant, RangeId, TopicId, WallTime};
 use wire::Reason;
-use wire::response::{Assignment, Notices};
+use wire::response::{Assignment, Notices, Page};
 
+use super::tombstones;
 use crate::context::Context;
 use crate::groups::members::MemberAssignment;
 use crate::native::cursor_read::CursorRead;
@@ -25,6 +27,9 @@ pub(super) struct Notifier {
     awaited_since: Option<Instant>,
     /// Whether the client has dropped what it had read ahead since it last lost a range.
     pub(super) has_rewound: bool,
+    /// The earliest time at which the client is known to have had records. It is `u64::MAX` once the client has
+    /// been told of missed tombstones, because it must then rebuild its state anyway.
+    pub(super) reading_since: WallTime,
 }
 
 impl Notifier {
@@ -34,6 +39,19 @@ impl Notifier {
 
     pub(super) fn take_unsent(&mut self) -> Option<Notices> {
         self.unsent.take()
+    }
+
+    /// Queues a notice if compaction has removed tombstones that the client still needed.
+    pub(super) fn note_missed_tombstones(
+        &mut self,
+        ctx: &Context,
+        topic: TopicId,
+        positions: &[SpanPosition],
+    ) {
+        if tombstones::may_have_missed(ctx, topic, positions, self.reading_since) {
+            self.unsent.get_or_insert_default().expired = Page::LOST_UNKNOWN;
+            self.reading_since = WallTime(u64::MAX);
+        }
     }
 
     /// Queues a notice if the assignment has changed or the group was reset. Fails if the assignment has

@@ -51,6 +51,10 @@ impl Process {
         text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.parse().ok()).collect()
     }
 
+    fn lines(&self) -> usize {
+        std::fs::read_to_string(&self.stdout).unwrap().lines().count()
+    }
+
     fn stderr(&self) -> String {
         std::fs::read_to_string(&self.stderr).unwrap()
     }
@@ -267,6 +271,35 @@ fn three_members_share_six_ranges_as_evenly_as_their_widths_allow() {
     topic.wait_for_lag(0);
     let shares = members.each_ref().map(|member| member.numbers().len());
     assert!(shares.iter().all(|share| (850..1650).contains(share)), "not 2/8, 3/8 and 3/8: {shares:?}");
+}
+
+#[test]
+fn a_group_is_told_of_missed_tombstones_unless_it_began_after_their_removal() {
+    let fixture = Fixture::new().with("MALACHI_RETENTION_INTERVAL_MS", "50");
+    let _broker = fixture.start();
+    let run = |line: &str| Process::start(&fixture, line).exits(0);
+    let produce = |lines: &str| {
+        crate::process::write(&fixture.dir.path().join("input"), lines);
+        fixture.run("produce t -K: --tombstones --file input").unwrap();
+    };
+    run("topic create t -p 1 --compact --set max.compaction.lag.ms=1000 --set delete.retention.ms=0");
+    produce("ann:1\nbob:2\ncid:3\n");
+    assert_eq!(run("consume t --group behind --limit 2").numbers(), [1, 2]);
+    produce("bob:\n");
+    // The first pass removes the value and the second the tombstone. A third shows that the second has ended.
+    wait_for("the tombstone to go", || run("consume t --json").lines() == 2);
+    produce("cid:4\n");
+    wait_for("another pass", || run("consume t").numbers() == [1, 4]);
+
+    let message = "may have removed unread tombstones";
+    Process::start(&fixture, "consume t --group behind --fail-on-loss").exits(1).says(message);
+    let told = run("consume t --group behind");
+    told.says(message);
+    assert_eq!(told.numbers(), [4]);
+    run("consume t --group behind --fail-on-loss");
+    for number in [1, 4] {
+        assert_eq!(run("consume t --group new --limit 1 --fail-on-loss").numbers(), [number]);
+    }
 }
 
 #[test]
