@@ -295,7 +295,9 @@ struct Deletion {
 
 /// Calls `interfere` once for each step of a deletion, each time with a new group that has offsets on both topics.
 fn at_each_step_of_a_deletion(mut interfere: impl FnMut(&mut Client, Deletion)) {
-    let mut client = Client::start();
+    let mut client = Client::with(|config| {
+        config.set_period("kafka.group.retention.ms", Duration::from_secs(86_400));
+    });
     for steps in 0.. {
         let group = format!("g{steps}");
         assert_eq!([client.commit(&group, "t", 0), client.commit(&group, "u", 0)], [0, 0]);
@@ -351,6 +353,31 @@ fn retry_finishes_an_interrupted_deletion_before_a_consumer_joins() {
             assert_eq!(first_offsets(client, &group), DELETED, "{group}");
         }
     });
+}
+
+#[test]
+fn abandoned_deletion_leaves_the_group_listed_until_a_repeat_finishes_it() {
+    let mut unfinished = 0;
+    at_each_step_of_a_deletion(|client, Deletion { group, connection, .. }| {
+        let is_listed = |client: &mut Client| {
+            let listed = client.call(4, ListGroupsRequest::default());
+            listed.groups.iter().any(|it| it.group_id == id(&group))
+        };
+        client.broker.disconnect(connection);
+        // As if the request had ended between its topics.
+        client.broker.native(Native::DeleteGroup { topic: name("t"), group: name(&group), force: false });
+        client.broker.advance(Duration::from_secs(50));
+        if first_offsets(client, &group) != DELETED {
+            unfinished += 1;
+            assert_eq!(first_offsets(client, &group), [-1, 0], "{group}");
+            assert!(is_listed(client), "{group}");
+        }
+        if is_listed(client) {
+            assert_eq!(client.delete(&group), 0, "{group}");
+        }
+        assert_eq!((is_listed(client), first_offsets(client, &group)), (false, DELETED), "{group}");
+    });
+    assert!(unfinished > 3);
 }
 
 #[test]
