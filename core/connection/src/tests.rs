@@ -392,6 +392,29 @@ fn older_client_gets_neither_the_types_of_groups_nor_the_details_of_a_share_grou
 }
 
 #[test]
+fn only_a_client_that_asks_learns_of_held_splits() {
+    let setup = |are_splits_held: bool| {
+        Payload::Setup(Box::new(wire::response::TopicSetup {
+            kind: wire::response::TopicKind::Elastic,
+            partitions: 1,
+            pin: None,
+            fixed_by: None,
+            settings: Vec::new(),
+            import: None,
+            extras: wire::response::SetupExtras { remote: None, are_splits_held },
+        }))
+    };
+    for (features, is_new) in [(wire::features::HELD_SPLITS, true), (0, false)] {
+        let mut client = Client::new();
+        client.send(&Request::Hello { client: None, features, software: String::new() });
+        client.response(ApiKey::Hello);
+        client.send(&Request::DescribeSetup { topic: None });
+        client.reply(Reply::Ok(setup(true)));
+        assert_eq!(client.response(ApiKey::DescribeSetup), (ID, Response::Ok(setup(is_new))));
+    }
+}
+
+#[test]
 fn only_a_client_that_asks_learns_what_a_reset_skips() {
     let reset = |is_new: bool| Payload::GroupReset {
         lag_before: 1,

@@ -96,6 +96,8 @@ pub const THROTTLE_NOTICES: u64 = 1 << 59;
 /// The requests of an import or a restore may exceed the frame limit, to carry the largest Kafka batch. Only the
 /// client advertises it.
 pub const LARGE_BATCHES: u64 = 1 << 60;
+/// Whether a topic's [splits are held](crate::response::SetupExtras), in its setup. Only the client advertises it.
+pub const HELD_SPLITS: u64 = 1 << 61;
 /// [`Headroom::Expiring`](crate::response::Headroom::Expiring) in a group's progress. Only the client advertises it.
 /// Other clients get the earlier time without its cause.
 pub const OFFSETS_EXPIRY: u64 = 1 << 62;

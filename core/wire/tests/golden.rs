@@ -225,7 +225,7 @@ fn policies() {
         pin,
         settings: vec![("a".into(), "b".into())],
         import: None,
-        remote: None,
+        extras: wire::response::SetupExtras::default(),
     };
     check_response("PS10", 29, ApiKey::DescribeSetup, Response::Ok(Payload::Setup(Box::new(setup))));
     let json = Bytes::from_static(br#"{"policies":[]}"#);

@@ -203,6 +203,9 @@ pub struct TopicSetup {
     /// Null unless the topic is fixed, and was created elastic.
     #[schema(required)]
     pub fixed_by: Option<Attribution>,
+    /// True if the topic does not split or merge by itself, because a Kafka consumer has read it without a group.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub splits_held: bool,
     /// The Kafka topic from which this one is being imported. Absent once the topic accepts producers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub importing_from: Option<String>,
@@ -287,6 +290,7 @@ impl From<wire::response::TopicSetup> for TopicSetup {
             partitions: setup.partitions,
             pin: setup.pin.map(Into::into),
             fixed_by: setup.fixed_by.map(Into::into),
+            splits_held: setup.extras.are_splits_held,
             mirror: import.as_ref().map(Mirror::from),
             importing_from: import.map(|import| import.source),
             settings_without_effect,

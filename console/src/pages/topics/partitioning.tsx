@@ -9,13 +9,16 @@ type Topic = Schema<"TopicDescription">;
 
 export const RANGES_MAX = 16_384;
 
-export function describeKind({ kind, partitions, pin, fixed_by, importing_from }: Topic): string {
+export function describeKind({ kind, partitions, pin, fixed_by, importing_from, splits_held }: Topic): string {
   const count = plural(partitions, "partition");
   if (importing_from) return `Importing ${count} from Kafka (${importing_from}). Producers are refused.`;
   if (fixed_by) {
     return `Fixed at ${count}. It was elastic until ${fixed_by.user} changed that, ${formatAgo(fixed_by.at_ms)}.`;
   }
   if (kind === "fixed") return `Fixed at ${count}, as in Kafka.`;
+  if (!pin && splits_held) {
+    return `Elastic, but held at ${count}, because a Kafka consumer has read it without a group. Unpin it to let it split and merge.`;
+  }
   if (!pin) return `Elastic: its ranges split and merge. Kafka clients see ${count}.`;
   return `Elastic, and pinned at ${count} by ${pin.user}, ${formatAgo(pin.at_ms)}.`;
 }
@@ -49,10 +52,10 @@ const CHANGES = {
 
 type Action = keyof typeof CHANGES;
 
-function actionsOf({ kind, partitions, pin, fixed_by }: Topic): Action[] {
+function actionsOf({ kind, partitions, pin, fixed_by, splits_held }: Topic): Action[] {
   if (kind === "fixed") return fixed_by && partitions === 1 ? ["elastic", "grow"] : ["grow"];
-  const toggle = pin ? "unpin" : "pin";
-  return partitions === 1 ? [toggle, "grow"] : [toggle];
+  const toggles: Action[] = pin ? ["unpin"] : splits_held ? ["unpin", "pin"] : ["pin"];
+  return partitions === 1 ? [...toggles, "grow"] : toggles;
 }
 
 export function ChangePartitioning({ topic }: { topic: Topic }) {

@@ -7,8 +7,8 @@ use metadata::vnode::{self, Life, Sealed, SegmentState, Topic, Vnode};
 use types::collections::SortedSet;
 use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName};
 use wire::response::{
-    Attribution, GroupNames, ImportInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
-    TopicSummary,
+    Attribution, GroupNames, ImportInfo, RangeInfo, RangeState, SetupExtras, TopicInfo, TopicKind,
+    TopicSetup, TopicState, TopicSummary,
 };
 use wire::tier_status::RemoteBytes;
 use wire::{Payload, Reason, Str};
@@ -79,9 +79,11 @@ pub(crate) fn describe_setup(ctx: &Context, topic: &Str) -> Outcome {
     let id = resolve_topic(&ctx.meta, topic)?;
     let topic = ctx.meta.stored(id).ok_or(Reason::NoSuchTopic)?;
     let attribution = |by: &vnode::Attribution| Attribution { user: by.user.clone(), at_ms: by.at.0 };
+    let vnode = ctx.meta.state_for(id);
+    let are_splits_held = !topic.is_fixed() && vnode.splits_held_for(id).is_some();
     ready(Payload::Setup(Box::new(TopicSetup {
         kind: kind(topic),
-        remote: remote_bytes(ctx, ctx.meta.state_for(id), id),
+        extras: SetupExtras { remote: remote_bytes(ctx, vnode, id), are_splits_held },
         partitions: count(topic.partition_count()),
         pin: topic.pin.as_deref().map(attribution),
         fixed_by: topic.fixed_by.as_deref().map(attribution),

@@ -87,6 +87,9 @@ impl<H: Host> Connection<H> {
             Reply::Ok(Payload::GroupReset { effect, .. }) if !self.has_feature(features::RESET_EFFECT) => {
                 *effect = None;
             }
+            Reply::Ok(Payload::Setup(setup)) if !self.has_feature(features::HELD_SPLITS) => {
+                setup.extras.are_splits_held = false;
+            }
             Reply::Subscribed => {
                 self.streams.insert(number, slot.correlation_id, slot.operation == ApiKey::Subscribe);
                 self.host.on_streaming(true);

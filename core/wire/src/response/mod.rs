@@ -54,8 +54,8 @@ pub use share_groups::{
     BlockedKey, Blocker, DeadLetterTopic, KeyOrder, RecordLock, ShareDetails, ShareGroup, UnreadableRecord,
 };
 pub use topics::{
-    Attribution, ImportInfo, RangeInfo, RangeState, TopicHealth, TopicHealthStatus, TopicInfo, TopicKind,
-    TopicMeasure, TopicMeasures, TopicSetup, TopicState, TopicSummaries, TopicSummary,
+    Attribution, ImportInfo, RangeInfo, RangeState, SetupExtras, TopicHealth, TopicHealthStatus, TopicInfo,
+    TopicKind, TopicMeasure, TopicMeasures, TopicSetup, TopicState, TopicSummaries, TopicSummary,
 };
 pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
 pub use users::{Grant, RulePage, User, UserDetails, UserDetailsPage, UserPage, UserV2};

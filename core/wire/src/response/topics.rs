@@ -114,9 +114,19 @@ pub struct TopicSetup {
     /// The topic's own settings and their values, sorted by name.
     pub settings: Vec<(String, String)>,
     pub import: Option<ImportInfo>,
-    /// `None` unless the cluster has a location.
     #[codec(trailing)]
+    pub extras: SetupExtras,
+}
+
+/// The end of a [`TopicSetup`], which most topics lack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct SetupExtras {
+    /// `None` unless the cluster has a location.
     pub remote: Option<crate::tier_status::RemoteBytes>,
+    /// Whether the topic does not split or merge by itself, because a Kafka consumer has read it without a group.
+    /// See [`HELD_SPLITS`](crate::features::HELD_SPLITS).
+    #[codec(trailing)]
+    pub are_splits_held: bool,
 }
 
 /// The Kafka topic from which a topic is or was imported.

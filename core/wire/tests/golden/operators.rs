@@ -189,6 +189,6 @@ fn mirror_setup() -> TopicSetup {
         fixed_by: None,
         settings: Vec::new(),
         import,
-        remote: None,
+        extras: wire::response::SetupExtras::default(),
     }
 }

@@ -185,7 +185,7 @@ async fn await_backup(client: &Client, round: u64, wait: Duration) -> anyhow::Re
 }
 
 async fn recall(client: &Client, topic: &str, risky: &Risky) -> anyhow::Result<String> {
-    let bytes = client.describe_setup(topic).await?.remote.map_or(0, |it| it.evicted);
+    let bytes = client.describe_setup(topic).await?.extras.remote.map_or(0, |it| it.evicted);
     let size = types::readable::size(bytes);
     risky
         .consent

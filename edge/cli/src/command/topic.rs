@@ -326,7 +326,7 @@ async fn with_kinds(client: &Client, topics: Vec<Topic>) -> Vec<ListedTopic> {
     let queries = stream::iter(&mut rows).for_each_concurrent(QUERIES_IN_FLIGHT, |row| async move {
         if let Ok(setup) = client.describe_setup(&row.topic.topic).await {
             row.kind = Some(setup.kind.into());
-            row.topic.set_tiers(setup.remote);
+            row.topic.set_tiers(setup.extras.remote);
         }
     });
     if tokio::time::timeout(KINDS_TIME, queries).await.is_err() {
@@ -349,7 +349,7 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let mut topic = measure(&client, &[topic]).await.remove(0);
     let policy = policy(&client, &args.topic).await;
     let setup = client.describe_setup(&args.topic).await?;
-    topic.set_tiers(setup.remote);
+    topic.set_tiers(setup.extras.remote);
     let setup = TopicSetup::from(setup);
     // The count of a range includes the records that compaction has removed.
     let counted = if setup.is_compacted() { "offsets" } else { "records" };
@@ -383,6 +383,10 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     field("partitions", partitions.to_string());
     if let Some(pin) = pin {
         field("pinned_by", pin.user.clone());
+    }
+    if setup.splits_held {
+        let remedy = format!("`malachi topic alter {} --unpin` lifts that", topic.topic);
+        field("splits_held", format!("a Kafka consumer has read the topic without a group; {remedy}"));
     }
     if let Some(by) = fixed_by {
         field("fixed_by", by.user.clone());

@@ -287,6 +287,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::RESET_EFFECT
         | features::THROTTLE_NOTICES
         | features::LARGE_BATCHES
+        | features::HELD_SPLITS
         | features::OFFSETS_EXPIRY
         | features::SHARE_DETAILS
         | discovery

@@ -302,7 +302,7 @@ async fn describe_topic(
     let request = Request::DescribeTopic { topic: wire_name(topic), from_range: 0, max: 1 };
     let summary = ask!(caller, request, Topic)?.summary;
     let mut topic = Topic::gather(&mut caller, &summary).await;
-    topic.set_tiers(setup.remote);
+    topic.set_tiers(setup.extras.remote);
     Ok(Json(TopicDescription { topic, setup: setup.into() }))
 }
 

@@ -642,7 +642,10 @@ def reader_without_a_group() -> None:
     equal(partitions("followed"), 1)
     assert "without a group" in malachi("explain topic followed")
     assert "malachi topic alter followed --unpin" in doctor()
+    assert "without a group" in malachi("topic describe followed")
+    assert json.loads(malachi("topic describe followed --json"))["splits_held"]
     malachi("topic alter followed --unpin")
+    assert "splits_held" not in malachi("topic describe followed")
     assert "without a group" not in malachi("explain topic followed")
 
 

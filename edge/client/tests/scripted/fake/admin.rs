@@ -82,7 +82,7 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
                 fixed_by: None,
                 settings: Vec::new(),
                 import: None,
-                remote: None,
+                extras: wire::response::SetupExtras::default(),
             })))
         }
         Request::DeleteTopic { topic } => {
