@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use malachi_sim::disk::{Faults, Layer, SimDisk};
+use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
 use malachi_sim::store::harness::{StoreHarness, batch};
-use storage::store::{Config, Error, Request};
+use storage::disk::{ErrorKind, Name, Path};
+use storage::segment::layout;
+use storage::store::{Config, Error, LogEvent, Request};
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 const SECRET: &[u8] = b"a value that must go";
@@ -130,5 +132,28 @@ fn power_loss_at_any_step_loses_nothing_and_the_next_process_erases() {
         }
         assert_eq!(files_with_secret(&store), [""; 0], "after {steps} steps");
         assert_intact(&mut store, 1);
+    }
+}
+
+#[test]
+fn erasure_that_fails_is_repeated_without_a_restart() {
+    let journal = |name| Path { dir: Name::new("journal"), name: Name::new(name).expect("a valid name") };
+    for path in [journal("a.log"), journal("b.log"), layout::log(KEPT, Offset::ZERO)] {
+        for class in [StepClass::Write, StepClass::Sync] {
+            let mut store = store_after_deletions(1);
+            // After the write-back, only the erasure writes these files.
+            (0..3).for_each(|_| store.tick(Duration::ZERO));
+            // The first removal of the journal fails too.
+            for (class, path) in [(class, path.clone()), (StepClass::Namespace, journal("b.log"))] {
+                store.disk.inject(Injection { path: Some(path), ..Injection::next(class, ErrorKind::Io) });
+            }
+            (0..40).for_each(|_| store.tick(PERIOD / 20));
+            store.disk.clear_injections();
+            let events = &store.log_events;
+            let label = format!("{class:?} of {path}: {events:?}");
+            assert!(events.iter().any(|it| matches!(it, LogEvent::ErasureFailed { .. })), "{label}");
+            assert_eq!(files_with_secret(&store), [""; 0], "{label}");
+            assert_intact(&mut store.after_power_loss(), 1);
+        }
     }
 }

@@ -3,16 +3,19 @@
 //! There are three: the journal, a recycled log that waits for its reuse, and the part of a reused log that its new
 //! replica has not overwritten. Each is cleared after a delay. That lets one round cover many deletions, and a busy
 //! store overwrites most of the bytes before then. A restart forgets what was due, so it counts as a deletion.
+//! A step that fails is repeated after another delay.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use types::collections::SortedSet;
 use types::{Instant, SegmentId};
 
+use super::journal::Journal;
 use super::shared_state::{JobOwner, SharedState};
 use super::volume_limits::Cost;
 use super::{LogEvent, Store};
-use crate::disk::{self, Output};
+use crate::disk::{self, Step};
 
 /// The erasure period has room for this many delays: one as a recycled log, one as a reused log, and the work.
 const DELAYS_PER_PERIOD: u32 = 4;
@@ -25,6 +28,8 @@ pub(super) struct Erasure {
     deleted_at: Option<Instant>,
     /// The replicas whose log may have another's records after its end, and since when, oldest first.
     reused: VecDeque<(Instant, SegmentId)>,
+    /// Those of `reused` whose log may be longer than it seems, because a cut has failed.
+    uncut: SortedSet<SegmentId>,
 }
 
 /// The result of an attempt to cut a log's tail.
@@ -50,9 +55,26 @@ impl SharedState {
         self.erasure.reused.push_back((self.now, segment));
     }
 
-    pub(super) fn report_erasure(&mut self, result: Result<Output, disk::Error>) {
-        if let Err(error) = result {
+    pub(super) fn on_journal_erased(&mut self, error: Option<disk::Error>) {
+        self.journal.on_erased(error.is_none());
+        if let Some(error) = error {
             self.log_event(LogEvent::ErasureFailed { detail: error.to_string() });
+            self.schedule_journal_erasure();
+        }
+    }
+
+    fn remove_unusable_journal(&mut self) {
+        let Some(close) = self.journal.begin_removal() else { return };
+        if !close.is_empty() {
+            self.submit(JobOwner::BestEffort, close);
+        }
+        // Separate jobs, because an earlier attempt may have removed a file.
+        for step in [
+            Step::Remove(Journal::path(0)),
+            Step::Remove(Journal::path(1)),
+            Step::SyncDir(Some(Journal::dir())),
+        ] {
+            self.submit(JobOwner::RemoveJournal, vec![step]);
         }
     }
 
@@ -89,14 +111,25 @@ impl Store {
             shared.erasure.deleted_at = None;
             shared.journal.condemn();
             if shared.journal.cannot_erase() {
-                shared.log_event(LogEvent::ErasureFailed { detail: "the journal has failed".to_owned() });
+                let detail = "a damaged replica needs the journal".to_owned();
+                shared.log_event(LogEvent::ErasureFailed { detail });
             }
         }
+        shared.remove_unusable_journal();
         // A store that is never idle and journals little would not write these back by itself.
         for segment in shared.journal.erasure_blockers(REPLICAS_PER_TICK) {
             shared.request_flush(segment);
         }
         self.cut_tails();
+    }
+
+    pub(super) fn on_tail_cut(&mut self, segment: SegmentId, error: Option<disk::Error>) {
+        let Some(error) = error else { return };
+        self.shared.log_event(LogEvent::ErasureFailed { detail: error.to_string() });
+        // The handle is poisoned.
+        self.with_replica(segment, |replica, shared| replica.close(shared));
+        self.shared.erasure.uncut.insert(segment);
+        self.shared.schedule_tail_cut(segment);
     }
 
     fn cut_tails(&mut self) {
@@ -109,8 +142,9 @@ impl Store {
                 break;
             }
             shared.erasure.reused.pop_front();
-            match replica.map(|replica| replica.cut_tail(shared)) {
-                Some(TailCut::Done) | None => {}
+            let is_retry = shared.erasure.uncut.contains(&segment);
+            match replica.map(|replica| replica.cut_tail(shared, is_retry)) {
+                Some(TailCut::Done) | None => _ = shared.erasure.uncut.remove(&segment),
                 Some(TailCut::Busy) => busy.push((since, segment)),
                 Some(TailCut::Opening) => shared.schedule_tail_cut(segment),
             }

@@ -11,7 +11,8 @@
 //! metadata. The files therefore grow when many replicas fill them.
 //!
 //! To erase deleted records, the store *condemns* both generations. The journal then starts a new one, and zeroes
-//! everything else once it is written back. Appends continue meanwhile.
+//! everything else once it is written back. Appends continue meanwhile. The files of an unusable journal are removed
+//! instead, once nothing depends on them.
 
 use bytes::Bytes;
 use types::collections::SortedSet;
@@ -102,6 +103,10 @@ pub(crate) struct Journal {
     pub(super) bytes_since_write_back: u64,
     /// A job of [`next_erasure`](Self::next_erasure) is in flight.
     is_erasing: bool,
+    /// The replicas that startup could not replay. The next one needs the files, unless these are deleted first.
+    pub(super) unreplayed: SortedSet<SegmentId>,
+    /// The files are the only evidence of a loss.
+    pub(super) is_evidence: bool,
 }
 
 impl Journal {
@@ -123,6 +128,8 @@ impl Journal {
             write_backs_started: 0,
             bytes_since_write_back: 0,
             is_erasing: false,
+            unreplayed: SortedSet::new(),
+            is_evidence: false,
         }
     }
 
@@ -142,6 +149,14 @@ impl Journal {
             slot.file = Some(file);
         }
         self.state = State::Ready;
+    }
+
+    /// Disables the journal, with the handles of the files that startup has found.
+    pub(super) fn set_unusable(&mut self, files: [Option<FileId>; 2]) {
+        for (slot, file) in self.slots.iter_mut().zip(files) {
+            slot.file = file;
+        }
+        self.state = State::Unusable;
     }
 
     /// Continues numbering generations after `sequence`. One number is skipped, because a file with an
@@ -309,6 +324,7 @@ impl Journal {
 
     /// Drops a replica's dependency on both files.
     pub(super) fn forget(&mut self, segment: SegmentId) {
+        self.unreplayed.remove(&segment);
         for slot in &mut self.slots {
             slot.dependents.remove(&segment);
         }
@@ -369,12 +385,29 @@ impl Journal {
         }
     }
 
-    pub(super) fn cannot_erase(&self) -> bool {
+    fn awaits_removal(&self) -> bool {
         !self.is_usable() && self.slots.iter().any(|slot| slot.stale_end > 0)
+    }
+
+    /// Whether the next startup needs files that are due to be erased.
+    pub(super) fn cannot_erase(&self) -> bool {
+        self.awaits_removal() && (self.is_evidence || !self.unreplayed.is_empty())
+    }
+
+    /// If the files can be removed now, forgets them and returns the steps that close them.
+    pub(super) fn begin_removal(&mut self) -> Option<Vec<Step>> {
+        if !self.awaits_removal() || self.cannot_erase() || self.dependent_count() > 0 {
+            return None;
+        }
+        let slots = std::mem::take(&mut self.slots);
+        Some(slots.iter().filter_map(|slot| slot.file).map(Step::Close).collect())
     }
 
     /// Up to `limit` replicas whose write-back the erasure waits for.
     pub(super) fn erasure_blockers(&self, limit: usize) -> Vec<SegmentId> {
+        if self.awaits_removal() {
+            return self.dependents(limit);
+        }
         if self.state != State::Ready || !self.slots.iter().any(|slot| slot.is_condemned) {
             return Vec::new();
         }
@@ -440,11 +473,14 @@ impl Journal {
         None
     }
 
-    /// A failure has poisoned the file's handle.
+    /// A failure has poisoned the file's handle, and leaves the files to the next round.
     pub(super) fn on_erased(&mut self, has_succeeded: bool) {
         self.is_erasing = false;
         if !has_succeeded {
             self.state = State::Unusable;
+            for slot in &mut self.slots {
+                slot.used_end = slot.used_end.max(RECORDS_AT);
+            }
         }
     }
 

@@ -114,11 +114,12 @@ impl SegmentStore for Store {
                 self.on_journal_write_completed(journal_end, covered, result);
             }
             Some(JobOwner::CreateJournal(files)) => self.on_journal_created(files, result),
-            Some(JobOwner::EraseJournal) => {
-                self.shared.journal.on_erased(result.is_ok());
-                self.shared.report_erasure(result);
+            Some(JobOwner::EraseJournal) => self.shared.on_journal_erased(result.err()),
+            Some(JobOwner::RemoveJournal) => {
+                self.shared
+                    .on_journal_erased(result.err().filter(|error| error.kind != disk::ErrorKind::NotFound));
             }
-            Some(JobOwner::CutTail) => self.shared.report_erasure(result),
+            Some(JobOwner::CutTail(segment)) => self.on_tail_cut(segment, result.err()),
             Some(JobOwner::GrowJournal(len)) => self.shared.journal.on_grown(result.map(|_| len)),
             Some(JobOwner::ReclaimRecycled(name, chunk)) => {
                 self.shared.on_recycled_reclaimed(name, chunk, result.is_err())

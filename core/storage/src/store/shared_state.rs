@@ -42,8 +42,10 @@ pub(super) enum JobOwner {
     GrowJournal(u64),
     /// Erasure of a part of a journal file.
     EraseJournal,
+    /// A step in removing the files of an unusable journal.
+    RemoveJournal,
     /// Truncation of a reused log after its last frame.
-    CutTail,
+    CutTail(SegmentId),
     /// Cleanup after a failed replica creation.
     CreateRollback(SegmentId),
     /// Truncation or removal of an expired recycled file.

@@ -168,6 +168,18 @@ fn broker_rebuilds_a_lost_copy_meta_before_it_seals_the_segment() {
 }
 
 #[test]
+fn replica_that_has_lost_its_copy_meta_is_erased_with_its_topic() {
+    let fixture = Fixture::new();
+    let dirs = two_segments(&fixture);
+    fs::remove_file(dirs[0].join("copy.meta")).unwrap();
+    fs::write(dirs[1].join("copy.meta"), [0; 104]).unwrap();
+    let mut broker = fixture.start();
+    ["malachi_server::log_events", "rebuilt a corrupt"].into_iter().for_each(|it| broker.allow_log(it));
+    fixture.run("topic delete t --purge --yes").unwrap();
+    crate::process::wait_for("the replicas to go", || dirs.iter().all(|dir| !dir.exists()));
+}
+
+#[test]
 fn deleted_segment_is_a_gap_until_its_files_return() {
     let fixture = Fixture::new();
     let dir = two_segments(&fixture).remove(0);

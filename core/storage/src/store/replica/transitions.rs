@@ -276,7 +276,7 @@ impl Replica {
     }
 
     /// Removes what a reused log file still has of a deleted replica, after this replica's last frame.
-    pub(in crate::store) fn cut_tail(&mut self, shared: &mut SharedState) -> TailCut {
+    pub(in crate::store) fn cut_tail(&mut self, shared: &mut SharedState, is_retry: bool) -> TailCut {
         let segment = self.meta.segment;
         // A damaged log may have acknowledged records after what seems to be its end. Repair replaces it.
         if self.is_meta_unavailable() || self.meta.quarantined.is_some() || self.meta.deleting {
@@ -296,18 +296,22 @@ impl Replica {
         };
         let len = log.appended.position;
         // A stopped log is cut by its seal, and a short file was not a recycled one.
-        if log.stopped.is_some() || log.allocated <= len || log.allocated < shared.config.recycled_bytes_min {
+        let is_short = log.allocated <= len || log.allocated < shared.config.recycled_bytes_min;
+        if log.stopped.is_some() || (is_short && !is_retry) {
             return TailCut::Done;
         }
         log.allocated = len;
         log.filled = log.filled.min(len);
         if log.has_file() {
             let file = log.file(shared, segment);
-            shared.submit(JobOwner::CutTail, vec![Step::Truncate { file, len }, Step::Sync(file)]);
+            shared.submit(JobOwner::CutTail(segment), vec![Step::Truncate { file, len }, Step::Sync(file)]);
         } else {
             let file = shared.new_file();
             let open = Step::Open { file, path: log.path() };
-            shared.submit(JobOwner::CutTail, vec![open, Step::Truncate { file, len }, Step::Sync(file)]);
+            shared.submit(
+                JobOwner::CutTail(segment),
+                vec![open, Step::Truncate { file, len }, Step::Sync(file)],
+            );
             shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
         }
         // Frames that are only in the journal have yet to overwrite their part of the file.

@@ -35,7 +35,7 @@ pub(super) struct ReplayProgress {
     recovering: SortedSet<SegmentId>,
     /// The highest generation that any journal file or replica refers to.
     pub(super) sequence: u64,
-    /// Replay was incomplete, so the journal must be preserved.
+    /// The replay or the reset was incomplete, so the journal must not be written.
     pub(super) keep_journal: bool,
 }
 
@@ -107,7 +107,7 @@ impl Store {
             for (segment, replica) in &mut self.replicas {
                 if replica.is_meta_pending() {
                     replica.defer_journal_loss(sequence);
-                    progress.keep_journal = true;
+                    self.shared.journal.unreplayed.insert(*segment);
                 } else if replica.may_have_lost_frames(sequence) {
                     progress.to_quarantine.push_back(*segment);
                 }
@@ -116,7 +116,9 @@ impl Store {
         for (segment, replays) in contents.segments {
             let Some(replica) = self.replicas.get_mut(&segment) else { continue };
             // This replica's frames cannot be replayed now and may exist only in the journal.
-            progress.keep_journal |= replica.is_meta_unavailable();
+            if replica.is_meta_unavailable() {
+                self.shared.journal.unreplayed.insert(segment);
+            }
             if replica.is_meta_pending() {
                 replica.defer_replay(replays);
             } else if replica.set_replay(&replays) {
@@ -155,22 +157,23 @@ impl Store {
     pub(super) fn on_startup_quarantine(&mut self, result: &Result<Output, disk::Error>) {
         self.shared.pending_quarantines -= 1;
         // If the quarantine was not persisted, the next startup needs the journal to detect the loss again.
-        self.startup.replay.keep_journal |= result.is_err();
+        self.shared.journal.is_evidence |= result.is_err();
         self.continue_replay();
     }
 
     /// Checks whether a replica's replay has finished, after one of its jobs completes.
     pub(in crate::store) fn on_replay_step(&mut self, segment: SegmentId) {
         let idle = self.replicas.get(&segment).is_none_or(Replica::is_idle);
-        if idle && self.startup.replay.recovering.remove(&segment) {
-            self.startup.replay.keep_journal |=
-                self.replicas.get(&segment).is_some_and(|replica| !replica.is_open());
+        let has_finished = idle && self.startup.replay.recovering.remove(&segment);
+        if has_finished && self.replicas.get(&segment).is_some_and(|replica| !replica.is_open()) {
+            self.shared.journal.unreplayed.insert(segment);
         }
         self.continue_replay();
     }
 
     fn reset_journal(&mut self) {
-        if self.startup.replay.keep_journal {
+        if self.shared.journal.is_evidence || !self.shared.journal.unreplayed.is_empty() {
+            self.startup.replay.keep_journal = true;
             return self.finish_startup();
         }
         let mut steps = Vec::new();

@@ -144,8 +144,8 @@ impl Store {
     fn finish_startup(&mut self) {
         let ReplayProgress { files, keep_journal, sequence, .. } = std::mem::take(&mut self.startup.replay);
         self.shared.journal.resume_after(sequence);
-        if keep_journal {
-            self.shared.journal.state = State::Unusable;
+        if keep_journal || !self.shared.journal.is_usable() {
+            self.shared.journal.set_unusable(files);
         } else if let ([Some(a), Some(b)], State::Absent) = (files, self.shared.journal.state) {
             self.shared.journal.set_ready([a, b]);
         }
