@@ -22,6 +22,7 @@ const DEV_LOGIN_RATE_LIMIT: u32 = 1000;
 /// Builds the configuration. The result must be discarded if `values.problems` is not empty afterwards.
 pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
     refuse_contradictions(values);
+    refuse_lost_protections(values);
     let ports = ports(values);
     let peer = peer::peer(values, environment);
     let tls = tls::tls(values, environment);
@@ -56,6 +57,21 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         initial_state: super::drift::InitialState::new(values, &identity.defaults),
         identity,
         shutdown_grace: values.millis("SHUTDOWN_GRACE_MS"),
+    }
+}
+
+/// Other legacy settings are only ignored.
+fn refuse_lost_protections(values: &mut Values) {
+    if values.flag("DASHBOARD_REQUIRE_ADMIN") {
+        let problem =
+            "protects nothing, because every user with a role may read; check the roles, and remove it";
+        values.refuse("DASHBOARD_REQUIRE_ADMIN", problem);
+    }
+    if values.is_set("DASHBOARD_PASS") {
+        values.refuse(
+            "DASHBOARD_PASS",
+            "protects nothing, because the HTTP ports use the broker's users; remove it",
+        );
     }
 }
 
@@ -427,11 +443,7 @@ mod tests {
         assert!(load_error(&with(("TLS_VERSIONS", "tlsv1.4"))).contains("tlsv1.4"));
         assert!(load_error(&with(("TLS_VERSIONS", "tlsv1.1"))).contains("contains no supported version"));
         assert!(load_error(&with(("TLS_VERIFY", "verify_peer"))).contains("TLS_CACERTFILE"));
-        let warnings = load(&[("REQUIRE_TLS", "true")]).unwrap().warnings;
-        assert!(
-            warnings[0].contains("plaintext"),
-            "REQUIRE_TLS alone does not enable TLS outside production: {warnings:?}"
-        );
+        assert_eq!(lines(&[("REQUIRE_TLS", "true")]), lines(&[on]));
     }
 
     #[test]

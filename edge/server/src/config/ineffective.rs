@@ -80,8 +80,8 @@ fn report_loopback(values: &mut Values, config: &Config) {
 }
 
 fn report_tls(values: &mut Values, config: &Config) {
-    if values.is_set("ENABLE_TLS") && values.flag("ENABLE_TLS") != config.tls.is_some() {
-        values.warn("ENABLE_TLS", "has no effect in production, where MALACHI_REQUIRE_TLS decides");
+    if values.is_set("ENABLE_TLS") && !values.flag("ENABLE_TLS") && config.tls.is_some() {
+        values.warn("ENABLE_TLS", "has no effect, because MALACHI_REQUIRE_TLS is true");
     }
     if config.tls.is_none() {
         let names = ["TLS_CERTFILE", "TLS_KEYFILE", "TLS_FAIL_IF_NO_PEER_CERT"];

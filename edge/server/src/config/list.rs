@@ -161,8 +161,8 @@ const KAFKA: &[Setting] = &[
 
 #[rustfmt::skip]
 const TLS: &[Setting] = &[
-    basic("REQUIRE_TLS", Bool, "", "Requires TLS on the client and HTTP ports in production, where it defaults to `true`. Outside production, use `MALACHI_ENABLE_TLS`. The Kafka ports follow, unless `MALACHI_KAFKA_TLS` or `MALACHI_KAFKA_INTERNAL_TLS` is `false`."),
-    advanced("ENABLE_TLS", Bool, "false", "Enables TLS on the client port outside production. Ignored in production."),
+    basic("REQUIRE_TLS", Bool, "", "Requires TLS on the client and HTTP ports. Defaults to `true` in production. The Kafka ports follow, unless `MALACHI_KAFKA_TLS` or `MALACHI_KAFKA_INTERNAL_TLS` is `false`."),
+    advanced("ENABLE_TLS", Bool, "false", "Outside production, enables TLS on the client port, but not on the HTTP ports."),
     basic("TLS_CERTFILE", Text, "", "PEM file with the server certificate chain."),
     basic("TLS_KEYFILE", Text, "", "PEM file with the server private key."),
     advanced("TLS_CACERTFILE", Text, "", "PEM file with the CA certificates trusted for client certificates."),
@@ -185,7 +185,7 @@ const USERS: &[Setting] = &[
     advanced("DEFAULT_USERS", Text, "", "Users to create instead of the default users, as `name:password:admin,produce,consume;...`.").secret(),
     advanced("DISABLE_DEFAULT_USERS", Bool, "false", "Creates no users at startup."),
     advanced("PASSWORD_HASH", Choice(&["full", "light"]), "", "Memory cost of hashing a new password: `full` (64 MiB) or `light` (8 MiB, not allowed in production). Defaults to `full` in production and `light` elsewhere."),
-    advanced("REQUIRE_STRONG_PASSWORDS", Bool, "false", "Enforces `MALACHI_MIN_PASSWORD_LEN` and rejects trivial passwords. Production always rejects trivial ones."),
+    advanced("REQUIRE_STRONG_PASSWORDS", Bool, "", "Enforces `MALACHI_MIN_PASSWORD_LEN` and rejects trivial passwords. Defaults to `true` if that variable is set. Production always rejects trivial ones."),
     advanced("MIN_PASSWORD_LEN", Integer(0, 1024), "12", "Minimum password length in characters, when strong passwords are required.").needs("REQUIRE_STRONG_PASSWORDS"),
     advanced("MAX_AUTH_ATTEMPTS", COUNT, "5", "Failed logins per user and IP address before the first lockout."),
     advanced("LOCKOUT_DURATION_MS", MILLIS_FROM_1, "5m", "Duration of the first lockout."),
@@ -354,9 +354,9 @@ const LEGACY: &[Setting] = &[
     ignored("LOCALE", Text, "", "Messages are always in English."),
     ignored("SUBSCRIBE_RATE_LIMIT", Integer(0, COUNT_MAX), "100", "`/rate_limits` shows it, but subscriptions are not rate limited."),
     ignored("SUBSCRIBE_RATE_WINDOW_MS", MILLIS, "1m", "`/rate_limits` shows it, but subscriptions are not rate limited."),
-    ignored("DASHBOARD_REQUIRE_ADMIN", Text, "", "User roles decide who may read."),
+    ignored("DASHBOARD_REQUIRE_ADMIN", Bool, "false", "User roles decide who may read, so `true` stops the start."),
     ignored("DASHBOARD_USER", Text, "", "The HTTP ports use the broker's users."),
-    ignored("DASHBOARD_PASS", Text, "", "The HTTP ports use the broker's users.").secret(),
+    ignored("DASHBOARD_PASS", Text, "", "The HTTP ports use the broker's users, so a value stops the start.").secret(),
     ignored("LOG_ROLL_MAX_BYTES", Text, "", "Each replica is one file; see `MALACHI_SEGMENT_MAX_BYTES`."),
     ignored("DATA_SHARDS", Text, "", "There is no in-memory benchmark mode."),
     ignored("LOG_RING_BOOT_TIMEOUT_MS", Text, "", "A node waits for its cluster without a deadline."),

@@ -298,6 +298,8 @@ fn evaluate(sources: &Sources) -> (Config, Values) {
         _ => Environment::Production,
     };
     values.default_to("REQUIRE_TLS", Value::Flag(environment == Environment::Production));
+    let has_password_length = values.is_set("MIN_PASSWORD_LEN");
+    values.default_to("REQUIRE_STRONG_PASSWORDS", Value::Flag(has_password_length));
     from_table::default_switches(&mut values, environment);
     (assemble::config(&mut values, environment), values)
 }

@@ -251,7 +251,10 @@ fn setting_without_effect_is_reported_with_the_cause() {
         ("auto_rebalance = false\nauto_rebalance_interval_ms = '5s'", "MALACHI_AUTO_REBALANCE is false"),
         ("traces_sample_one_in = 5", "MALACHI_TRACES_ENDPOINT is not set"),
         ("tls_certfile = 'cert.pem'", "plaintext"),
-        ("config_env = 'Production'\nrequire_tls = 'no'\nenable_tls = 1", "MALACHI_REQUIRE_TLS decides"),
+        (
+            "require_strong_passwords = 'no'\nmin_password_len = 20",
+            "MALACHI_REQUIRE_STRONG_PASSWORDS is false",
+        ),
         ("disable_default_users = true\napp_pass = 'x'", "MALACHI_DISABLE_DEFAULT_USERS is true"),
         ("atom_warning_threshold = 0.7", "Erlang"),
     ] {

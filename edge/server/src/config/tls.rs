@@ -17,11 +17,11 @@ pub(super) fn tls(values: &mut Values, environment: Environment) -> Option<Setti
     let production = environment == Environment::Production;
     let required = values.flag("REQUIRE_TLS");
     let enabled = values.flag("ENABLE_TLS");
-    if !(if production { required } else { enabled }) {
-        if required {
-            let warning = "MALACHI_REQUIRE_TLS: without MALACHI_ENABLE_TLS=true the client port is plaintext";
-            values.warnings.push(warning.to_owned());
-        }
+    if production && enabled && !required {
+        values.refuse("ENABLE_TLS", "contradicts MALACHI_REQUIRE_TLS=false, which makes the client port plaintext; remove one of them");
+        return None;
+    }
+    if !required && !enabled {
         return None;
     }
     let versions = versions(values, production);

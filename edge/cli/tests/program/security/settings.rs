@@ -41,6 +41,26 @@ fn variable_without_its_unit_stops_the_start() {
 }
 
 #[test]
+fn protection_takes_effect_or_stops_the_start() {
+    let plaintext = || Fixture::new().with("MALACHI_CONFIG_ENV", "prod").with("MALACHI_REQUIRE_TLS", "false");
+    for (fixture, named) in [
+        (Fixture::new().with("MALACHI_REQUIRE_TLS", "true"), "MALACHI_TLS_CERTFILE"),
+        (plaintext().with("MALACHI_ENABLE_TLS", "true"), "MALACHI_ENABLE_TLS"),
+        (
+            plaintext().with("MALACHI_MIN_PASSWORD_LEN", "30").with("MALACHI_ADMIN_PASS", "s3cret-Orbit-47"),
+            "30 are required",
+        ),
+        (Fixture::new().with("MALACHI_DASHBOARD_REQUIRE_ADMIN", "true"), "MALACHI_DASHBOARD_REQUIRE_ADMIN"),
+        (Fixture::new().with("MALACHI_DASHBOARD_PASS", "s3cret"), "MALACHI_DASHBOARD_PASS"),
+    ] {
+        let check = fixture.command(&["config", "check"]).output().unwrap();
+        let report = String::from_utf8(check.stdout).unwrap();
+        assert_eq!(check.status.code(), Some(1), "{named}: {report}");
+        assert!(report.contains(named) && !report.contains("s3cret"), "{report}");
+    }
+}
+
+#[test]
 fn settings_that_stored_state_overrides_are_reported() {
     let fixture = Fixture::new()
         .with("MALACHI_INITIAL_VNODES", "2")
