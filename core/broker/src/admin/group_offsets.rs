@@ -181,7 +181,7 @@ impl Admin {
                 self.after_census(id, question, Barriers::All, vnodes, move |_, _, answers| {
                     drop(slot);
                     ready(Reply::Groups(
-                        answers.found.iter().flat_map(|name| group_name(name.as_bytes())).collect(),
+                        answers.complete()?.iter().flat_map(|name| group_name(name.as_bytes())).collect(),
                     ))
                 })
             }

@@ -173,7 +173,7 @@ impl Metrics {
         };
         let io = registrar.counters(
             "malachi_io_bytes_total",
-            "Bytes received and sent on client connections",
+            "Bytes received and sent on the native and Kafka ports, without the traffic of peers and of HTTP",
             &["direction"],
         );
         let requests =

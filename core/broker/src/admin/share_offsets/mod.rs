@@ -45,7 +45,7 @@ impl Admin {
             Request::Groups => {
                 let question = ShareGroupsOf { coordinators: led_coordinators(deps.ctx) };
                 self.serve_in_share(id, session, move |job| async move {
-                    ready(Reply::Groups(job.ask_vnodes(question, Barriers::All, None).await.found))
+                    ready(Reply::Groups(job.ask_vnodes(question, Barriers::All, None).await.complete()?))
                 })
             }
             Request::OnRow(row, op) => self.on_row(&deps.ctx.meta, id, session, row, op),

@@ -177,6 +177,19 @@ fn restarted_member_or_observer_serves_the_other_vnodes() {
 }
 
 #[test]
+fn list_of_kafka_groups_fails_rather_than_omit_those_of_the_dead_vnode() {
+    let list = || Request::from(crate::api::kafka::offsets::Request::Groups);
+    let mut outage = Outage::prepare(InMemory);
+    let failures = |outage: &mut Outage| {
+        outage.up.iter().filter(|node| outage.cluster.call(**node, list()) == UNAVAILABLE).count()
+    };
+    assert_eq!(failures(&mut outage), 0);
+    outage.begin();
+    outage.cluster.advance(Duration::from_secs(30));
+    assert!(failures(&mut outage) > 0);
+}
+
+#[test]
 fn every_node_serves_a_backup_of_the_healthy_topics() {
     use wire::backup::{Request as Step, Response};
     let mut outage = Outage::prepare(OnDisk);
