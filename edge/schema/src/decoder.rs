@@ -9,10 +9,10 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use types::record::Record;
 
-use crate::cache::{self, Cache, Found, Key};
+use crate::cache::{self, Cache, Cached, Found, Key};
 use crate::limits::{LOOKUP_TIMEOUT, LOOKUPS_MAX, REQUEST_TIMEOUT, REQUESTS_MAX};
 use crate::worker::{Worker, catch_panic};
-use crate::{Error, Format, Frame, Registry, Result, Schema, SchemaId};
+use crate::{Error, Format, Frame, Owners, Registry, Result, Rights, Schema, SchemaId, invalid};
 
 /// A turn ends at the first of these, so that readers share the thread and hold little memory.
 const TURN_RECORDS: usize = 256;
@@ -25,7 +25,8 @@ const TURN_SCHEMA_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Debug)]
 pub struct Decoder {
     registry: Registry,
-    cache: Mutex<Cache>,
+    schemas: Mutex<Cache<Schema>>,
+    owners: Mutex<Cache<Owners>>,
     /// A lookup makes one request at a time, and keeps its permit until the schema is compiled.
     permits: Semaphore,
     worker: Worker,
@@ -66,13 +67,31 @@ impl Decoder {
     /// Starts the thread. `isolate` must call its argument, such that a panic in it does not end the process.
     pub fn start(registry: Registry, isolate: fn(&mut dyn FnMut())) -> io::Result<Self> {
         let worker = Worker::start(isolate)?;
-        Ok(Self { registry, cache: Mutex::default(), permits: Semaphore::new(REQUESTS_MAX), worker })
+        Ok(Self {
+            registry,
+            schemas: Mutex::default(),
+            owners: Mutex::default(),
+            permits: Semaphore::new(REQUESTS_MAX),
+            worker,
+        })
     }
 
     /// Decodes the first of `records`, and as many of the following as fit in one turn and in `lookups`.
     /// Their subjects are named after `topic`, as Kafka's serializers do by default.
     pub async fn decode_some(
         &self,
+        topic: &str,
+        records: &[&Record],
+        lookups: &mut Lookups,
+    ) -> Vec<DecodedRecord> {
+        self.decode_some_for(None, topic, records, lookups).await
+    }
+
+    /// Like [`decode_some`](Self::decode_some), but only with the schemas that belong to `topic`, or to one that
+    /// `rights` allow. `None` allows every schema.
+    pub async fn decode_some_for(
+        &self,
+        rights: Option<&dyn Rights>,
         topic: &str,
         records: &[&Record],
         lookups: &mut Lookups,
@@ -87,20 +106,12 @@ impl Decoder {
                 if schemas.contains_key(&id) {
                     continue;
                 }
-                let key = Key::new(id, subject);
                 let may_end = !turn.frames.is_empty();
-                let found = match self.cached(&key) {
-                    _ if may_end && schema_bytes >= TURN_SCHEMA_BYTES => break 'records,
-                    Some(found) => found,
-                    None if may_end && lookups.are_spent() => break 'records,
-                    None => {
-                        let started = Instant::now();
-                        let found = Box::pin(self.look_up(key)).await;
-                        lookups.count += 1;
-                        lookups.elapsed += started.elapsed();
-                        found
-                    }
-                };
+                if may_end && schema_bytes >= TURN_SCHEMA_BYTES {
+                    break 'records;
+                }
+                let wanted = Wanted { id, topic, subject, rights, may_ask: !may_end || !lookups.are_spent() };
+                let Some(found) = Box::pin(self.find(wanted, lookups)).await else { break 'records };
                 schema_bytes += cache::bytes_of(&found);
                 schemas.insert(id, found);
             }
@@ -112,30 +123,86 @@ impl Decoder {
         self.worker.run(move || turn.run()).await
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().expect("the cache does not panic")
+    /// `None` if that takes a lookup, and there may be none.
+    async fn find(&self, wanted: Wanted<'_>, lookups: &mut Lookups) -> Option<Found> {
+        let Wanted { id, topic, subject, rights, may_ask } = wanted;
+        // First, because even an error can quote the schema.
+        if let Some(rights) = rights {
+            // With the subject also for a GUID, since a schema gains owners as further topics begin to use it.
+            let key = Key { id, subject: Some(subject.clone()) };
+            let fetch = self.registry.fetch_owners(id, subject);
+            let owners = match self.look_up(&self.owners, &key, fetch, may_ask, lookups).await? {
+                Ok(owners) => owners,
+                Err(error) => return Some(Err(error)),
+            };
+            if !owners.contains(topic) && !rights.may_read_any(owners).await {
+                return Some(Err(invalid(format!(
+                    "schema {id} belongs to no topic that you may consume; a subject that is a record's name needs \
+                     a grant on that name"
+                ))));
+            }
+        }
+        let key = Key::new(id, subject);
+        self.look_up(&self.schemas, &key, self.compile(&key), may_ask, lookups).await
     }
 
-    fn cached(&self, key: &Key) -> Option<Found> {
-        self.cache().get(key, Instant::now())
+    async fn compile(&self, key: &Key) -> Result<Schema> {
+        let source = self.registry.fetch(key).await?;
+        self.worker.run(move || catch_panic(|| Schema::compile(&source))).await
     }
 
-    async fn look_up(&self, key: Key) -> Found {
+    /// Runs `fetch` unless `cache` has the answer.
+    async fn look_up<T: Cached>(
+        &self,
+        cache: &Mutex<Cache<T>>,
+        key: &Key,
+        fetch: impl Future<Output = Result<T>>,
+        may_ask: bool,
+        lookups: &mut Lookups,
+    ) -> Option<Found<T>> {
+        let started = Instant::now();
+        let cached = lock(cache).get(key, started);
+        if cached.is_some() || !may_ask {
+            return cached;
+        }
+        let found = self.fetch_once(cache, key, fetch).await;
+        lookups.count += 1;
+        lookups.elapsed += started.elapsed();
+        Some(found)
+    }
+
+    async fn fetch_once<T: Cached>(
+        &self,
+        cache: &Mutex<Cache<T>>,
+        key: &Key,
+        fetch: impl Future<Output = Result<T>>,
+    ) -> Found<T> {
         let Ok(_permit) = timeout(LOOKUP_TIMEOUT, self.permits.acquire()).await else {
             return Err(Error::Unavailable("too many lookups are waiting for it".to_owned()));
         };
-        if let Some(found) = self.cached(&key) {
+        let cached = lock(cache).get(key, Instant::now());
+        if let Some(found) = cached {
             return found;
         }
-        let found = match self.registry.fetch(&key).await {
-            Ok(source) => {
-                self.worker.run(move || catch_panic(|| Schema::compile(&source))).await.map(Arc::new)
-            }
-            Err(error) => Err(error),
-        };
-        self.cache().insert(key, found.clone(), Instant::now());
+        let found = fetch.await.map(Arc::new);
+        lock(cache).insert(key.clone(), found.clone(), Instant::now());
         found
     }
+}
+
+fn lock<T>(cache: &Mutex<Cache<T>>) -> MutexGuard<'_, Cache<T>> {
+    cache.lock().expect("the cache does not panic")
+}
+
+/// A schema that a record of `topic` names.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    id: SchemaId,
+    topic: &'a str,
+    subject: &'a Arc<str>,
+    rights: Option<&'a dyn Rights>,
+    /// Whether the registry may be asked.
+    may_ask: bool,
 }
 
 #[derive(Default)]

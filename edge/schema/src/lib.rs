@@ -11,6 +11,7 @@ mod decoder;
 mod frame;
 mod json;
 pub mod limits;
+mod owners;
 mod protobuf;
 mod reader;
 mod registry;
@@ -22,6 +23,7 @@ mod worker;
 
 pub use decoder::{Decoded, DecodedRecord, Decoder, Lookups};
 pub use frame::{Frame, SchemaId};
+pub use owners::{Owners, Rights};
 pub use registry::{Registry, Settings, SettingsError};
 pub use schema::{Format, Schema, Source};
 

@@ -19,6 +19,8 @@ pub const JSON_BYTES_MAX: usize = 4 * MIB;
 pub const ERROR_CHARS_MAX: usize = 300;
 
 pub const CACHE_BYTES_MAX: usize = 32 * MIB;
+/// The cache of the topics to which schemas belong.
+pub const OWNERS_BYTES_MAX: usize = 4 * MIB;
 pub const SCHEMA_LIFETIME: Duration = Duration::from_secs(600);
 pub const FAILURE_LIFETIME: Duration = Duration::from_secs(10);
 

@@ -11,13 +11,14 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::cache::Key;
 use crate::limits::{
     LOOKUP_TIMEOUT, REFERENCES_MAX, REQUEST_TIMEOUT, REQUESTS_MAX, SCHEMA_BYTES_MAX, check_name,
 };
-use crate::{Error, Format, Result, SchemaId, Source, invalid};
+use crate::{Error, Format, Owners, Result, SchemaId, Source, invalid};
 
 /// The registry's own error codes add two digits to the HTTP status.
 const SPECIFIC_CODE_MIN: u32 = 40_000;
@@ -105,6 +106,75 @@ impl Registry {
         timeout(LOOKUP_TIMEOUT, fetch.run(key)).await.map_err(too_slow)?
     }
 
+    pub(crate) async fn fetch_owners(&self, id: SchemaId, subject: &str) -> Result<Owners> {
+        let too_slow = |_| Error::Unavailable(format!("the subjects take over {LOOKUP_TIMEOUT:?} to fetch"));
+        timeout(LOOKUP_TIMEOUT, self.list_owners(id, subject)).await.map_err(too_slow)?
+    }
+
+    async fn list_owners(&self, id: SchemaId, subject: &str) -> Result<Owners> {
+        check_id(id)?;
+        let what = format!("schema {id}");
+        let versions_of = |number: String| {
+            let mut url = self.url_of(&["schemas", "ids", &number, "versions"]);
+            url.set_query(Some("deleted=true"));
+            url
+        };
+        let mut bytes = 0;
+        let mut versions: Vec<SubjectVersion> = Vec::new();
+        if matches!(id, SchemaId::Number(_)) {
+            let response = self.get_for_subject(versions_of(id.to_string()), Some(subject)).await?;
+            versions = self.parse(response, &what, &mut bytes).await?;
+        } else {
+            let response = self.get(self.url_of(&["schemas", "guids", &id.to_string(), "ids"])).await?;
+            let numbers: Vec<ContextId> = self.parse(response, &what, &mut bytes).await?;
+            for ContextId { context, id } in numbers.into_iter().take(REFERENCES_MAX) {
+                let mut url = versions_of(id.to_string());
+                url.query_pairs_mut()
+                    .append_pair("subject", &format!(":.{}:", context.trim_start_matches('.')));
+                let response = self.get(url).await?;
+                let found: Vec<SubjectVersion> = self.parse(response, &what, &mut bytes).await?;
+                versions.extend(found);
+            }
+        }
+        let mut owners = Owners::default();
+        for version in &versions {
+            owners.add_subject(&version.subject);
+        }
+        Ok(owners)
+    }
+
+    /// `bytes` counts the responses of one lookup.
+    async fn parse<T: DeserializeOwned>(
+        &self,
+        mut response: Response,
+        what: &str,
+        bytes: &mut usize,
+    ) -> Result<T> {
+        match response.status() {
+            StatusCode::OK => {}
+            StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => {
+                self.confirm_absence(response).await?;
+                return Err(invalid(format!("the registry has no {what}")));
+            }
+            status => return Err(unexpected(status)),
+        }
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
+            *bytes += chunk.len();
+            if *bytes > SCHEMA_BYTES_MAX {
+                return Err(invalid(format!("the schema is larger than {} MiB", SCHEMA_BYTES_MAX >> 20)));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        serde_json::from_slice(&body).map_err(|error| {
+            if error.is_data() {
+                return invalid(format!("the registry's {what} cannot be used: {error}"));
+            }
+            // A proxy's error page, for example.
+            Error::Unavailable("its answer is not JSON".to_owned())
+        })
+    }
+
     /// A wrong URL, or a proxy without its backend, also answers 404. That must not pass for an unknown schema,
     /// or a group would commit every record undecoded.
     async fn confirm_absence(&self, mut refusal: Response) -> Result<()> {
@@ -171,6 +241,14 @@ fn roots(url: &Url, ca_file: Option<&Path>) -> Result<RootCertStore, String> {
     }
 }
 
+/// Binary data can look like a negative id, at which a registry may fail as if it were down.
+fn check_id(id: SchemaId) -> Result<()> {
+    if matches!(id, SchemaId::Number(number) if number.cast_signed() < 0) {
+        return Err(invalid(format!("no registry has a schema {id}")));
+    }
+    Ok(())
+}
+
 fn unexpected(status: StatusCode) -> Error {
     Error::Unavailable(format!("it answered {status}"))
 }
@@ -187,6 +265,18 @@ fn unavailable(error: reqwest::Error) -> Error {
 #[derive(Deserialize)]
 struct Refusal {
     error_code: u32,
+}
+
+#[derive(Deserialize)]
+struct SubjectVersion {
+    subject: String,
+}
+
+/// The number that a GUID has in one context.
+#[derive(Deserialize)]
+struct ContextId {
+    context: String,
+    id: u32,
 }
 
 /// A response of the registry.
@@ -224,10 +314,7 @@ struct Open {
 impl Fetch<'_> {
     async fn run(mut self, key: &Key) -> Result<Source> {
         let id = key.id;
-        // Binary data can look like a negative id, at which a registry may fail as if it were down.
-        if matches!(id, SchemaId::Number(number) if number.cast_signed() < 0) {
-            return Err(invalid(format!("no registry has a schema {id}")));
-        }
+        check_id(id)?;
         let collection = if matches!(id, SchemaId::Guid(_)) { "guids" } else { "ids" };
         let url = self.registry.url_of(&["schemas", collection, &id.to_string()]);
         let response = self.registry.get_for_subject(url, key.subject.as_deref()).await?;
@@ -279,30 +366,8 @@ impl Fetch<'_> {
         Ok(Some(Open { reference, document }))
     }
 
-    async fn document(&mut self, mut response: Response, what: &str) -> Result<Document> {
-        match response.status() {
-            StatusCode::OK => {}
-            StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => {
-                self.registry.confirm_absence(response).await?;
-                return Err(invalid(format!("the registry has no {what}")));
-            }
-            status => return Err(unexpected(status)),
-        }
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
-            self.bytes += chunk.len();
-            if self.bytes > SCHEMA_BYTES_MAX {
-                return Err(invalid(format!("the schema is larger than {} MiB", SCHEMA_BYTES_MAX >> 20)));
-            }
-            body.extend_from_slice(&chunk);
-        }
-        let mut document: Document = serde_json::from_slice(&body).map_err(|error| {
-            if error.is_data() {
-                return invalid(format!("the registry's {what} cannot be used: {error}"));
-            }
-            // A proxy's error page, for example.
-            Error::Unavailable("its answer is not JSON".to_owned())
-        })?;
+    async fn document(&mut self, response: Response, what: &str) -> Result<Document> {
+        let mut document: Document = self.registry.parse(response, what, &mut self.bytes).await?;
         // A registry keeps the file that it was given, with its byte-order mark.
         document.schema =
             types::text::read(document.schema.as_bytes()).map_err(|error| invalid(error.to_string()))?;
@@ -320,7 +385,7 @@ impl Fetch<'_> {
 }
 
 /// The `:.name:` with which a subject names its context. A reference without one stays in that of its schema.
-fn context_of(subject: &str) -> Option<&str> {
+pub(crate) fn context_of(subject: &str) -> Option<&str> {
     let (_, rest) = subject.strip_prefix(":.")?.split_once(':')?;
     subject.strip_suffix(rest)
 }

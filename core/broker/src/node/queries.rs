@@ -163,6 +163,11 @@ impl Node {
         self.ctx.meta.cluster().stored_hashes().collect()
     }
 
+    /// The lowest id of a node: a random number that all nodes know, and no client before its login.
+    pub fn lowest_node_id(&self) -> types::NodeId {
+        self.ctx.meta.cluster().nodes().map(|(id, _)| id).min().unwrap_or(self.ctx.rt.config.node)
+    }
+
     /// A user's password hash and global permissions, as this node knows them.
     pub fn stored_user(&self, name: &str) -> Option<(Arc<str>, Permissions)> {
         self.ctx.meta.cluster().user(name).map(|user| (user.hash.shared(), user.permissions))
@@ -176,6 +181,16 @@ impl Node {
     /// Whether a deny rule keeps the session from this operation, for what the driver serves itself.
     pub fn is_denied(&self, session: &Session, operation: Operation, resource: Resource<'_>) -> bool {
         auth::is_denied(&self.ctx, session, operation, resource)
+    }
+
+    /// Whether the session may read the topic, which need not exist.
+    pub fn may_read(&self, session: &Session, topic: &str) -> bool {
+        auth::can_consume(&self.ctx, session, topic.as_bytes(), None)
+    }
+
+    /// Whether the session may read every topic, whatever its name.
+    pub fn may_read_every_topic(&self, session: &Session) -> bool {
+        auth::authorize_every_topic(&self.ctx, session, Operation::Read)
     }
 
     /// Whether a deny rule may hide something from the session, so that it cannot share lists with other viewers.

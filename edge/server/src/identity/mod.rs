@@ -7,6 +7,7 @@
 //! - Login timing does not reveal whether a user exists.
 //! - Every table has a size limit.
 
+mod decoy;
 mod defaults;
 mod development;
 mod external;
@@ -55,6 +56,7 @@ pub struct Auth {
     pub(crate) pool: HashPool,
     /// Whether the development passwords log in.
     is_development: bool,
+    decoys: decoy::Decoys,
     sources: sources::Sources,
     verified: verified::VerifiedPasswords,
     pub sessions: Sessions,
@@ -84,6 +86,7 @@ impl Auth {
             passwords: config.passwords,
             pool: HashPool::start(config.passwords, hashing_bytes)?,
             is_development: config.is_development,
+            decoys: decoy::Decoys::default(),
             sources: sources::Sources::default(),
             verified: verified::VerifiedPasswords::new()?,
             external: config.external.clone(),

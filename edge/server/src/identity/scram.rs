@@ -32,7 +32,7 @@ const UNPACED_FAILURES: u32 = 5;
 const FAILURE_INTERVAL: Duration = Duration::from_secs(1);
 /// librdkafka gives a connection 30 s to log in.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(25);
-const SALT_BYTES: usize = 16;
+pub(super) const SALT_BYTES: usize = 16;
 const DEFAULT_ITERATIONS: NonZeroU32 = NonZeroU32::new(*ITERATIONS.start()).expect("it is not zero");
 
 /// The verifiers of all mechanisms, as they follow the password's PHC string. CPU-intensive.
@@ -114,9 +114,10 @@ impl ScramLogin {
         };
         let entropy = random::<48>().map_err(|_| Reason::InternalError)?;
         let (nonce, secret) = entropy.split_at(24);
-        // A salt that changed between attempts would give the pretence away.
-        let salt = auth.verified.fingerprint(mechanism.name(), first.username.as_bytes()).0;
-        let made_up = verifier(mechanism, DEFAULT_ITERATIONS, &salt[..SALT_BYTES], secret);
+        // Also for a real user, so that both take the same time.
+        let forms = auth.decoys.forms(core_client.core.weak()).await.ok_or(Reason::Unavailable)?;
+        let (iterations, salt) = forms.make_up(mechanism, &first.username);
+        let made_up = Verifier::new(mechanism, iterations, &salt, secret).ok_or(Reason::InternalError)?;
         let exchange = first.challenge(stored.unwrap_or(made_up), &URL_SAFE_NO_PAD.encode(nonce));
         Ok(Self { exchange, mechanism, previous, username, credentials, cause })
     }

@@ -19,7 +19,7 @@ const RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// Identifies one pair of stored hash and password.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Fingerprint(pub(super) [u8; 32]);
+pub(super) struct Fingerprint([u8; 32]);
 
 pub(super) struct VerifiedPasswords {
     key: [u8; 32],

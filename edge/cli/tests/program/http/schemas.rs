@@ -102,6 +102,49 @@ fn every_read_decodes_and_a_search_sees_the_json() {
 }
 
 #[test]
+fn reader_gets_only_the_schemas_of_what_it_may_consume() {
+    const SUBJECTS: [&str; 6] =
+        ["t-value", ":.team:t-acme.Own", "news-key", "acme.Order", "payroll-value", "t-2-value"];
+    let registry = FakeRegistry::start(|path| {
+        let path = path.split('?').next().unwrap();
+        if path.starts_with("/schemas/guids/") && path.ends_with("/ids") {
+            return (200, json!([{ "context": ".", "id": if path.contains("/0000") { 0 } else { 4 } }]));
+        }
+        match path.trim_start_matches("/schemas/ids/").strip_suffix("/versions") {
+            Some(id) => (200, json!([{ "subject": SUBJECTS[id.parse::<usize>().unwrap()], "version": 1 }])),
+            None => (200, json!({ "schema": r#"{"type":"enum","name":"E","symbols":["SECRET"]}"# })),
+        }
+    });
+    let rig = Rig::start(Fixture::new().with("MALACHI_SCHEMA_REGISTRY_URL", &registry.url));
+    let by_number = (0..6).map(|id| json!({ "value_base64": framed(id, &[0]) }));
+    let by_guid = [0, 0x11].map(|byte| {
+        let guid = STANDARD.encode([&[1][..], &[byte; 16]].concat());
+        json!({ "value_base64": "AA==", "headers_base64": [[STANDARD.encode("__value_schema_id"), guid]] })
+    });
+    let all: Value = by_number
+        .chain(by_guid)
+        .map(|mut record| {
+            record["key"] = "k".into();
+            record
+        })
+        .collect();
+    rig.admin.post(RECORDS, json!({ "records": all })).ok();
+    let shown = |api: &Http| {
+        let pages = read(api, "order=log&decode=true");
+        String::from_iter(
+            records(&pages).map(|record| if record.to_string().contains("SECRET") { 'y' } else { 'n' }),
+        )
+    };
+    assert_eq!(shown(&rig.admin), "yyyyyyyy");
+    let ann = rig.admin.new_user("ann", &[], None);
+    rig.cli("acl grant ann consume t");
+    assert_eq!(shown(&ann), "yynnnnyn");
+    rig.cli("acl grant ann consume news");
+    rig.cli("acl grant ann consume acme.*");
+    assert_eq!(shown(&ann), "yyyynnyn");
+}
+
+#[test]
 fn pages_that_end_early_lose_and_repeat_nothing() {
     let rig = start();
     produce(&rig.admin, (100..200).map(|unknown| framed(unknown, &[])));

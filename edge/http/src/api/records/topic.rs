@@ -1,18 +1,20 @@
 //! The core requests that reads are made of. The core checks the caller's ACLs on each of them.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Fetch, FetchFormat, Fetched, Reply, Request, Scan};
+use broker::{Fetch, FetchFormat, Fetched, Reply, Request, Scan, Session};
 use bytes::Bytes;
 use client::partitions;
-use schema::{DecodedRecord, Decoder, Lookups};
+use schema::{DecodedRecord, Decoder, Lookups, Owners, Rights};
 use types::cursor::{Cursor, SpanPosition};
 use types::{Offset, RangeSeq};
 use wire::scan::{Layout, TimeBound};
 use wire::{ApiKey, Payload, Reason};
 
 use super::{ApiError, Caller};
+use crate::Shared;
 
 /// The seek times that mean the two ends of a topic.
 pub(super) const EARLIEST: u64 = 0;
@@ -40,9 +42,12 @@ impl Topic {
     pub(super) fn decoder(&self, is_wanted: bool) -> Result<Option<TopicDecoder>, ApiError> {
         match &self.caller.shared.decoder {
             _ if !is_wanted => Ok(None),
-            Some(decoder) => {
-                Ok(Some(TopicDecoder { decoder: decoder.clone(), topic: self.text_name().into() }))
-            }
+            Some(decoder) => Ok(Some(TopicDecoder {
+                decoder: decoder.clone(),
+                topic: self.text_name().into(),
+                shared: self.caller.shared.clone(),
+                session: self.caller.session.clone(),
+            })),
             None => Err(ApiError::invalid("decode needs MALACHI_SCHEMA_REGISTRY_URL on this node")),
         }
     }
@@ -169,11 +174,13 @@ impl Topic {
     }
 }
 
-/// The node's decoder, for the records of one topic.
+/// The node's decoder, for the records of one topic and the schemas that one caller may see.
 #[derive(Clone)]
 pub(super) struct TopicDecoder {
     decoder: Arc<Decoder>,
     topic: Arc<str>,
+    shared: Shared,
+    session: Session,
 }
 
 impl TopicDecoder {
@@ -182,6 +189,22 @@ impl TopicDecoder {
         records: &[&types::record::Record],
         lookups: &mut Lookups,
     ) -> Vec<DecodedRecord> {
-        self.decoder.decode_some(&self.topic, records, lookups).await
+        let session = self.session.clone();
+        let reads_all = self.shared.core.inspect(move |node| node.may_read_every_topic(&session)).await;
+        let rights: Option<&dyn Rights> = if reads_all == Some(true) { None } else { Some(self) };
+        self.decoder.decode_some_for(rights, &self.topic, records, lookups).await
+    }
+}
+
+impl Rights for TopicDecoder {
+    fn may_read_any(&self, owners: Arc<Owners>) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        let session = self.session.clone();
+        Box::pin(async move {
+            let check = self
+                .shared
+                .core
+                .inspect(move |node| owners.names().any(|name| node.may_read(&session, name)));
+            check.await == Some(true)
+        })
     }
 }

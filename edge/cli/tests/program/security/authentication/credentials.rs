@@ -1,5 +1,7 @@
 //! Passwords that Kafka's AlterUserScramCredentials changes, on every port.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use kafka::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -10,8 +12,8 @@ use wire::Request;
 use super::kafka_port::{Client, connect, with_kafka};
 use super::log_in;
 use crate::http::client::{Http, with_console};
-use crate::process::Fixture;
 use crate::process::raw::auth;
+use crate::process::{Fixture, wait_for};
 
 const USER: &str = "app";
 const SHA_512: i8 = 2;
@@ -148,4 +150,31 @@ fn replaced_credential_leaves_connections_open_but_opens_no_more() {
     ports.alter(None).unwrap();
     assert_eq!(open.address(), None);
     assert_eq!(ports.accept("fourth"), [false; 4]);
+}
+
+#[test]
+fn unknown_names_get_salts_like_those_of_users_also_after_a_restart() {
+    let ports = Ports::new();
+    let broker = ports.fixture.start();
+    let upsertion = ScramCredentialUpsertion::default().with_name(USER.into()).with_mechanism(SHA_512);
+    let upsertion = upsertion.with_iterations(8192).with_salt("1k3v0qz7m2x9c4b8n6w5e0r1ty".into());
+    let mut request = AlterUserScramCredentialsRequest::default();
+    request.upsertions.push(upsertion.with_salted_password(vec![7; 64].into()));
+    assert_eq!(ports.admin().call_in(0, request).unwrap().results[0].error_code, 0);
+    let challenge = |number: usize| {
+        let reply =
+            connect(ports.kafka).offer("SCRAM-SHA-512", format!("n,,n=stranger{number},r=abc")).unwrap();
+        let fields = Vec::from_iter(str::from_utf8(&reply.auth_bytes).unwrap().split(','));
+        (BASE64.decode(&fields[1][2..]).unwrap(), fields[2].to_owned())
+    };
+    let is_like_java = |(salt, iterations): &(Vec<u8>, String)| {
+        iterations == "i=8192" && salt.len() > 20 && salt.iter().all(u8::is_ascii_alphanumeric)
+    };
+    let challenges = || Vec::from_iter((0..30).map(challenge));
+    wait_for("a salt like Java's", || challenges().iter().any(is_like_java));
+    let before = challenges();
+    assert!(before.iter().any(|(salt, iterations)| salt.len() == 16 && iterations == "i=4096"));
+    assert!(broker.stop().success());
+    let _broker = ports.fixture.start();
+    assert_eq!(challenges(), before);
 }
