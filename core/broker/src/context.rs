@@ -44,6 +44,8 @@ pub(crate) struct Context {
     startup: StartupBarrier,
     permission_expiry: PermissionExpiry,
     pub(crate) replicas: Replicas,
+    /// The stored hashes whose passwords the driver refuses.
+    pub(crate) unusable_hashes: types::collections::SortedSet<std::sync::Arc<str>>,
 }
 
 /// Shortcuts for the most common calls.
@@ -58,6 +60,7 @@ impl Context {
             follower: Follower::default(),
             positions: Positions::default(),
             summaries: Summaries::default(),
+            unusable_hashes: Default::default(),
             bootstrap: Bootstrap::default(),
             calls: LeaderCalls::default(),
             service: PeerService::default(),

@@ -62,8 +62,8 @@ pub(crate) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {
     change_access(ctx, id, AccessChange::DeleteUser { user: user.unwrap_or_default() }, ClusterChange::User)
 }
 
-/// Proposes a change that must leave an administrator. Until the upgrade is finalized, only this node can check that,
-/// which misses a concurrent change.
+/// Proposes a change that must leave an administrator. This node's own check misses a concurrent change. It is the only
+/// one until the upgrade is finalized, and the only one that knows the unusable passwords.
 pub(super) fn change_access(
     ctx: &mut Context,
     id: RequestId,
@@ -71,13 +71,14 @@ pub(super) fn change_access(
     tag: ClusterChange,
 ) -> Outcome {
     let cluster = ctx.meta.cluster();
-    if cluster.version() >= Version::RELEASE_0_7 {
-        return propose_cluster(ctx, id, &Command::ChangeAccess(change), tag);
+    let is_finalized = cluster.version() >= Version::RELEASE_0_7;
+    if !is_finalized || !ctx.unusable_hashes.is_empty() {
+        cluster
+            .check_keeps_administrator(&change, &ctx.unusable_hashes)
+            .map_err(|refusal| cluster_error_reason(ProposalError::Refused(refusal)))?;
     }
-    cluster
-        .check_keeps_administrator(&change)
-        .map_err(|refusal| cluster_error_reason(ProposalError::Refused(refusal)))?;
-    propose_cluster(ctx, id, &change.unchecked(), tag)
+    let command = if is_finalized { Command::ChangeAccess(change) } else { change.unchecked() };
+    propose_cluster(ctx, id, &command, tag)
 }
 
 pub(crate) fn set_role(ctx: &mut Context, id: RequestId, user: Str, role: Str) -> Outcome {

@@ -105,6 +105,10 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
             Ok(_) => ctx.reply(id, Reply::Failed(Reason::StalePermissions)),
             Err(reason) => ctx.reply(id, Reply::Failed(reason)),
         },
+        Login::Unusable { hashes } => {
+            ctx.unusable_hashes = hashes;
+            ctx.reply(id, Reply::DONE);
+        }
         Login::Proven { username } => {
             let session = session_of(&ctx.meta, &username);
             admit_proven(ctx, id, session, is_fresh);

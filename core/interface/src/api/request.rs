@@ -307,4 +307,6 @@ pub enum Login {
     /// Takes one step towards letting this user of [`Config::seed_users`](crate::Config::seed_users) log in as
     /// configured. It creates the user, or else sets the password, or else restores the `admin` permission.
     Reinstate { username: Arc<str> },
+    /// Reports all the stored hashes whose passwords the server refuses. Their users count as no administrators.
+    Unusable { hashes: types::collections::SortedSet<Arc<str>> },
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use types::acl::{Operation, Resource, Rule};
+use types::collections::SortedSet;
 use types::{Codec, WallTime};
 
 use super::scram::{self, Changes};
@@ -106,8 +107,13 @@ impl Cluster {
     }
 
     /// Fails with `LastAdministrator` if no administrator would be left, or only conditional ones where one is assured
-    /// now. O(users).
-    pub fn check_keeps_administrator(&self, change: &AccessChange) -> Result<(), Refusal> {
+    /// now. A user with one of the `unusable` hashes is none. O(users).
+    pub fn check_keeps_administrator(
+        &self,
+        change: &AccessChange,
+        unusable: &SortedSet<Arc<str>>,
+    ) -> Result<(), Refusal> {
+        let is_usable = |row: &User| !unusable.contains(row.hash.as_str());
         let mut added = Rules::default();
         if let AccessChange::AddRules(rules) = change {
             added.add(rules.iter().cloned().collect())?;
@@ -116,8 +122,10 @@ impl Cluster {
         let mut after = None;
         for (name, row) in self.users() {
             let Some(now) = standing(name, row, &[&self.rules]) else { continue };
-            before = before.max(Some(now));
-            if let Some(changed) = change.changed_row(name, row) {
+            if is_usable(row) {
+                before = before.max(Some(now));
+            }
+            if let Some(changed) = change.changed_row(name, row).filter(is_usable) {
                 after = after.max(standing(name, &changed, &[&self.rules, &added]));
             }
         }

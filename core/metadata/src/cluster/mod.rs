@@ -171,7 +171,7 @@ impl Cluster {
             Command::SetRole { user, role, at } => self.set_role(&user, None, role, at),
             Command::SetRoleAt { user, revision, role, at } => self.set_role(&user, Some(revision), role, at),
             Command::ChangeAccess(change) => {
-                self.check_keeps_administrator(&change)?;
+                self.check_keeps_administrator(&change, &types::collections::SortedSet::new())?;
                 self.execute(change.unchecked())
             }
             Command::Grant(grant) => self.rules.add(grant.rules()?.into_iter().collect()),

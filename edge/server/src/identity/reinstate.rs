@@ -2,17 +2,21 @@
 //!
 //! That is a user who still has a development password, and a configured administrator if no other is left. Apart from
 //! these, a variable never changes a user who exists.
+//!
+//! It then keeps the core told of the development passwords, so that their users do not count as administrators.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::api::session::StoredHash;
 use broker::{Login, Node, Reply};
-use types::collections::SortedMap;
+use tokio::sync::oneshot;
+use types::collections::{SortedMap, SortedSet};
 use wire::Reason;
 
 use super::login::request;
-use super::{Auth, DefaultUsers};
+use super::password::is_light;
+use super::{Auth, DefaultUsers, may_have_development_password};
 use crate::audit::{self, Kind};
 use crate::core_client::CoreClient;
 use crate::driver::WeakCoreHandle;
@@ -20,11 +24,16 @@ use crate::driver::WeakCoreHandle;
 /// How long the client ports wait. A node without a quorum goes on trying afterwards.
 const STARTUP_WAIT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A restore or an import can bring a development password at any time.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns once the users can log in, or after `STARTUP_WAIT`.
 pub(crate) async fn reinstate(users: DefaultUsers, core: WeakCoreHandle, auth: Arc<Auth>) {
-    let task = tokio::spawn(Reinstater { users, core, auth, is_public: SortedMap::new() }.run());
-    drop(tokio::time::timeout(STARTUP_WAIT, task).await);
+    let (ready, is_ready) = oneshot::channel();
+    let reinstater =
+        Reinstater { users, core, auth, is_public: SortedMap::new(), reported: SortedSet::new() };
+    tokio::spawn(reinstater.run(ready));
+    drop(tokio::time::timeout(STARTUP_WAIT, is_ready).await);
 }
 
 struct Reinstater {
@@ -33,6 +42,7 @@ struct Reinstater {
     auth: Arc<Auth>,
     /// For each hash that was tested, whether it is that of a development password.
     is_public: SortedMap<Arc<str>, bool>,
+    reported: SortedSet<Arc<str>>,
 }
 
 enum Need {
@@ -42,14 +52,40 @@ enum Need {
 }
 
 impl Reinstater {
-    async fn run(mut self) {
+    /// Ends with the core.
+    async fn run(mut self, ready: oneshot::Sender<()>) {
         loop {
             match self.step().await {
                 Ok(true) => {}
-                Ok(false) | Err(Reason::ServerShutdown) => return,
+                Ok(false) | Err(Reason::ServerShutdown) => break,
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
+        // The client ports wait only for the tests that are quick. The next report makes up for a failed one.
+        _ = self.report(|stored| stored.is_administrator && is_light(&stored.hash)).await;
+        _ = ready.send(());
+        while self.core.upgrade().is_some() {
+            _ = self.report(may_have_development_password).await;
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    }
+
+    /// Tests the suspects, and tells the core if the result has changed.
+    async fn report(&mut self, is_suspect: fn(&StoredHash) -> bool) -> Result<(), Reason> {
+        let all = self.core.inspect(Node::stored_hashes).await.ok_or(Reason::ServerShutdown)?;
+        let current = SortedSet::from_iter(all.iter().map(|stored| &stored.hash));
+        self.is_public.retain(|hash, _| current.contains(hash));
+        let mut hashes = SortedSet::new();
+        for stored in &all {
+            if is_suspect(stored) && self.is_public(stored).await? {
+                hashes.insert(stored.hash.clone());
+            }
+        }
+        if hashes != self.reported {
+            self.send(Login::Unusable { hashes: hashes.clone() }).await?;
+            self.reported = hashes;
+        }
+        Ok(())
     }
 
     /// Returns whether another step may be needed.

@@ -105,6 +105,20 @@ fn admin_returns_if_the_only_administrator_has_a_development_password() {
 }
 
 #[test]
+fn printed_settings_leave_room_for_a_proxy_and_a_subject_needs_no_account() {
+    let fixture = Fixture::new();
+    let printed = fixture.run("cert init --dir . n1=127.0.0.1").unwrap();
+    assert!(printed.contains("MALACHI_TLS_CERTFILE") && !printed.contains("HTTP_TLS"), "{printed}");
+    let _broker = fixture.start();
+    let is_warned_of = |user| {
+        let output = fixture.client(&["acl", "grant", user, "consume", "t"]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("there is no user")
+    };
+    assert_eq!(["billing", "CN=billing"].map(is_warned_of), [true, false]);
+}
+
+#[test]
 fn group_needs_a_grant() {
     let (fixture, kafka) = with_kafka(without_tls(production(Fixture::new())));
     let mut broker = fixture.start();
@@ -202,6 +216,23 @@ fn last_administrator_stays_before_and_after_an_upgrade_is_finalized() {
         fixture.run("user perms ann admin").unwrap();
         fixture.run("user delete admin --yes").unwrap();
     }
+}
+
+#[test]
+fn administrator_with_a_development_password_replaces_no_other() {
+    let fixture = Fixture::new();
+    let broker = fixture.start();
+    fixture.run("user create root admin123 --perms admin").unwrap();
+    assert!(broker.stop().success());
+
+    let fixture = without_tls(production(fixture));
+    let mut broker = fixture.start();
+    broker.allow_log(" WARN ");
+    for line in ["user perms admin consume", "user delete admin --yes"] {
+        assert_cli_fails(&fixture, line, "last_administrator");
+    }
+    fixture.run("user passwd root another-Ladder-93-plum").unwrap();
+    fixture.run("user delete admin --yes").unwrap();
 }
 
 #[test]
