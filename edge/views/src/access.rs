@@ -222,7 +222,8 @@ pub fn acl_warning(page: &response::UserDetailsPage, username: &str, operation: 
     }
     let user = page.users.first().map(|details| User::from(details.user.clone()));
     let Some(user) = user.filter(|user| user.username == username) else {
-        return Some(format!("there is no user {username:?} yet"));
+        // A certificate's subject, such as `CN=billing`, needs no account.
+        return (!username.contains('=')).then(|| format!("there is no user {username:?} yet"));
     };
     let covers =
         |permission: &&String| *permission == "admin" || (*permission == operation && !page.acl_strict);

@@ -145,7 +145,7 @@ impl Store {
         };
         print::line(&format!("\n# Settings for node {name}. Clients connect with --ca {ca}"))?;
         print::line(&format!("MALACHI_PEER_ADDRESS={host}\nMALACHI_PEER_TLS_CACERTFILE={ca}"))?;
-        for prefix in ["MALACHI_PEER_TLS", "MALACHI_TLS", "MALACHI_HTTP_TLS"] {
+        for prefix in ["MALACHI_PEER_TLS", "MALACHI_TLS"] {
             print::line(&format!("{prefix}_CERTFILE={cert}\n{prefix}_KEYFILE={key}"))?;
         }
         Ok(())

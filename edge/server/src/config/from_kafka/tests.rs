@@ -100,7 +100,7 @@ fn secured_cluster_keeps_its_protection_and_lacks_only_its_certificates() {
     for absent in ["require_tls", "peer_tls", "kafka_allow_anonymous", "kafka_internal_allow_anonymous"] {
         assert_eq!(it.value(absent), None);
     }
-    assert_eq!(it.refused(), ["TLS_CERTFILE", "PEER_TLS_CERTFILE", "HTTP_TLS_CERTFILE"]);
+    assert_eq!(it.refused(), ["TLS_CERTFILE", "PEER_TLS_CERTFILE"]);
     assert_eq!(it.verdict("allow.everyone.if.no.acl.found"), Unsupported);
     assert_eq!(it.verdict("listener.name.client.sasl.enabled.mechanisms"), Translated);
     assert_eq!(it.verdict("ssl.keystore.password"), Unnecessary);

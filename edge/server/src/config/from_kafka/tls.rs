@@ -93,8 +93,6 @@ fn certificate(draft: &mut Draft<'_>, ports: &[&Port], config_dir: &str) {
     let chain = usable.map_or(format!("{config_dir}/node.pem"), str::to_owned);
     let key = usable.map_or(format!("{config_dir}/node-key.pem"), str::to_owned);
     let lines = [draft.set("TLS_CERTFILE", &chain), draft.set("TLS_KEYFILE", &key)];
-    draft.set("HTTP_TLS_CERTFILE", &chain);
-    draft.set("HTTP_TLS_KEYFILE", &key);
     if let Some(store) = store {
         draft.remark(&store.name, Translated, lines.join(", "));
     }

@@ -334,7 +334,7 @@ impl Plan {
         paths.insert("raft_data_dir".into(), format!("{data}/raft"));
         paths.insert("audit_log_file".into(), format!("{data}/audit.log"));
         paths.insert("peer_tls_cacertfile".into(), format!("{config}/ca.pem"));
-        for listener in ["tls", "http_tls", "peer_tls"] {
+        for listener in ["tls", "peer_tls"] {
             paths.insert(format!("{listener}_certfile"), format!("{config}/node.pem"));
             paths.insert(format!("{listener}_keyfile"), format!("{config}/node-key.pem"));
         }
