@@ -44,7 +44,7 @@ pub enum BarrierState {
     Clear = 1,
     /// Some have not, or may still be unread. The sender repeats its barrier.
     Waiting = 2,
-    /// The receiver has stopped waiting for a connection's unread input, or had no room for the barrier.
+    /// The receiver has stopped waiting for a connection's unread input.
     Unconfirmed = 3,
 }
 

@@ -8,8 +8,8 @@
 //!   therefore needs no barrier until it has answered one. That barrier can be slower than the producer's next batch,
 //!   so while clients may still know another leader, each connection needs one of its own.
 //! - A barrier waits for batches behind other barriers only if those have a lower rank, so there is no cycle.
-//! - A batch that cannot wait any longer is refused. It goes on unconfirmed only if a node is gone, a table is full,
-//!   or the input that is still unread is unlikely to matter.
+//! - A batch that cannot wait any longer is refused. It goes on unconfirmed only if a node is gone, or in the
+//!   cases below.
 //! - Only the connections of a barrier's own user can hold it up, and for [`BARRIER_TIME_MAX`] at most.
 //!
 //! ```text
@@ -26,7 +26,8 @@
 //!
 //! A allows `b1` a moment to arrive, has its connections of that user *flush* their unread input, and waits for the
 //! results of the range's batches. Two barriers could wait for each other's batches, so each has a rank, and waits only
-//! for the batches behind lower ones. A leader's barriers rank highest, since producers switch to leaders.
+//! for the batches behind lower ones. A leader's barriers rank highest, since producers switch to leaders. A connection
+//! that is flushed reads beyond its limit of requests in flight, because those may be behind a barrier themselves.
 //!
 //! If the wait is long, B refuses the held batches with a retriable error, because a retry is visible and overtaking is
 //! not. The barrier outlasts those refusals, so a retry waits only for what A had at the first attempt.
@@ -35,20 +36,21 @@
 //! later one, or if A and B cannot reach each other. Nor do the nodes wait in these cases, because that would stall
 //! producers that have not switched:
 //!
-//! - `b1` is its connection's first batch for the range, and stays unread for over two seconds.
-//! - `b1` is unread behind batches of another range, which a higher barrier holds for over a second.
+//! - `b1` stays unread for [`BARRIER_TIME_MAX`].
+//! - `b1` is A's first batch for the range. It stays unread for over a second, because the user's memory is full of
+//!   batches that a higher barrier holds.
 //! - The producer follows a second move while its batches from before the first are unread or held.
-//! - Either node's table of barriers is full.
 
 mod questions;
 mod settling;
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use metadata::machine::Version;
 use peer::Message;
 use peer::message::primary::{BarrierState, SwitchBarrier};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::SortedMap;
 use types::{Instant, NodeId, Offset, RangeId, UserTag, limits};
 
 use self::questions::Question;
@@ -73,7 +75,7 @@ const BARRIER_TIME_MAX: Duration = Duration::from_secs(30);
 /// refresh their metadata, so by then every client has also heard of a move.
 const RETENTION: Duration = Duration::from_secs(10 * 60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-/// The limit on this node's barriers, and that on the ones it has yet to answer.
+/// The barriers that a node asks about at once. Further ones wait for their turn.
 const BARRIERS_MAX: usize = 4096;
 const RANGES_PER_CLIENT_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 
@@ -85,6 +87,8 @@ pub(crate) struct Switches {
     /// The batches that are behind no barrier, and have no result yet.
     in_flight: SortedMap<BatchId, InFlight>,
     barriers: SortedMap<(ConnectionId, RangeId), Barrier>,
+    /// Those that are beyond [`BARRIERS_MAX`], oldest first, with the nodes to ask.
+    unsent: VecDeque<(SwitchRpc, Vec<NodeId>)>,
     /// The barriers of other nodes that this one has yet to answer.
     questions: Vec<Question>,
     last_step: Step,
@@ -149,8 +153,7 @@ struct Tenure {
 #[derive(Debug, Default)]
 struct Client {
     user: UserTag,
-    /// The ranges that it has sent batches for.
-    ranges: SortedSet<RangeId>,
+    has_sent: bool,
     /// The node has got all its batches that reached this machine before this time.
     read_before: Instant,
     /// Set while the node waits for the connection to say that of a later time.
@@ -218,7 +221,7 @@ impl Flow {
 }
 
 impl Client {
-    fn on_batch(&mut self, now: Instant, range: RangeId, arrival: Arrival) {
+    fn on_batch(&mut self, now: Instant, arrival: Arrival) {
         // Only the batch of a busy connection can have lain unread.
         let is_busy =
             self.unanswered > 0 || self.flushing_since.is_some() || now.since(self.active_at) < GRACE;
@@ -227,12 +230,7 @@ impl Client {
         self.read_before = self.read_before.max(earliest);
         self.active_at = now;
         self.unanswered += 1;
-        if !self.ranges.contains(&range) {
-            if self.ranges.len() >= RANGES_PER_CLIENT_MAX {
-                self.ranges.pop_first();
-            }
-            self.ranges.insert(range);
-        }
+        self.has_sent = true;
     }
 }
 
@@ -263,7 +261,7 @@ impl Switches {
         let key = (connection, range);
         let new_client = || Client { user: UserTag::of(&session.user), ..Client::default() };
         let client = self.clients.entry(connection).or_insert_with(new_client);
-        client.on_batch(ctx.rt.now, range, arrival);
+        client.on_batch(ctx.rt.now, arrival);
         let flow = Flow { user: client.user, range };
         let may_have_switched = self.may_have_switched(ctx, connection, range);
         self.note_use(ctx, range);
@@ -311,10 +309,6 @@ impl Switches {
     }
 
     fn start_barrier(&mut self, ctx: &mut Context, connection: ConnectionId, Flow { user, range }: Flow) {
-        if self.barriers.len() >= BARRIERS_MAX {
-            self.stats.unconfirmed += 1;
-            return;
-        }
         let local = ctx.rt.config.node;
         let leadership = Leadership::of(ctx, range);
         let pass = Pass { started_at: self.last_step.advance(), leadership, is_shared: false };
@@ -324,9 +318,6 @@ impl Switches {
             nodes.filter(|node| *node != local && ctx.rt.liveness.is_up(*node)).collect();
         if peers.is_empty() {
             return self.note_pass(connection, range, pass);
-        }
-        for peer in &peers {
-            ctx.rt.call(*peer, SwitchRpc { connection, range }, Message::SwitchBarrier(message), RPC_TIMEOUT);
         }
         let barrier = Barrier {
             pass,
@@ -338,6 +329,19 @@ impl Switches {
             is_overdue: false,
         };
         self.barriers.insert((connection, range), barrier);
+        self.unsent.push_back((SwitchRpc { connection, range }, peers));
+        self.send_barriers(ctx);
+    }
+
+    fn send_barriers(&mut self, ctx: &mut Context) {
+        while self.barriers.len() - self.unsent.len() < BARRIERS_MAX
+            && let Some((rpc, peers)) = self.unsent.pop_front()
+        {
+            let message = self.barriers[&(rpc.connection, rpc.range)].message;
+            for peer in peers {
+                ctx.rt.call(peer, rpc, Message::SwitchBarrier(message), RPC_TIMEOUT);
+            }
+        }
     }
 
     fn note_pass(&mut self, connection: ConnectionId, range: RangeId, pass: Pass) {
@@ -386,6 +390,7 @@ impl Switches {
             self.stats.refused_batches += batches.len() as u64;
         } else {
             self.end_barrier(rpc, waited);
+            self.send_barriers(ctx);
         }
         Some(Released { batches, is_refused })
     }
@@ -443,7 +448,7 @@ impl Switches {
         let now = ctx.rt.now;
         self.ranges.retain(|_, usage| now.since(usage.used_at) < RETENTION);
         self.clients.retain(|_, client| {
-            now.since(client.active_at) < if client.ranges.is_empty() { BARRIER_TIME_MAX } else { RETENTION }
+            now.since(client.active_at) < if client.has_sent { RETENTION } else { BARRIER_TIME_MAX }
         });
         if !self.ranges.is_empty() || !self.clients.is_empty() {
             ctx.rt.after(EXPIRY_INTERVAL, SwitchTimer::Expire);

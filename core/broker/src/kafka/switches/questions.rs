@@ -23,8 +23,6 @@ use crate::write::placement::preferred_primary;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How soon the sender hears that it has to wait. That tells a slow node from a dead one.
 const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How long a barrier waits for the unread input of a connection that has never sent a batch for its range.
-const OTHER_RANGES_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A connection with held batches counts as blocked by them once it has had no batch and no result for this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 /// A node that has had no batch of a range for this long grants no [`GRACE`].
@@ -53,7 +51,7 @@ enum Metadata {
     /// A read barrier of this vnode has started since the question came.
     Refreshing(VnodeId),
     Fresh,
-    /// The read barrier has failed.
+    /// The read barrier has failed, so the question waits for the batches behind all of this node's barriers.
     Doubtful,
 }
 
@@ -155,8 +153,9 @@ impl Switches {
             read: None,
             metadata: Metadata::Unchecked,
         };
-        if self.questions.len() >= BARRIERS_MAX {
-            return self.finish(ctx, &question, BarrierState::Unconfirmed);
+        // Only the barriers that their senders have given up can fill the table.
+        if self.questions.len() >= BARRIERS_MAX * ctx.meta.cluster().nodes().count() {
+            return self.finish(ctx, &question, BarrierState::Waiting);
         }
         self.questions.push(question);
         ctx.rt.timers.set_earliest(SwitchTimer::Answer, now.plus(TURN));
@@ -180,7 +179,11 @@ impl Switches {
         let unfinished = self.unfinished(ctx);
         self.refresh_metadata(ctx, &unfinished);
         for mut question in std::mem::take(&mut self.questions) {
-            let rank = Rank::of(ctx, question.node, question.barrier);
+            let mut rank = Rank::of(ctx, question.node, question.barrier);
+            // The sender may lead by a move that this node has missed.
+            if question.metadata == Metadata::Doubtful {
+                rank = Rank { is_leader: true, started_at: WallTime(u64::MAX), ..rank };
+            }
             let can_rank = !question.awaits_metadata(&unfinished);
             if can_rank && question.is_reading(now) {
                 question.read = self.end_of_reading(ctx, &question, rank, &lagging);
@@ -192,8 +195,7 @@ impl Switches {
             match (question.call, finished) {
                 (Some(_), Some(Read { is_complete, .. })) => {
                     probe!("kafka: a barrier has waited for a node's earlier batches", is_complete);
-                    let is_sure = is_complete && question.metadata != Metadata::Doubtful;
-                    let state = match (is_sure, self.ranges.contains_key(&question.barrier.range)) {
+                    let state = match (is_complete, self.ranges.contains_key(&question.barrier.range)) {
                         (false, _) => BarrierState::Unconfirmed,
                         (true, true) => BarrierState::Clear,
                         // The batches that were unread were for other ranges.
@@ -294,19 +296,13 @@ impl Switches {
             if self.barriers.get(&(*connection, range)).is_some_and(|own| Rank::of_own(ctx, own) > rank) {
                 continue;
             }
-            // Its first batches have come, for other ranges. A producer that starts on several nodes at once would
-            // otherwise wait for itself.
-            if !self.ranges.contains_key(&range) && self.is_held_above(ctx, *connection, rank) {
-                continue;
-            }
             let client = &self.clients[connection];
             let is_stuck = client.flushing_since.is_some_and(|since| now.since(since) >= BARRIER_TIME_MAX);
-            let may_matter =
-                client.ranges.contains(&range) || now.since(question.arrived_before) < OTHER_RANGES_WAIT_MAX;
-            // It may read on only after its own barrier, which may be waiting for this one in the same way.
-            let is_blocked =
-                now.since(client.active_at) >= BLOCKED_AFTER && self.is_held_above(ctx, *connection, rank);
-            if may_matter && !is_stuck && !is_blocked {
+            // Producers that start on several nodes at once, and fill their memory there, would wait for themselves.
+            let is_starting = !self.ranges.contains_key(&range)
+                && now.since(client.active_at) >= BLOCKED_AFTER
+                && self.is_held_above(ctx, *connection, rank);
+            if !is_stuck && !is_starting {
                 return None;
             }
             is_complete = false;

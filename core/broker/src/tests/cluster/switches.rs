@@ -264,15 +264,38 @@ fn connection_that_is_never_read_holds_up_its_range_only_once() {
 }
 
 #[test]
-fn slow_connection_of_another_range_fails_no_batch() {
+fn batch_is_refused_while_a_connection_of_another_range_is_unread() {
     let mut cluster = assigned(3, 2, &[0, 1, 2]);
     write(&mut cluster, 0);
     clog(&mut cluster, SAME_USER, 1);
     move_to(&mut cluster, 1);
     let switched = send(&mut cluster, 1);
-    cluster.advance(Duration::from_secs(2));
-    offsets(&mut cluster, &[switched]);
-    assert_eq!(stats(&cluster, 1).unconfirmed, 1);
+    cluster.advance(Duration::from_secs(7));
+    assert_refused(&mut cluster, &switched);
+    cluster.nodes[0].unread.clear();
+    cluster.advance(A_WHILE);
+    write(&mut cluster, 1);
+    assert_eq!(stats(&cluster, 1).unconfirmed, 0);
+}
+
+#[test]
+fn batches_beyond_the_limit_of_barriers_wait_too() {
+    let mut cluster = moved();
+    let arrived_at = cluster.nodes[0].now;
+    cluster.nodes[0].unread.push(CLIENT);
+    let session = cluster.nodes[1].session(&user_with(SAME_USER));
+    for connection in 100..4196 {
+        let id = RequestId { connection: ConnectionId(connection), number: u64::MAX - connection };
+        let mut batch = batch_of(None, &["other"]);
+        batch.arrival = Some(Arrival::default());
+        cluster.nodes[1].step(Event::Request { id, session: session.clone(), request: to(0, batch) });
+    }
+    let switched = send(&mut cluster, 1);
+    cluster.advance(A_WHILE);
+    let earlier = send_arrived_at(&mut cluster, 0, arrived_at);
+    cluster.nodes[0].unread.clear();
+    assert_stored_in_order(&mut cluster, &[earlier, switched]);
+    assert_eq!(stats(&cluster, 1).unconfirmed, 0);
 }
 
 #[test]
@@ -327,9 +350,9 @@ fn batch_waits_for_those_behind_a_barrier_of_a_leader_that_has_missed_the_move()
     }
 }
 
-/// Each connection has reached its limit of requests behind a held batch, so it reads on only after its barrier.
+/// Each connection has no memory left behind a held batch, so it reads on only once that has its result.
 #[test]
-fn producer_that_swaps_the_nodes_of_two_ranges_is_not_refused() {
+fn producer_that_swaps_the_nodes_of_two_ranges_without_memory_is_refused_once() {
     let mut cluster = assigned(3, 2, &[0, 1, 2]);
     for (node, partition) in [(0, 0), (1, 1)] {
         let sent = send_to_partition(&mut cluster, node, partition);
@@ -338,11 +361,15 @@ fn producer_that_swaps_the_nodes_of_two_ranges_is_not_refused() {
     }
     let at_leader = send_to_partition(&mut cluster, 0, 1);
     let at_follower = send_to_partition(&mut cluster, 1, 0);
-    cluster.advance(Duration::from_secs(1));
-    offsets(&mut cluster, &[at_follower]);
-    assert_eq!(cluster.nodes[0].reply(at_leader.id), None, "only the lower barrier gives way");
-    cluster.nodes[1].unread.clear();
-    offsets(&mut cluster, &[at_leader]);
+    cluster.advance(Duration::from_secs(7));
+    for sent in [at_leader, at_follower] {
+        assert_refused(&mut cluster, &sent);
+        cluster.nodes[sent.node].unread.clear();
+    }
+    cluster.advance(A_WHILE);
+    let retries = [send_to_partition(&mut cluster, 0, 1), send_to_partition(&mut cluster, 1, 0)];
+    offsets(&mut cluster, &retries);
+    assert_eq!([0, 1].map(|node| stats(&cluster, node).unconfirmed), [0, 0]);
 }
 
 #[test]
@@ -354,10 +381,11 @@ fn producer_that_starts_by_filling_two_connections_does_not_wait_for_itself() {
     }
     let at_leader = send_to_partition(&mut cluster, 0, 0);
     let at_follower = send_to_partition(&mut cluster, 1, 1);
+    cluster.advance(Duration::from_secs(1));
     offsets(&mut cluster, &[at_follower]);
     cluster.nodes[1].unread.clear();
     offsets(&mut cluster, &[at_leader]);
-    assert_eq!([0, 1].map(|node| stats(&cluster, node).unconfirmed), [0, 0]);
+    assert_eq!([0, 1].map(|node| stats(&cluster, node).unconfirmed), [0, 1]);
 }
 
 #[test]
