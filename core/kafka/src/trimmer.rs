@@ -3,6 +3,11 @@
 //! A client that loses its connection sends the same request again. It stops only at an error for each partition,
 //! and the partitions are spread over the whole request. So the trimmer keeps the batches that fit, and only the
 //! header of each other one. What remains in the read buffer is a well-formed frame.
+//!
+//! With `acks=0` nothing is sent again. Such a request is cut in two before the first batch that does not fit, and the
+//! rest follows in the buffer as a request of its own.
+
+use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
 
@@ -25,6 +30,7 @@ const TOPIC_ID_VERSION: i16 = 13;
 pub struct Trimmer {
     version: i16,
     frame_bytes_max: usize,
+    batch_bytes_max: usize,
     /// How many more bytes of batches may stay.
     room: usize,
     /// The size of the trimmed frame so far, with its length.
@@ -38,6 +44,20 @@ pub struct Trimmer {
     next: Part,
     topics_left: usize,
     partitions_left: usize,
+    /// Whether the request has `acks=0`.
+    is_silent: bool,
+    /// Whether the frame ends before the next partition.
+    is_cut: bool,
+    head: List,
+    topic: List,
+}
+
+/// A kept part that ends with the length of a list.
+#[derive(Clone, Debug, Default)]
+struct List {
+    start: usize,
+    length_field: Range<usize>,
+    length: usize,
 }
 
 /// Consecutive fields that are parsed once all of them have arrived.
@@ -66,6 +86,7 @@ impl Trimmer {
         Some(Self {
             version,
             frame_bytes_max,
+            batch_bytes_max,
             room: batch_bytes_max,
             kept: LENGTH_BYTES,
             to_keep: 0,
@@ -75,7 +96,17 @@ impl Trimmer {
             next: Part::Head,
             topics_left: 0,
             partitions_left: 0,
+            is_silent: false,
+            is_cut: false,
+            head: List::default(),
+            topic: List::default(),
         })
+    }
+
+    /// Whether the rest of the request follows the complete frame.
+    #[must_use]
+    pub fn is_cut(&self) -> bool {
+        self.is_cut
     }
 
     /// Trims what has arrived. Once the frame is complete, returns how many of its bytes were discarded.
@@ -101,28 +132,70 @@ impl Trimmer {
         let rest = buffer.len() - read;
         buffer.copy_within(read.., self.kept);
         buffer.truncate(self.kept + rest);
-        if self.to_keep + self.to_discard > 0 || self.next != Part::End {
+        if self.is_cut {
+            self.cut(buffer);
+        } else if self.to_keep + self.to_discard > 0 || self.next != Part::End {
             return Ok(None);
         }
         overwrite_length(&mut buffer[..LENGTH_BYTES], self.kept - LENGTH_BYTES, false);
         Ok(Some(self.discarded))
     }
 
-    /// Decides what stays of the next part. Returns `false` if that needs more input.
+    /// Ends the frame after what is kept, and gives the remaining partitions a copy of the head and of their topic.
+    fn cut(&mut self, buffer: &mut BytesMut) {
+        let is_flexible = self.version >= FLEXIBLE_VERSION;
+        let mut start = Vec::new();
+        // The current topic is in both frames.
+        for (list, first_length, second_length) in [
+            (&self.head, self.head.length - self.topics_left + 1, self.topics_left),
+            (&self.topic, self.topic.length - self.partitions_left, self.partitions_left),
+        ] {
+            overwrite_length(&mut buffer[list.length_field.clone()], second_length, is_flexible);
+            start.extend_from_slice(&buffer[list.start..list.length_field.end]);
+            overwrite_length(&mut buffer[list.length_field.clone()], first_length, is_flexible);
+        }
+        let rest = buffer[self.kept..].to_vec();
+        buffer.truncate(self.kept);
+        if is_flexible {
+            // Neither the topic nor the request has tagged fields.
+            buffer.put_bytes(0, 2);
+        }
+        self.kept = buffer.len();
+        buffer.put_u32((start.len() + self.unparsed) as u32);
+        buffer.extend_from_slice(&start);
+        buffer.extend_from_slice(&rest);
+    }
+
+    /// Decides what stays of the next part. Returns `false` if that needs more input, or if the frame ends here.
     fn plan(&mut self, input: &mut [u8]) -> Result<bool, DecodeError> {
         let is_flexible = self.version >= FLEXIBLE_VERSION;
         let bytes_max = self.unparsed.min(PART_BYTES_MAX);
         let available = input.len().min(bytes_max);
         let mut walk = Walk::new(Reader(&input[..available]), self.version, is_flexible);
         walk.elements_left = TAGGED_FIELDS_MAX;
-        let count = match self.parse(&mut walk) {
+        let (count, length_bytes) = match self.parse(&mut walk) {
             Err(Malformed) if available < bytes_max => return Ok(false),
             result => result?,
         };
-        self.to_keep = available - walk.reader.0.len();
+        let part_bytes = available - walk.reader.0.len();
+        let end = self.kept + part_bytes;
+        let list = List { start: self.kept, length_field: end - length_bytes..end, length: count };
+        // Only after a batch, so that the rest is always a shorter request.
+        let may_cut = self.is_silent && self.next == Part::Partition && self.room < self.batch_bytes_max;
+        if may_cut && count > self.room && count <= self.batch_bytes_max {
+            self.is_cut = true;
+            return Ok(false);
+        }
+        self.to_keep = part_bytes;
         match self.next {
-            Part::Head => self.topics_left = count,
-            Part::Topic => self.partitions_left = count,
+            Part::Head => {
+                self.topics_left = count;
+                self.head = list;
+            }
+            Part::Topic => {
+                self.partitions_left = count;
+                self.topic = list;
+            }
             Part::Partition if count <= self.room.max(HEADER_BYTES) => {
                 self.room = self.room.saturating_sub(count);
                 self.to_keep += count;
@@ -137,6 +210,7 @@ impl Trimmer {
             Part::RequestTags | Part::End => self.to_discard = self.unparsed - self.to_keep,
         }
         self.unparsed = self.unparsed.checked_sub(self.to_keep + self.to_discard).ok_or(Malformed)?;
+        // The frame's length is counted too, which leaves room for what a cut adds.
         if self.kept + self.to_keep > self.frame_bytes_max {
             return Err(TooManyElements);
         }
@@ -151,8 +225,8 @@ impl Trimmer {
         Ok(true)
     }
 
-    /// Returns the number of topics, partitions or bytes that the part announces.
-    fn parse(&self, walk: &mut Walk<'_>) -> Result<usize, DecodeError> {
+    /// Returns the number of topics, partitions or bytes that the part announces, and the size of that last field.
+    fn parse(&mut self, walk: &mut Walk<'_>) -> Result<(usize, usize), DecodeError> {
         match self.next {
             Part::Head => {
                 // The key, the version and the correlation id.
@@ -162,16 +236,19 @@ impl Trimmer {
                 walk.fields(&[])?;
                 // The transactional id, then `acks` and the timeout.
                 walk.value(&Shape::Text)?;
-                walk.value(&Shape::Fixed(6))?;
+                self.is_silent = walk.reader.i16().ok_or(Malformed)? == 0;
+                walk.value(&Shape::Fixed(size_of::<i32>()))?;
             }
             Part::Topic if self.version >= TOPIC_ID_VERSION => walk.value(&Shape::Fixed(16))?,
             Part::Topic => walk.value(&Shape::Text)?,
             Part::Partition => walk.value(&Shape::Fixed(size_of::<i32>()))?,
             Part::PartitionTags | Part::TopicTags | Part::RequestTags | Part::End => {
-                return walk.fields(&[]).map(|()| 0);
+                return walk.fields(&[]).map(|()| (0, 0));
             }
         }
-        walk.length(&Shape::Blob)
+        let unread = walk.reader.0.len();
+        let length = walk.length(&Shape::Blob)?;
+        Ok((length, unread - walk.reader.0.len()))
     }
 }
 
@@ -206,7 +283,7 @@ mod tests {
         let topic = |lengths: &&[usize]| {
             TopicProduceData::default().with_partition_data(lengths.iter().map(partition).collect())
         };
-        ProduceRequest::default().with_topic_data(topics.iter().map(topic).collect())
+        ProduceRequest::default().with_acks(-1).with_topic_data(topics.iter().map(topic).collect())
     }
 
     #[test]
@@ -235,14 +312,40 @@ mod tests {
     }
 
     #[test]
+    fn request_without_acks_is_cut_before_the_batch_that_does_not_fit() {
+        let api = APIS.iter().find(|api| api.key == ApiKey::Produce).unwrap();
+        let silent = |topics: &[&[usize]]| request(topics).with_acks(0);
+        for version in api.min..=api.max {
+            let sent = client::request(version, 1, &silent(&[&[100], &[2000, 300, 400, 200], &[5]]));
+            for chunk_bytes in [1, 97, sent.len()] {
+                let mut buffer = BytesMut::from(&sent[..8]);
+                let mut trimmer = Trimmer::start(&mut buffer, LIMIT, 500).unwrap();
+                let mut is_complete = false;
+                for chunk in sent[8..].chunks(chunk_bytes) {
+                    buffer.extend_from_slice(chunk);
+                    is_complete = is_complete || trimmer.advance(&mut buffer).unwrap().is_some();
+                }
+                assert!(trimmer.is_cut());
+                for expected in [silent(&[&[100], &[HEADER_BYTES, 300]]), silent(&[&[400, 200], &[5]])] {
+                    let length = buffer.get_u32() as usize;
+                    let decoded = crate::decode(buffer.split_to(length).freeze()).unwrap();
+                    assert_eq!(decoded.request, Request::Produce(expected), "version {version}");
+                }
+                assert!(buffer.is_empty());
+            }
+        }
+    }
+
+    #[test]
     fn no_corruption_makes_it_keep_more_than_the_limit() {
-        for version in [3, FLEXIBLE_VERSION] {
-            let frame = client::request(version, 1, &request(&[&[70; 20]]));
+        for (version, acks) in [(3, -1), (FLEXIBLE_VERSION, -1), (3, 0), (FLEXIBLE_VERSION, 0)] {
+            let frame = client::request(version, 1, &request(&[&[70; 20]]).with_acks(acks));
             for at in 8..frame.len() {
                 let mut buffer = BytesMut::from(&frame[..]);
                 buffer[at] ^= 0x7f;
                 let result = Trimmer::start(&mut buffer, LIMIT, 500).unwrap().advance(&mut buffer);
-                assert!(result.is_err() || buffer.len() <= LIMIT, "byte {at} of version {version}");
+                let kept = if acks == 0 { buffer.get_u32() as usize } else { buffer.len() };
+                assert!(result.is_err() || kept <= LIMIT, "byte {at} of version {version}");
                 assert_ne!(result, Ok(None), "the whole frame has arrived");
             }
         }

@@ -78,6 +78,8 @@ pub struct Connection<H: Host> {
     has_unread_input: bool,
     /// Set while the buffer starts with an oversized Produce.
     trimmer: Option<kafka::Trimmer>,
+    /// The first error of a Produce with `acks=0`, until all its parts have ended.
+    silent_error: Option<ErrorCode>,
     is_eof: bool,
     /// The frame that has left the buffer, but has not started.
     next: Option<Frame>,
@@ -170,6 +172,7 @@ impl<H: Host> Connection<H> {
             flush_before: None,
             has_unread_input: false,
             trimmer: None,
+            silent_error: None,
             is_eof: false,
             next: None,
             throttled_until: now,

@@ -9,7 +9,7 @@ use types::{Instant, limits};
 use wire::Reason;
 use wire::frame::{self, PREFIX_BYTES, TooLarge};
 
-use super::{Close, Connection, Sasl, Step};
+use super::{Close, Connection, NODE_REQUESTS_MAX, Sasl, Step};
 use crate::in_flight::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
 use crate::kafka::Host;
 use crate::kafka::call::THROTTLE_MAX;
@@ -30,6 +30,8 @@ pub(super) struct Frame {
     pub(super) received_at: Instant,
     /// Whether it is what a [`Trimmer`] has left.
     pub(super) is_trimmed: bool,
+    /// Whether the next frame is the rest of the same request.
+    pub(super) is_cut: bool,
     is_within_rate: bool,
     /// The decoded size, if the frame waits for that much memory. Meanwhile it is not kept decoded.
     wanted_bytes: Option<usize>,
@@ -131,8 +133,18 @@ impl<H: Host> Connection<H> {
         }
         let memory = self.host.finish_frame();
         let received_at = self.last_read_at;
-        let is_trimmed = self.trimmer.take().is_some();
-        Ok(Some(Frame { body, memory, received_at, is_trimmed, is_within_rate: false, wanted_bytes: None }))
+        let trimmer = self.trimmer.take();
+        let is_trimmed = trimmer.is_some();
+        let is_cut = trimmer.is_some_and(|trimmer| trimmer.is_cut());
+        Ok(Some(Frame {
+            body,
+            memory,
+            received_at,
+            is_trimmed,
+            is_cut,
+            is_within_rate: false,
+            wanted_bytes: None,
+        }))
     }
 
     /// Returns `false` while a Produce of more than `limit` is still arriving.
@@ -147,15 +159,20 @@ impl<H: Host> Connection<H> {
                 "a Produce of over {limit} bytes is malformed, or has too many partitions"
             ))
         })?;
-        if let Some(bytes) = discarded {
+        if let Some(bytes @ 1..) = discarded {
             self.host.on_denied(bytes);
         }
         Ok(discarded.is_some())
     }
 
     fn may_decode(&mut self, frame: &mut Frame, is_produce: bool) -> bool {
-        let has_room =
-            self.tasks.len().max(self.sent.len()) < IN_FLIGHT_MAX && self.task_bytes < IN_FLIGHT_BYTES_MAX;
+        let requests = self.tasks.len().max(self.sent.len());
+        // The requests in flight may be waiting for the node that waits for this flush. Memory still limits them.
+        let has_room = if self.is_flushing() {
+            requests < NODE_REQUESTS_MAX
+        } else {
+            requests < IN_FLIGHT_MAX && self.task_bytes < IN_FLIGHT_BYTES_MAX
+        };
         let may_follow = |key| match key {
             ApiKey::Produce | ApiKey::Metadata => is_produce || has_key(&frame.body, ApiKey::Metadata),
             _ => has_key(&frame.body, key),

@@ -27,13 +27,15 @@ pub(super) struct Task {
     pub(super) allows_overlap: bool,
     /// Set for a Produce with `acks=0`.
     is_silent: bool,
+    /// See [`Frame::is_cut`].
+    is_cut: bool,
     was_denied: bool,
     is_administrative: bool,
     /// What the node denied of an administrative request.
     denied_targets: Vec<String>,
     /// What its batches have not used of the frame's size, which the quota counted at the start.
     prepaid_bytes: usize,
-    _request_memory: Charge,
+    request_memory: Charge,
     reply_memory: Charge,
 }
 
@@ -49,6 +51,8 @@ pub(super) struct Sent<C> {
     change: Option<C>,
     /// Set for a part of an administrative request.
     target: Option<String>,
+    /// That of a Produce which has timed out, and whose batches the node still has.
+    _memory: Charge,
 }
 
 impl Task {
@@ -101,12 +105,13 @@ impl<H: Host> Connection<H> {
             frame_bytes: frame.body.len(),
             is_administrative: is_administrative(&request),
             is_silent: matches!(&request, Request::Produce(produce) if produce.acks == 0),
+            is_cut: frame.is_cut,
             progress: Progress::Running(dispatch::start(call, request)),
             allows_overlap: is_deferred,
             was_denied: false,
             denied_targets: Vec::new(),
             prepaid_bytes: paid_bytes,
-            _request_memory: frame.memory,
+            request_memory: frame.memory,
             reply_memory: Charge::default(),
         });
         if !is_deferred {
@@ -145,7 +150,9 @@ impl<H: Host> Connection<H> {
                 let key = task.header.key;
                 let change = self.host.describe_request(&request);
                 let target = task.is_administrative.then(|| request.needs().target());
-                self.sent.insert(number, Sent { task: self.first_task + index as u64, key, change, target });
+                let task_number = self.first_task + index as u64;
+                let sent = Sent { task: task_number, key, change, target, _memory: Charge::default() };
+                self.sent.insert(number, sent);
                 let id = RequestId { connection: login.connection, number };
                 let mut session = login.session.clone();
                 session.may_overdraw = may_overdraw(&task.header);
@@ -178,6 +185,11 @@ impl<H: Host> Connection<H> {
     fn finish_first(&mut self) {
         let Some(task) = self.tasks.pop_front() else { return };
         let Progress::Done(body) = task.progress else { panic!("the first task is still running") };
+        let number = self.first_task;
+        let unanswered = self.sent.values_mut().take_while(|sent| sent.task <= number).last();
+        if let Some(sent) = unanswered.filter(|sent| sent.task == number && sent.key == ApiKey::Produce) {
+            sent._memory = task.request_memory;
+        }
         self.first_task += 1;
         self.mailbox.lock().set_first(self.first_task, !self.tasks.is_empty());
         self.task_bytes -= task.frame_bytes;
@@ -204,8 +216,9 @@ impl<H: Host> Connection<H> {
         let errors = body.errors();
         self.host.on_response(task.header.key, self.now.since(task.received_at), &errors);
         // Nothing else would make this producer refresh its metadata.
-        if let Some(error) = errors.first() {
-            self.close(Close::ProduceFailed(*error));
+        self.silent_error = self.silent_error.or(errors.first().copied());
+        if let Some(error) = self.silent_error.filter(|_| !task.is_cut) {
+            self.close(Close::ProduceFailed(error));
         }
     }
 

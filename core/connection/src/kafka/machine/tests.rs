@@ -273,6 +273,32 @@ fn flush_waits_for_a_produce_behind_a_request_of_another_kind() {
 }
 
 #[test]
+fn flush_does_not_wait_for_the_results_of_a_full_pipeline() {
+    let limit = crate::in_flight::IN_FLIGHT_MAX;
+    let mut client = Client::logged_in(None);
+    (0..limit + 2).for_each(|_| client.send(9, produce()));
+    assert_eq!(client.asked.len(), limit);
+    client.flush();
+    assert_eq!(client.flushed, [limit + 2]);
+    client.send(9, produce());
+    assert_eq!(client.asked.len(), limit + 2);
+}
+
+#[test]
+fn timeout_of_a_produce_leaves_its_outcome_unknown_and_its_successor_unacknowledged() {
+    let mut client = Client::logged_in(None);
+    client.send(9, numbered(0).with_timeout_ms(1000));
+    assert_eq!(client.wait_for_deadline(), SECOND);
+    client.send(9, numbered(1).with_timeout_ms(1000));
+    client.store(0);
+    client.store(1);
+    assert_eq!(client.connection.host.errors, [ErrorCode::RequestTimedOut; 2]);
+    client.send(9, numbered(0).with_timeout_ms(1000));
+    client.store(2);
+    assert_eq!((client.answered(), client.connection.host.errors.len()), (vec![1, 2, 3], 2));
+}
+
+#[test]
 fn first_produce_that_cannot_start_is_announced_once() {
     let mut half_sent = Client::logged_in(None);
     half_sent.write(&client::request(9, 1, &produce())[..10]);

@@ -1,7 +1,7 @@
 //! Produce and InitProducerId.
 //!
 //! The connection validates each batch and sends one node request per topic. Every value of `acks` waits for a
-//! quorum. The request's timeout is not used, because the write path bounds each of its own waits.
+//! quorum. With `acks=all`, the request's timeout ends that wait, and the batches may still be stored.
 
 mod recompress;
 #[cfg(test)]
@@ -10,9 +10,10 @@ mod tests;
 mod unacknowledged;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use interface::api::kafka::produce::{Error, Reply, Request, Stored};
 use interface::api::kafka::transactions::IdDigest;
 use interface::arrival;
@@ -27,7 +28,7 @@ use kafka::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequ
 use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::settings::TopicCompression;
-use types::{Acks, TopicId, TopicName};
+use types::{Acks, Instant, TopicId, TopicName};
 use wire::Reason;
 
 use self::recompress::Recompressor;
@@ -65,7 +66,16 @@ pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) 
         .with_producer_epoch(epoch)
 }
 
-pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceResponse {
+pub(super) async fn produce(cx: &Call, mut request: ProduceRequest) -> ProduceResponse {
+    let mut responses = take_turn(cx, &mut request).await;
+    while !request.topic_data.is_empty() {
+        responses.extend(take_turn(cx, &mut request).await);
+    }
+    ProduceResponse::default().with_responses(responses)
+}
+
+/// Takes the batches out of `request`, except those with `acks=0` that have to wait for the memory of the others.
+async fn take_turn(cx: &Call, request: &mut ProduceRequest) -> Vec<TopicProduceResponse> {
     let refusal = (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks);
     let acks = if request.acks == -1 { Acks::All } else { Acks::Majority };
     let started_at = cx.now();
@@ -76,6 +86,8 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         inline_bytes: ORDINARY_REQUEST_BYTES_MAX,
         record_errors: RECORD_ERRORS_MAX,
         recompressor: Recompressor::default(),
+        is_silent: request.acks == 0,
+        rest: Vec::new(),
     };
     let mut responses = Vec::with_capacity(request.topic_data.len());
     let mut appends = Vec::new();
@@ -84,7 +96,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     if may_redirect {
         redirects::refresh(cx).await;
     }
-    let transactional_id: Option<Arc<str>> = request.transactional_id.map(|id| id.as_str().into());
+    let transactional_id: Option<Arc<str>> = request.transactional_id.as_ref().map(|id| id.as_str().into());
     let id_digest = transactional_id.as_ref().map(|id| IdDigest::of(id.as_bytes())).unwrap_or_default();
     let ids = request
         .topic_data
@@ -99,7 +111,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         targets.extend(join_all(topics.iter().map(|topic| target_of(cx, topic, &names, refusal))).await);
     }
     let waited = cx.arrival.waited + cx.now().since(started_at);
-    for (topic, target) in request.topic_data.into_iter().zip(targets) {
+    for (topic, target) in std::mem::take(&mut request.topic_data).into_iter().zip(targets) {
         let id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
         let (response, append) = produce.prepare(topic, target).await;
         if let Some(mut append) = append {
@@ -124,9 +136,13 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     }
     // The batches behind a redirected one are recognized by the time since its response.
     let redirected = cx.state(|state| state.redirects.take_unsent());
-    if redirected.is_empty() {
+    request.topic_data = std::mem::take(&mut produce.rest);
+    if redirected.is_empty() && request.topic_data.is_empty() {
         cx.allow_overlap();
     }
+    let has_timeout = request.acks == -1 && request.timeout_ms > 0;
+    let timeout = Duration::from_millis(request.timeout_ms.cast_unsigned().into());
+    let deadline = has_timeout.then(|| cx.now().plus(timeout));
     // The node replies in any order, but a batch's result depends on that of its predecessor.
     cx.await_turn().await;
     let mut unsequenced = Vec::new();
@@ -134,7 +150,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         let batches = append.batches.iter().filter(|(_, batch)| may_redirect && batch.sequence.is_none());
         unsequenced.extend(batches.map(|(partition, _)| (append.topic.clone(), *partition)));
         let reply = match reply {
-            Ok(pending) => pending.await,
+            Ok(pending) => await_results(cx, pending, deadline, append.batches.len()).await,
             Err(reason) => Err(reason),
         };
         produce.finish(append, reply, &mut responses[index]).await;
@@ -149,7 +165,21 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     if let Some(id) = transactional_id {
         report_denied_id(cx, &id, &mut responses).await;
     }
-    ProduceResponse::default().with_responses(responses)
+    responses
+}
+
+/// After `deadline`, the outcome of all the append's batches is unknown.
+async fn await_results(
+    cx: &Call,
+    pending: impl Future<Output = Result<Reply, Reason>> + Unpin,
+    deadline: Option<Instant>,
+    batch_count: usize,
+) -> Result<Reply, Reason> {
+    let Some(deadline) = deadline else { return pending.await };
+    match select(pending, cx.sleep_until(deadline)).await {
+        Either::Left((reply, _)) => reply,
+        Either::Right(_) => Ok(Reply::Appended(vec![Err(Error::Unknown(Reason::Timeout)); batch_count])),
+    }
 }
 
 /// The size of the batches that are dropped unread if the request is [abandoned](Call::is_abandoned).
@@ -222,6 +252,10 @@ struct Produce<'a> {
     inline_bytes: usize,
     record_errors: usize,
     recompressor: Recompressor,
+    /// Whether the request has `acks=0`, so that its client sends no batch again.
+    is_silent: bool,
+    /// The batches of the next turn.
+    rest: Vec<TopicProduceData>,
 }
 
 /// The valid batches of one topic, each with its partition.
@@ -278,7 +312,7 @@ impl Produce<'_> {
     /// Validates a topic's batches. In the response, exactly those of the [`Append`] have no error yet.
     async fn prepare(
         &mut self,
-        data: TopicProduceData,
+        mut data: TopicProduceData,
         target: Result<Target, Refusal>,
     ) -> (TopicProduceResponse, Option<Append>) {
         const UNKNOWN: Refusal = Refusal::Node(Error::NoSuchPartition);
@@ -288,16 +322,25 @@ impl Produce<'_> {
         response.topic_id = data.topic_id;
         let mut batches = Vec::new();
         let mut postponed = SortedSet::new();
-        for partition in data.partition_data {
+        let mut rest = Vec::new();
+        for partition in std::mem::take(&mut data.partition_data) {
+            if !rest.is_empty() || !self.rest.is_empty() {
+                rest.push(partition);
+                continue;
+            }
             let mut entry =
                 PartitionProduceResponse::default().with_index(partition.index).with_base_offset(-1);
-            let records = partition.records.unwrap_or_default();
+            let records = partition.records.clone().unwrap_or_default();
             match (&target, u32::try_from(partition.index)) {
                 (Err(refusal), _) => refusal.report(&mut entry),
                 (Ok(_), Err(_)) => UNKNOWN.report(&mut entry),
                 (Ok(target), Ok(number)) => {
                     match self.check(records, target.compression.unwrap_or_default()).await {
                         Ok(Checked::Ready(batch)) => batches.push((number, batch)),
+                        Ok(Checked::Postponed(_)) if self.is_silent && self.recompressor.holds_memory() => {
+                            rest.push(partition);
+                            continue;
+                        }
                         Ok(Checked::Postponed(batch)) => {
                             postponed.insert(number);
                             batches.push((number, batch));
@@ -307,6 +350,9 @@ impl Produce<'_> {
                 }
             }
             response.partition_responses.push(entry);
+        }
+        if !rest.is_empty() {
+            self.rest.push(data.with_partition_data(rest));
         }
         let append = target.ok().filter(|_| !batches.is_empty()).map(|Target { topic, compression }| {
             Append { topic, batches, redirected: SortedSet::new(), postponed, failure: compression.err() }

@@ -25,6 +25,10 @@ pub(super) struct Recompressor {
 }
 
 impl Recompressor {
+    pub(super) fn holds_memory(&self) -> bool {
+        !self.memory.is_empty()
+    }
+
     pub(super) async fn run(
         &mut self,
         cx: &Call,

@@ -351,3 +351,20 @@ fn idle_producer_is_forgotten_after_its_retention() {
         assert_eq!(offsets(&broker.call(client, 11, numbered(0, 0))), [Ok(offset)]);
     }
 }
+
+#[test]
+fn oversized_request_without_acks_is_stored_in_turn() {
+    let mut broker = with_topic(&[]);
+    broker.settings.node.frame_bytes_max = 1024;
+    broker.settings.node.batch_bytes_max = 2 << 20;
+    let client = broker.connect("producer");
+    let batch = || sized(900_000, Codec::None);
+    // The failure of the first batch closes the connection, but only after the last.
+    let batches = [7, 0, 1, 0, 1, 0, 1, 0].map(|partition| ("t", partition, batch()));
+    broker.send(client, 11, request(batches).with_acks(0));
+    broker.advance(Duration::from_secs(1));
+    assert!(broker.is_closed(client));
+    let client = broker.connect("producer");
+    let response = broker.call(client, 11, request([("t", 0, batch()), ("t", 1, batch())]));
+    assert_eq!(offsets(&response), [Ok(4), Ok(3)]);
+}
