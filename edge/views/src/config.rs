@@ -42,6 +42,9 @@ pub struct ConfigValue {
     /// One sentence, for a topic's own value that has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why_ignored: Option<String>,
+    /// The node's own limit, which is in effect because `value` is higher.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capped_at: Option<String>,
 }
 
 /// Where a value comes from. Each source overrides those before it. `cluster` is a live value.

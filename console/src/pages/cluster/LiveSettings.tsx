@@ -115,8 +115,13 @@ export function SettingsTable(target: Target) {
       cell: ({ row: { original: setting } }) => (
         <>
           <Text ff="monospace" fz={13} maw={300}>
-            {setting.why_ignored ? "–" : withUnit(setting.name, setting.value)}
+            {setting.why_ignored ? "–" : withUnit(setting.name, setting.capped_at ?? setting.value)}
           </Text>
+          {setting.capped_at && (
+            <Text size="xs" c="dimmed">
+              Capped by the node. Set to {withUnit(setting.name, setting.value)}
+            </Text>
+          )}
           {setting.why_ignored && (
             <Text size="xs" c="dimmed" maw={300}>
               {setting.why_ignored}

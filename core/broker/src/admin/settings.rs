@@ -301,7 +301,7 @@ pub(crate) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
             (row.policy.clone(), meta.layers(&row))
         }
     };
-    let entry = |ReportedSetting { definition, value, source }| {
+    let entry = |ReportedSetting { definition, value, source }: ReportedSetting| {
         let name = definition.name;
         let overridden = match source {
             Source::Cluster => meta.defaults().environment.get(name),
@@ -315,6 +315,7 @@ pub(crate) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
             "overridden": overridden,
             "has_effect": definition.has_effect && why_ignored.is_none(),
             "why_ignored": why_ignored,
+            "capped_at": meta.defaults().cap(name, &value),
         })
     };
     let entries = Vec::from_iter(meta.report(scope.kind(), layers).into_iter().map(entry));

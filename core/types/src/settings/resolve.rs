@@ -309,6 +309,17 @@ impl Defaults {
         ]
     }
 
+    /// The node's own limit, if that applies in place of `value`. Tools still read `value`, or they would see drift.
+    #[must_use]
+    pub fn cap(&self, name: &str, value: &str) -> Option<&str> {
+        let cap = match name {
+            SEGMENT_BYTES => self.environment.get(name)?,
+            super::FETCH_BYTES => definition(name)?.default,
+            _ => return None,
+        };
+        (value.parse::<u64>().ok()? > cap.parse::<u64>().ok()?).then_some(cap)
+    }
+
     /// The value in effect of a count or limit, unless it is off.
     #[must_use]
     pub fn number(&self, name: &str) -> Option<u64> {

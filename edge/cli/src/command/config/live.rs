@@ -240,7 +240,7 @@ async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Resul
     }
     let policy = print::printable(config.policy.as_deref().unwrap_or_default());
     let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
-    for ConfigValue { name, value, source, overridden, has_effect, .. } in config.settings {
+    for ConfigValue { name, value, source, overridden, has_effect, capped_at, .. } in config.settings {
         if !has_effect && source == ConfigSource::Default && names.is_empty() {
             continue;
         }
@@ -261,6 +261,11 @@ async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Resul
             ConfigSource::UndefinedPolicy => format!("policy \"{policy}\" (undefined)"),
             ConfigSource::Recall => "recall".to_owned(),
         };
+        let source = match capped_at {
+            Some(_) => format!("the node's limit (set to {} by {source})", print::printable(&value)),
+            None => source,
+        };
+        let value = capped_at.unwrap_or(value);
         let value = if value.is_empty() { "-".to_owned() } else { print::printable(&value) };
         let value = crate::units::setting_cell(&name, value);
         let mark = if has_effect { "" } else { " (no effect)" };
