@@ -55,6 +55,9 @@ pub const TOMBSTONE_HEADER: &[u8] = b"malachi-tombstone";
 pub const NULL_HEADER: &[u8] = b"malachi-null";
 
 impl Record {
+    /// The timestamp of a record that has none. Kafka and JSON have -1 for it.
+    pub const NO_TIMESTAMP: u64 = u64::MAX;
+
     /// A record that deletes `key` from a compacted topic. Kafka consumers see a null value.
     #[must_use]
     pub fn tombstone(key: impl Into<Bytes>, timestamp: u64) -> Self {

@@ -253,7 +253,8 @@ fn fields_of(record: &Record, id: Option<&str>, topic: &Bound<'_, PyString>) -> 
     let headers = record.nullable_headers().map(|(name, value)| (String::from_utf8_lossy(name), value));
     let key = record.key.as_deref();
     let value = &record.value[..];
-    (key, value, record.timestamp, headers.collect::<Vec<_>>(), topic, id).into_py_any(topic.py())
+    let timestamp = if record.timestamp == Record::NO_TIMESTAMP { 0 } else { record.timestamp };
+    (key, value, timestamp, headers.collect::<Vec<_>>(), topic, id).into_py_any(topic.py())
 }
 
 /// Reads one record as the fields of a `malachi.Record`.

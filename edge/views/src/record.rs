@@ -31,9 +31,8 @@ pub struct JsonRecord {
     /// The offset in `partition`. It is a string, because JavaScript rounds large numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<String>,
-    /// The number of the topic's partitions. Set by `data export`.
+    /// The number of the topic's partitions. Set by reads of a fixed topic.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(ignore)]
     pub partition_count: Option<u32>,
     /// Absent if the record has no key, which differs from an empty key.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,9 +44,10 @@ pub struct JsonRecord {
     pub value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// The producer's timestamp, by convention in Unix milliseconds.
+    /// The producer's timestamp, by convention in Unix milliseconds. -1 means none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub timestamp: Option<u64>,
+    #[schema(value_type = Option<i64>)]
+    pub timestamp: Option<Timestamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub headers: Option<RecordHeaders>,
     /// `[name, value]` pairs, with both parts in base64. A value may be null.
@@ -70,6 +70,27 @@ pub struct JsonRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Decoded>)]
     pub value_decoded: Option<Box<Decoded>>,
+}
+
+/// A record's timestamp, which is -1 in JSON for [`Record::NO_TIMESTAMP`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timestamp(pub u64);
+
+impl Serialize for Timestamp {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Record::NO_TIMESTAMP => serializer.serialize_i64(-1),
+            time => serializer.serialize_u64(time),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Timestamp {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let number = serde_json::Number::deserialize(deserializer)?;
+        let time = if number.as_i64() == Some(-1) { Some(Record::NO_TIMESTAMP) } else { number.as_u64() };
+        time.map(Self).ok_or_else(|| de::Error::custom("a timestamp must be a whole number, and at least -1"))
+    }
 }
 
 /// What a registry's schema makes of a key or value. It has either `json` or `error`.
@@ -146,8 +167,9 @@ pub struct NewRecord {
     #[schema(value_type = Option<serde_json::Value>)]
     value: Option<String>,
     value_base64: Option<String>,
-    /// The producer's timestamp, by convention in Unix milliseconds. Defaults to the current time.
-    timestamp: Option<u64>,
+    /// The producer's timestamp, by convention in Unix milliseconds. Defaults to the current time. -1 means none.
+    #[schema(value_type = Option<i64>)]
+    timestamp: Option<Timestamp>,
     headers: Option<RecordHeaders>,
     /// `[name, value]` pairs, with both parts in base64. A value may be null.
     headers_base64: Option<Vec<(String, Option<String>)>>,
@@ -160,12 +182,12 @@ pub struct NewRecord {
     /// Ignored: the key decides the range.
     #[serde(rename = "range")]
     _range: Option<u64>,
-    /// Ignored together with `offset`, so that a record that was read can be produced again. Refused alone.
+    /// Where the record was read. It keeps that partition if the topic has `partition_count` of them, and otherwise
+    /// its key chooses. Refused without `offset`.
     partition: Option<u32>,
     /// Ignored: a new record gets a new offset.
     offset: Option<String>,
-    /// The number of partitions of the topic that the record was read from. Only `produce` uses it.
-    #[schema(ignore)]
+    /// The number of partitions of the topic that the record was read from.
     partition_count: Option<u32>,
     /// Ignored: a new record gets a new id.
     #[serde(rename = "id")]
@@ -322,6 +344,12 @@ pub fn encode(
 }
 
 impl NewRecord {
+    /// The partition that the record was read from, and how many its topic had.
+    #[must_use]
+    pub fn source(&self) -> Option<(u32, u32)> {
+        self.partition.zip(self.partition_count)
+    }
+
     /// Decodes the fields. `now` is the default timestamp.
     pub fn into_record(self, now: u64) -> Result<Record, Error> {
         if self.partition.is_some() && self.offset.is_none() {
@@ -331,7 +359,7 @@ impl NewRecord {
         let record = Record {
             key: decode_field("key", self.key, self.key_base64)?,
             value: value.or_else(|| self.tombstone.then(Bytes::new)).ok_or(Error::MissingValue)?,
-            timestamp: self.timestamp.unwrap_or(now),
+            timestamp: self.timestamp.map_or(now, |time| time.0),
             headers: decode_headers(self.headers, self.headers_base64)?,
         };
         match self.tombstone {
@@ -344,8 +372,11 @@ impl NewRecord {
 
 impl From<&Record> for JsonRecord {
     fn from(record: &Record) -> Self {
-        let mut json =
-            Self { timestamp: Some(record.timestamp), tombstone: record.is_tombstone(), ..Self::default() };
+        let mut json = Self {
+            timestamp: Some(Timestamp(record.timestamp)),
+            tombstone: record.is_tombstone(),
+            ..Self::default()
+        };
         (json.key, json.key_base64) = record.key.as_deref().map_or((None, None), text_or_base64);
         (json.value, json.value_base64) = text_or_base64(&record.value);
         if !record.headers.is_empty() {

@@ -172,7 +172,7 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
       <Facts
         items={[
           ["Appended", formatExactTime(record.append_time)],
-          ["Producer's timestamp", formatExactTime(record.timestamp)],
+          ["Producer's timestamp", record.timestamp === -1 ? "None" : formatExactTime(record.timestamp)],
           place
             ? [
                 "Position",

@@ -248,7 +248,9 @@ impl Decoded {
         let mut extremes = Extremes::default();
         for record in RecordScanner::new(&self.bytes).flatten() {
             extremes.has_null_key |= record.key.is_none();
-            extremes.timestamp_max = extremes.timestamp_max.max(record.timestamp);
+            if record.timestamp != types::record::Record::NO_TIMESTAMP {
+                extremes.timestamp_max = extremes.timestamp_max.max(record.timestamp);
+            }
         }
         extremes
     }

@@ -127,7 +127,8 @@ pub struct Valid {
 /// Checks every record of one partition of a Produce request, and makes the stored form.
 ///
 /// Corrects the maximum timestamp, and clears the attributes that only a broker may set. `native_bytes_max`
-/// is capped at [`NATIVE_BYTES_MAX`]. Topic settings and transactions are left to the caller.
+/// includes the marks of null headers, and is capped at [`NATIVE_BYTES_MAX`]. Topic settings and transactions are
+/// left to the caller.
 pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usize) -> Result<Valid, Error> {
     let WireBatch { header: sent, body, .. } = WireBatch::split_off(&mut records)?;
     require(records.is_empty(), Error::NotOneBatch)?;
@@ -138,6 +139,7 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
 
     let max = native_bytes_max.min(NATIVE_BYTES_MAX);
     let mut native_bytes = 0;
+    let mut mark_bytes = 0;
     let mut value_bytes = 0;
     let mut has_null_key = false;
     let mut min_timestamp = i64::MAX;
@@ -149,12 +151,13 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
         let record = record?;
         require(record.offset_delta as usize == index, Error::Offsets)?;
         native_bytes += record.native_len();
+        mark_bytes += record.marks_len();
         value_bytes += record.value.map_or(0, <[u8]>::len);
         has_null_key |= record.key.is_none();
         min_timestamp = min_timestamp.min(record.timestamp);
         max_timestamp = max_timestamp.max(record.timestamp);
     }
-    require(native_bytes <= max, Error::TooLarge { max })?;
+    require(native_bytes + mark_bytes <= max, Error::TooLarge { max })?;
 
     let mut stored = body.to_vec();
     let mut header = Header { attributes: sent.attributes & (CODEC | TRANSACTIONAL), max_timestamp, ..sent };

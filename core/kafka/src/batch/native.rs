@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | null value | ↔ | empty value, and the header `malachi-tombstone` |
 //! | null header value | ↔ | empty header value, and then the header `malachi-null` |
-//! | negative timestamp | → | 0 |
+//! | negative timestamp | → | no timestamp (2^64 - 1) |
 //! | no timestamp (-1) | ← | timestamp of 2^63 or more |
 //! | replacement characters, because clients decode names | ← | header name that is not UTF-8 |
 
@@ -66,14 +66,19 @@ impl<'a> Record<'a> {
     /// Like [`native_len`](Self::native_len), with the marks.
     #[must_use]
     pub fn marked_native_len(&self) -> usize {
+        self.native_len() + self.marks_len()
+    }
+
+    #[inline(always)]
+    pub(super) fn marks_len(&self) -> usize {
         let null_count = self.headers().filter(|(_, value)| value.is_none()).count();
-        self.native_len() + null_count * (HEADER_BYTES_MIN + NULL_HEADER.len())
+        null_count * (HEADER_BYTES_MIN + NULL_HEADER.len())
     }
 
     fn put_native(&self, out: &mut BytesMut) {
         out.put_opt_blob(self.key);
         out.put_blob(self.value.unwrap_or_default());
-        out.put_i64(self.timestamp.max(0));
+        out.put_i64(self.timestamp.max(-1));
         let count_at = out.len();
         out.put_u32(0);
         let mut count = 0_u32;

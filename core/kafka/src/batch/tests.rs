@@ -49,7 +49,7 @@ fn batches_of_a_real_client_are_served_unchanged_and_converted() {
     let expected = [
         native(Some(b"k"), &[b'v'; 100], 1000, &[(b"h", b"1"), (b"h", b""), (NULL_HEADER, b"")]),
         native(Some(b""), b"", 2000, &[(TOMBSTONE_HEADER, b"")]),
-        native(None, b"", 0, &[]),
+        native(None, b"", u64::MAX, &[]),
     ]
     .concat();
     let declared = expected.len() - 10 - NULL_HEADER.len();
@@ -64,8 +64,8 @@ fn batches_of_a_real_client_are_served_unchanged_and_converted() {
         assert_eq!(serve(&stored, 9, None).unwrap().concat(), patched(wire, 7, &[9]));
         assert_eq!(to_native(&stored).unwrap(), expected);
 
-        assert!(validate(wire, 11, declared).is_ok());
-        for max in [10, declared - 1] {
+        assert!(validate(wire, 11, expected.len()).is_ok());
+        for max in [10, expected.len() - 1] {
             assert_eq!(validate(wire, 11, max), Err(Error::TooLarge { max }));
         }
     }

@@ -1,5 +1,6 @@
 //! Kafka records above the frame limit, and topics that compress what they are sent.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use kafka::ErrorCode;
@@ -23,6 +24,61 @@ fn produce(client: &mut Client<TcpStream>, value_bytes: usize) -> Option<ErrorCo
     topic.partition_data.push(PartitionProduceData::default().with_records(Some(batch)));
     let response = client.call(ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic])).unwrap();
     ErrorCode::try_from_code(response.responses[0].partition_responses[0].error_code)
+}
+
+fn request_of(batches: impl IntoIterator<Item = bytes::Bytes>) -> ProduceRequest {
+    let partition =
+        |(index, batch)| PartitionProduceData::default().with_index(index).with_records(Some(batch));
+    let mut topic = TopicProduceData::default().with_name(TopicName("t".into()));
+    topic.partition_data.extend((0..).zip(batches).map(partition));
+    ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic])
+}
+
+#[test]
+fn request_without_acks_is_stored_whole_however_large_it_is_or_becomes() {
+    // The first is too large as it is sent, and the second once it is decompressed.
+    for (codec, count) in [(Codec::None, 5), (Codec::Zstd, 12)] {
+        let (fixture, port) = with_kafka(small_node().with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
+        let _broker = fixture.start();
+        let settings = "--set max.message.bytes=9000000 --set compression.type=uncompressed";
+        ok(&fixture, &format!("topic create t --partitions {count} {settings}"));
+        let batch = kafka::client::batch(&[Record::new(1, None, Some(&vec![0; 7_000_000]))], codec, None);
+        let request = request_of(vec![batch; count]).with_acks(0);
+        let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        socket.write_all(&kafka::client::request(9, 1, &request)).unwrap();
+        socket.shutdown(std::net::Shutdown::Write).unwrap();
+        assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0);
+        assert_eq!(batches(&fixture).len(), count, "{codec:?}");
+    }
+}
+
+#[test]
+fn missing_timestamp_survives_a_copy() {
+    let (fixture, port) = with_kafka(small_node().with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
+    let _broker = fixture.start();
+    ok(&fixture, "topic create t --partitions 1");
+    ok(&fixture, "topic create copy --partitions 1");
+    let batch = kafka::client::batch(&[Record::new(-1, None, Some(b"v"))], Codec::None, None);
+    connect(port).call(request_of([batch])).unwrap();
+    let line = ok(&fixture, "consume t --format json");
+    assert!(line.contains(r#""timestamp":-1"#), "{line}");
+    let path = fixture.dir.path().join("line");
+    std::fs::write(&path, &line).unwrap();
+    ok(&fixture, &format!("produce copy --format json --file {}", path.display()));
+    let copy = ok(&fixture, "consume copy --format json");
+    assert!(copy.contains(r#""timestamp":-1"#), "{copy}");
+}
+
+#[test]
+fn capped_sizes_are_shown_as_they_apply() {
+    let fixture = small_node();
+    let _broker = fixture.start();
+    ok(&fixture, "topic create t --partitions 1 --set segment.bytes=1073741824");
+    ok(&fixture, "config set fetch.max.bytes=57671680");
+    for (setting, cap) in [("--topic t segment.bytes", "67108864"), ("fetch.max.bytes", "16777216")] {
+        let table = ok(&fixture, &format!("config get {setting}"));
+        assert!(table.contains(cap) && table.contains("the node's limit"), "{table}");
+    }
 }
 
 /// The batches of `t`, as a native reader receives them.

@@ -58,6 +58,29 @@ fn a_record_shows_its_offset_and_is_found_by_it() {
 }
 
 #[test]
+fn a_copy_keeps_its_partition_in_a_topic_of_the_same_size() {
+    let (fixture, _broker, api) = start();
+    ok(&fixture, "topic create t --partitions 4");
+    for partition in [3, 0, 2] {
+        api.post(RECORDS, json!({ "partition": partition, "records": [{ "key": "k", "value": partition }] }))
+            .ok();
+    }
+    let mut originals: Vec<Value> = records(&read(&api, "order=log")).cloned().collect();
+    originals.sort_by_key(|record| std::cmp::Reverse(record["partition"].as_u64()));
+    let copy = |topic: &str, count: u32| {
+        ok(&fixture, &format!("topic create {topic} --partitions {count}"));
+        let path = format!("/api/v1/topics/{topic}/records");
+        let stored = api.post(&path, json!({ "records": originals })).ok();
+        let ids = stored["ids"].as_array().unwrap().iter();
+        let copies = ids.map(|id| api.get(&format!("{path}/{}", id.as_str().unwrap())).ok());
+        Vec::from_iter(copies.map(|record| record["partition"].as_u64().unwrap()))
+    };
+    assert_eq!(copy("same", 4), [3, 2, 0]);
+    let hashed = copy("larger", 5);
+    assert_eq!(hashed, [hashed[0]; 3]);
+}
+
+#[test]
 fn a_viewer_gets_the_partition_table_but_no_record() {
     let (fixture, _broker, api) = start();
     fill(&fixture, &api);

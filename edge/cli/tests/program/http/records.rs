@@ -116,7 +116,7 @@ fn assert_read(pages: &[Value], order: &str, expected: impl IntoIterator<Item = 
 fn records_round_trip_and_bad_requests_change_nothing() {
     let rig = Rig::start(Fixture::new().with("MALACHI_MAX_FRAME_SIZE", "4096"));
     let sent = json!([
-        { "key": "", "value": "é\n<b>", "timestamp": u64::MAX, "headers": [["a", "1"], ["a", "needle"]] },
+        { "key": "", "value": "é\n<b>", "timestamp": u64::MAX - 1, "headers": [["a", "1"], ["a", "needle"]] },
         { "key_base64": "gICA", "value_base64": "AP8=", "timestamp": 0, "headers_base64": [["/w==", ""]] },
         { "value": "", "timestamp": 1 },
     ]);

@@ -47,7 +47,7 @@ pub(super) async fn read_record(
     let mut topic = Topic::open(caller, topic).await?;
     let decoder = topic.decoder(query.decode.unwrap_or(false))?;
     let fetched = topic.fetch_record(id).await?;
-    let record = to_json(&fetched, decoder.as_ref()).await?;
+    let record = to_json(&mut topic, &fetched, decoder.as_ref()).await?;
     Ok(respond(&record, &fetched.memory, &connection))
 }
 
@@ -76,17 +76,23 @@ pub(super) async fn read_offset(
     let mut topic = Topic::open(caller, topic).await?;
     let decoder = topic.decoder(query.decode.unwrap_or(false))?;
     let fetched = topic.fetch_offset(partition, offset.0).await?;
-    let record = to_json(&fetched, decoder.as_ref()).await?;
+    let record = to_json(&mut topic, &fetched, decoder.as_ref()).await?;
     Ok(respond(&record, &fetched.memory, &connection))
 }
 
-async fn to_json(fetched: &Fetched, decoder: Option<&TopicDecoder>) -> Result<JsonRecord, Reason> {
+async fn to_json(
+    topic: &mut Topic,
+    fetched: &Fetched,
+    decoder: Option<&TopicDecoder>,
+) -> Result<JsonRecord, ApiError> {
     let mut stored = Stored::decode_one(fetched)?;
     if let Some(decoder) = decoder {
         let mut decoded = decoder.decode_some(&[&stored.record], &mut Lookups::default()).await;
         stored.decoded = decoded.pop().map(Box::new);
     }
-    Ok(stored.to_json())
+    let mut record = stored.to_json();
+    topic.add_partition_count(std::slice::from_mut(&mut record)).await?;
+    Ok(record)
 }
 
 /// The cursor that moves `group` past the record `id`, or `None` if the group need not move.

@@ -14,6 +14,8 @@ mod query;
 mod tail;
 mod topic;
 
+use std::collections::BTreeMap;
+
 use axum::Extension;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
@@ -26,6 +28,7 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::record::NewRecord;
+use views::topic::TopicKind;
 use wire::request::{Commit, Produce, Routing};
 use wire::{ApiKey, Effect, Payload, Reason};
 
@@ -95,38 +98,68 @@ async fn produce_records(
         Err(_) => sent_bytes,
     };
     let frame_bytes_max = caller.shared.config.connections.frame_bytes_max;
-    let produce = body.and_then(|body| parse_produce(&topic, &body, frame_bytes_max));
-    if produce.is_err() {
+    let parts = match body {
+        Ok(body) => parse_produce(&mut caller, &topic, body, frame_bytes_max).await,
+        Err(error) => Err(error),
+    };
+    if parts.is_err() {
         // A valid request pays when it is sent.
         caller.budget.throttle_produce(bytes, &caller.activity).await;
     }
-    let produce = produce?;
-    let encoded = produce.records.clone();
-    match caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await.map_err(with_outcome)? {
-        Reply::Ok(Payload::Stored(stored)) => Ok(Json(RecordsStored { stored, ids: None })),
-        Reply::Ok(Payload::StoredAt(at)) => {
-            let ids = at.ids(&encoded).map(|ids| ids.iter().map(ToString::to_string).collect());
-            Ok(Json(RecordsStored { stored: at.count, ids }))
+    let mut stored = 0;
+    let mut ids: BTreeMap<usize, String> = BTreeMap::new();
+    for (indexes, produce) in parts? {
+        let encoded = produce.records.clone();
+        let reply = caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await;
+        match reply.map_err(if stored == 0 { with_outcome } else { partly_stored })? {
+            Reply::Ok(Payload::Stored(count)) => stored += count,
+            Reply::Ok(Payload::StoredAt(at)) => {
+                stored += at.count;
+                let new_ids = at.ids(&encoded).into_iter().flatten().map(|id| id.to_string());
+                ids.extend(indexes.into_iter().zip(new_ids));
+            }
+            _ => return Err(ApiError::unexpected_reply()),
         }
-        _ => Err(ApiError::unexpected_reply()),
     }
+    let ids = (ids.len() == stored as usize).then(|| ids.into_values().collect());
+    Ok(Json(RecordsStored { stored, ids }))
 }
 
-fn parse_produce(
+/// A request for each partition that records name, and one for the others. Each has its records' indexes in the body.
+async fn parse_produce(
+    caller: &mut Caller,
     topic: &str,
-    body: &bytes::Bytes,
+    body: Bytes,
     frame_bytes_max: usize,
-) -> Result<broker::Produce, ApiError> {
-    let Json::<ProduceRecords>(body) = extract::parse(body)?;
+) -> Result<Vec<(Vec<usize>, broker::Produce)>, ApiError> {
+    let Json::<ProduceRecords>(body) = extract::parse(&body)?;
     if body.records.is_empty() {
         return Err(ApiError::invalid("records must have at least one record"));
     }
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-    let records = body.records.into_iter().enumerate().map(|(index, record)| {
-        record.into_record(now).map_err(|error| ApiError::invalid(format!("records[{index}]: {error}")))
-    });
-    let records = records.collect::<Result<Vec<_>, _>>()?;
-    produce_request(topic, &records, body.partition, frame_bytes_max)
+    let mut partition_count = None;
+    if body.partition.is_none() && body.records.iter().any(|record| record.source().is_some()) {
+        // A page beyond the last partition waits for no leader.
+        let page = client::partitions::page(caller, topic, u32::MAX, 1).await?;
+        partition_count = (TopicKind::from(page.kind) == TopicKind::Fixed).then_some(page.total);
+    }
+    let mut parts: BTreeMap<Option<u32>, (Vec<usize>, Vec<Record>)> = BTreeMap::new();
+    for (index, record) in body.records.into_iter().enumerate() {
+        let source = record.source().filter(|(_, count)| Some(*count) == partition_count);
+        if source.is_some_and(|(number, count)| number >= count) {
+            return Err(Reason::NoSuchPartition.into());
+        }
+        let record = record.into_record(now);
+        let record = record.map_err(|error| ApiError::invalid(format!("records[{index}]: {error}")))?;
+        let (indexes, records) = parts.entry(body.partition.or(source.map(|it| it.0))).or_default();
+        indexes.push(index);
+        records.push(record);
+    }
+    let mut requests = Vec::new();
+    for (partition, (indexes, records)) in parts {
+        requests.push((indexes, produce_request(topic, &records, partition, frame_bytes_max)?));
+    }
+    Ok(requests)
 }
 
 fn produce_request(
@@ -151,8 +184,12 @@ fn produce_request(
 
 /// Gives one reason to all failures that may have stored records, so that a client need not know them all.
 fn with_outcome(error: ApiError) -> ApiError {
-    let cause = Reason::ALL.iter().find(|reason| error.is(**reason) && reason.effect() == Effect::Unknown);
-    let Some(cause) = cause else { return error };
+    let is_unknown = Reason::ALL.iter().any(|reason| error.is(*reason) && reason.effect() == Effect::Unknown);
+    if is_unknown { partly_stored(error) } else { error }
+}
+
+fn partly_stored(error: ApiError) -> ApiError {
+    let cause = Reason::ALL.iter().find(|reason| error.is(**reason)).unwrap_or(&Reason::Unavailable);
     let message = format!(
         "All, some or none of the records may be stored, and a retry may duplicate them. Cause: {}. {}",
         cause.as_str(),

@@ -184,12 +184,15 @@ impl Read {
         // A long poll ends with its first match, so it collects nothing.
         let collects = self.wait.is_zero() || self.order != RecordOrder::Log;
         let _memory = if collects { Some(topic.reserve_page().await) } else { None };
-        if self.order != RecordOrder::Log {
-            return self.run_in_time_order(&mut topic).await;
-        }
-        let start = self.start_in_log_order(&mut topic).await?;
-        let page = self.page(&topic, self.wait)?;
-        in_log_order::read(&mut topic, start, page).await
+        let mut page = if self.order == RecordOrder::Log {
+            let start = self.start_in_log_order(&mut topic).await?;
+            let page = self.page(&topic, self.wait)?;
+            in_log_order::read(&mut topic, start, page).await?
+        } else {
+            self.run_in_time_order(&mut topic).await?
+        };
+        topic.add_partition_count(&mut page.records).await?;
+        Ok(page)
     }
 
     pub(super) fn page(&self, topic: &Topic, wait: Duration) -> Result<PageBuilder<'_>, ApiError> {

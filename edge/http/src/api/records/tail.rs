@@ -170,6 +170,7 @@ impl Tail {
         self.topic.caller.recheck().await?;
         self.topic.check_access().await?;
         let mut page = page?;
+        self.topic.add_partition_count(&mut page.records).await?;
         self.queued = std::mem::take(&mut page.memory);
         if let Some(account) = self.queued.account() {
             self.account.get_or_init(|| account.clone());

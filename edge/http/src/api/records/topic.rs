@@ -10,6 +10,7 @@ use client::partitions;
 use schema::{DecodedRecord, Decoder, Lookups, Owners, Rights};
 use types::cursor::{Cursor, SpanPosition};
 use types::{Offset, RangeSeq};
+use views::record::JsonRecord;
 use wire::scan::{Layout, TimeBound};
 use wire::{ApiKey, Payload, Reason};
 
@@ -28,12 +29,14 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Topic {
     pub(super) caller: Caller,
     name: Option<Bytes>,
+    /// As of the latest layout, or 0 before the first.
+    partition_count: u32,
 }
 
 impl Topic {
     /// Fails if the topic does not exist or the caller may not consume it.
     pub(super) async fn open(caller: Caller, name: String) -> Result<Self, ApiError> {
-        let mut topic = Self { caller, name: Some(name.into()) };
+        let mut topic = Self { caller, name: Some(name.into()), partition_count: 0 };
         topic.check_access().await?;
         Ok(topic)
     }
@@ -112,9 +115,23 @@ impl Topic {
     pub(super) async fn layout(&mut self) -> Result<Layout, ApiError> {
         let request = Request::Wire(wire::Request::DescribeLayout { topic: self.name.clone() });
         match self.caller.send(ApiKey::DescribeTopic, request).await? {
-            Reply::Ok(Payload::Layout(layout)) => Ok(*layout),
+            Reply::Ok(Payload::Layout(layout)) => {
+                self.partition_count = layout.hash.partitions();
+                Ok(*layout)
+            }
             _ => Err(ApiError::unexpected_reply()),
         }
+    }
+
+    /// Gives the records of a fixed topic what a produce needs to keep their partitions.
+    pub(super) async fn add_partition_count(&mut self, records: &mut [JsonRecord]) -> Result<(), ApiError> {
+        if records.iter().filter_map(|record| record.partition).any(|number| number >= self.partition_count) {
+            self.layout().await?;
+        }
+        for record in records {
+            record.partition_count = record.partition.and(Some(self.partition_count));
+        }
+        Ok(())
     }
 
     /// The end of the topic, and a layout whose ranges include every record acknowledged so far.
