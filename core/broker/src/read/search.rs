@@ -425,21 +425,21 @@ fn first_candidate<'a>(
             let sought = if Some(*id) > older { sought_in(ctx, segment, search) } else { at };
             sealed >= sought
         };
-        (has_records(segment) || has_open_gap(ctx, search, segment))
+        (has_records(segment) || has_open_gap(&ctx.meta, search, segment))
             && segment.sealed_at().is_none_or(is_late_enough)
             && !ended_before(ctx, *id, segment, earliest)
     })
 }
 
 /// Whether the search must stop at offsets that `segment` has lost. The end of a period has to include them instead.
-fn has_open_gap(ctx: &Context, search: &Search, segment: &Segment) -> bool {
+fn has_open_gap(meta: &Catalog, search: &Search, segment: &Segment) -> bool {
     let Some((end, next_start)) = segment.end().zip(segment.next_start()) else { return false };
     let gap = end.max(search.next)..next_start;
-    let vnode = ctx.meta.state_for(search.range.topic);
+    let vnode = meta.state_for(search.range.topic);
     !gap.is_empty()
         && !search.is_upper_bound
-        && stops_at_losses(&ctx.meta)
-        && vnode.state_of_gaps(ctx.meta.cluster(), search.range, gap) != LossState::Accepted
+        && stops_at_losses(meta)
+        && vnode.state_of_gaps(meta.cluster(), search.range, gap) != LossState::Accepted
 }
 
 /// The last segment that was sealed before a slow period, but at a later date than any in it. It separates that period
