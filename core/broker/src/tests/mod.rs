@@ -269,10 +269,8 @@ impl TestBroker {
                 }
             }
         }
-        while let Some(index) =
-            self.flushes.iter().position(|(connection, _)| !self.unread.contains(connection))
-        {
-            let (connection, before) = self.flushes.remove(index);
+        let is_read = |(connection, _): &mut (ConnectionId, Instant)| !self.unread.contains(connection);
+        for (connection, before) in Vec::from_iter(self.flushes.extract_if(.., is_read)) {
             self.step(Event::InputFlushed { connection, before });
         }
         while !self.holds_tasks
