@@ -160,8 +160,10 @@ impl Check {
         let mut run = Run {
             verdict: Verdict::Unfinished,
             conditions: Conditions { inputs: before.hashes.clone(), parameters: parameters.values },
-            facts: vec![("checked-out commit", commit()?)],
-            details: String::new(),
+            commit: commit()?,
+            seconds: String::new(),
+            processor_seconds: String::new(),
+            summary: String::new(),
         };
         // An interruption may hide a failure, so it must not leave an earlier pass in the record.
         Record::save(self.stage.name, &run)?;
@@ -170,13 +172,9 @@ impl Check {
         let is_disturbed = Inputs::read(self.ignored_areas)? != before;
         run.verdict = verdict(&outcome, is_disturbed, parameters.is_partial);
         let summary = outcome.output.lines().rev().find_map(|line| line.strip_prefix(SUMMARY));
-        run.facts.push(("summary", summary.unwrap_or_default().to_owned()));
-        run.facts.push(("seconds", outcome.seconds.to_string()));
-        run.facts.push(("processor seconds", outcome.processor_seconds.to_string()));
-        if self.stage.name == "seeds" {
-            let table: Vec<&str> = outcome.output.lines().filter(|line| line.starts_with('|')).collect();
-            run.details = table.join("\n");
-        }
+        summary.unwrap_or_default().clone_into(&mut run.summary);
+        run.seconds = outcome.seconds.to_string();
+        run.processor_seconds = outcome.processor_seconds.to_string();
         Record::save(self.stage.name, &run)
     }
 }

@@ -1,4 +1,4 @@
-//! The committed record of `make certify`: a Markdown page with a section for each stage's latest run.
+//! The committed record of `make certify`: a Markdown table with a row for each stage's latest run.
 //!
 //! It states only what happened. Whether a pass still holds depends on the tree, and [`Record::why_due`] works it out.
 
@@ -11,10 +11,16 @@ use crate::shell::Result;
 pub(super) const RECORD: &str = "CERTIFICATION.md";
 const INTRODUCTION: &str = "# Certification record
 
-`make certify` writes this page. Do not edit it. Each section is the latest run of one stage, and a stage without a
-section has not run. A pass holds while its inputs have the hashes that it lists: `make certify LIST=1` compares them
-with your tree. See [Certification](docs/internals/certification.md).
+`make certify` writes this page. Do not edit it. Each row is the latest run of one stage, and a stage without a row has
+not run. A pass holds while its inputs have the hashes that it lists: `make certify LIST=1` compares them with your
+tree. See [Certification](docs/internals/certification.md).
+
+| Stage | Result | Commit | Seconds | CPU seconds | Summary | Parameters | Inputs |
+|---|---|---|--:|--:|---|---|---|
 ";
+
+/// The cells of a row, after the name of its stage.
+type Row = [String; 7];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Verdict {
@@ -52,16 +58,17 @@ pub(super) struct Conditions {
 pub(super) struct Run {
     pub(super) verdict: Verdict,
     pub(super) conditions: Conditions,
-    /// Further rows of its table, for people.
-    pub(super) facts: Vec<(&'static str, String)>,
-    /// A Markdown table that follows, or nothing.
-    pub(super) details: String,
+    /// This and the following fields are for people, and may be empty.
+    pub(super) commit: String,
+    pub(super) seconds: String,
+    pub(super) processor_seconds: String,
+    pub(super) summary: String,
 }
 
-/// The text of each stage's section, from the verdict in its heading.
+/// The row of each stage.
 #[derive(Default)]
 pub(super) struct Record {
-    sections: BTreeMap<String, String>,
+    rows: BTreeMap<String, Row>,
 }
 
 impl Record {
@@ -73,7 +80,7 @@ impl Record {
         }
     }
 
-    /// Replaces the section of `stage` in the file.
+    /// Replaces the row of `stage` in the file.
     pub(super) fn save(stage: &str, run: &Run) -> Result {
         let mut record = Self::read()?;
         record.insert(stage, run);
@@ -81,48 +88,54 @@ impl Record {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self> {
-        // One side's verdict must not be read with the other's hashes.
+        // Either side's row could be the last one read.
         if text.contains("\n<<<<<<<") {
-            return Err(format!("{RECORD} has a merge conflict; keep one side's whole section").into());
+            return Err(format!("{RECORD} has a merge conflict; keep one side's row of each stage").into());
         }
-        let sections = text.split("\n## ").skip(1).filter_map(|section| section.split_once(": "));
-        Ok(Self { sections: sections.map(|(stage, rest)| (stage.to_owned(), rest.to_owned())).collect() })
+        let mut record = Self::default();
+        for line in text.lines().filter(|line| line.starts_with('|')).skip(2) {
+            let mut cells = line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned());
+            let stage = cells.next().unwrap_or_default();
+            let row = Row::try_from(cells.collect::<Vec<_>>());
+            record.rows.insert(stage, row.map_err(|_| format!("{RECORD} has a malformed row: {line}"))?);
+        }
+        Ok(record)
     }
 
     pub(super) fn render(&self) -> String {
-        let sections = self.sections.iter().map(|(stage, section)| format!("\n## {stage}: {section}"));
-        INTRODUCTION.to_owned() + &sections.collect::<Vec<_>>().concat()
+        let rows = self.rows.iter().map(|(stage, row)| format!("| {stage} | {} |\n", row.join(" | ")));
+        INTRODUCTION.to_owned() + &rows.collect::<Vec<_>>().concat()
     }
 
     pub(super) fn insert(&mut self, stage: &str, run: &Run) {
-        let mut rows = run.facts.clone();
-        rows.push(("parameters", render_pairs(&run.conditions.parameters)));
-        rows.push(("inputs", render_pairs(&run.conditions.inputs)));
-        let mut section = format!("{}\n\n| | |\n|---|---|\n", run.verdict.text());
-        for (name, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
-            section += &format!("| {name} | {} |\n", value.replace('|', "/"));
-        }
-        if !run.details.is_empty() {
-            section += &format!("\n{}\n", run.details);
-        }
-        self.sections.insert(stage.to_owned(), section);
+        let row = [
+            run.verdict.text().to_owned(),
+            run.commit.clone(),
+            run.seconds.clone(),
+            run.processor_seconds.clone(),
+            run.summary.replace('|', "/"),
+            render_pairs(&run.conditions.parameters),
+            render_pairs(&run.conditions.inputs),
+        ];
+        self.rows.insert(stage.to_owned(), row);
     }
 
     /// Says why `stage` must run, or returns `None` if its recorded pass stands for a run under `wanted`.
     pub(super) fn why_due(&self, stage: &str, wanted: &Conditions) -> Option<String> {
-        let Some(section) = self.sections.get(stage) else { return Some("it has not run yet".to_owned()) };
-        let verdict = section.lines().next().unwrap_or_default();
+        let Some([verdict, .., parameters, inputs]) = self.rows.get(stage) else {
+            return Some("it has not run yet".to_owned());
+        };
         if verdict != Verdict::Passed.text() {
             return Some(format!("its last result is \"{verdict}\""));
         }
-        let inputs = parse_pairs(section, "inputs");
+        let inputs = parse_pairs(inputs);
         let areas: BTreeSet<&str> = inputs.keys().chain(wanted.inputs.keys()).map(String::as_str).collect();
         let changed: Vec<&str> =
             areas.into_iter().filter(|area| inputs.get(*area) != wanted.inputs.get(*area)).collect();
         if !changed.is_empty() {
             return Some(format!("its inputs have changed: {}", changed.join(", ")));
         }
-        let parameters = parse_pairs(section, "parameters");
+        let parameters = parse_pairs(parameters);
         for (name, value) in &wanted.parameters {
             let recorded = parameters.get(name).and_then(|seconds| seconds.parse::<u64>().ok());
             let is_covered =
@@ -139,9 +152,7 @@ fn render_pairs(pairs: &BTreeMap<String, String>) -> String {
     pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 
-fn parse_pairs(section: &str, row: &str) -> BTreeMap<String, String> {
-    let prefix = format!("| {row} | ");
-    let cell = section.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap_or_default();
+fn parse_pairs(cell: &str) -> BTreeMap<String, String> {
     let pairs = cell.split(' ').filter_map(|pair| pair.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

@@ -20,8 +20,10 @@ fn record_of(verdict: Verdict) -> Record {
     let run = Run {
         verdict,
         conditions: conditions(&[("core", "1"), ("edge", "2")], "60"),
-        facts: vec![("summary", "3 | 4".to_owned())],
-        details: "| world | seeds |".to_owned(),
+        commit: String::new(),
+        seconds: "61".to_owned(),
+        processor_seconds: "70".to_owned(),
+        summary: "3 | 4".to_owned(),
     };
     let mut record = Record::default();
     record.insert("drill", &run);
@@ -96,6 +98,15 @@ fn shorter_or_narrower_run_is_partial() {
 }
 
 #[test]
-fn record_with_a_merge_conflict_is_refused() {
-    assert!(Record::parse("\n<<<<<<< HEAD\n## docs: passed\n").is_err());
+fn record_with_a_merge_conflict_or_a_malformed_row_is_refused() {
+    let record = record_of(Verdict::Passed).render();
+    assert!(Record::parse(&format!("{record}<<<<<<< HEAD\n")).is_err());
+    assert!(Record::parse(&format!("{record}| docs | passed |\n")).is_err());
+}
+
+#[test]
+fn committed_record_is_as_this_program_writes_it() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(RECORD);
+    let text = fs::read_to_string(path).expect("the record exists");
+    assert_eq!(Record::parse(&text).expect("a valid record").render(), text);
 }
