@@ -9,7 +9,14 @@ type Topic = Schema<"TopicDescription">;
 
 export const RANGES_MAX = 16_384;
 
-export function describeKind({ kind, partitions, pin, fixed_by, importing_from, splits_held }: Topic): string {
+export function describeKind({
+  kind,
+  partitions,
+  pin,
+  fixed_by,
+  importing_from,
+  splits_held,
+}: Topic): string {
   const count = plural(partitions, "partition");
   if (importing_from) return `Importing ${count} from Kafka (${importing_from}). Producers are refused.`;
   if (fixed_by) {
