@@ -46,6 +46,8 @@ pub(super) struct Shape {
     pub(super) partitions: u32,
     /// Whether a new partition takes over keys of an existing one.
     pub(super) is_elastic: bool,
+    /// The partition whose keys the newest one has taken over, if the topic has split.
+    pub(super) last_split: u32,
 }
 
 impl Watches {
@@ -140,10 +142,11 @@ fn look_up(ctx: &mut Context, name: &TopicName) -> Option<Option<Shape>> {
     }
     ctx.meta.is_name_loaded(name).then(|| {
         let topic = ctx.meta.resolve_for_kafka(name).ok()?;
-        Some(Shape {
-            id: topic.id(),
-            partitions: topic.partition_count() as u32,
-            is_elastic: !topic.is_fixed(),
-        })
+        let partitions = topic.partition_count() as u32;
+        let both_halves =
+            topic.partition(partitions.saturating_sub(1)).and_then(|newest| newest.span.parent());
+        let lower_half = both_halves.and_then(|span| topic.partitions_in(span).next());
+        let last_split = lower_half.map_or(0, |partition| partition.number);
+        Some(Shape { id: topic.id(), partitions, is_elastic: !topic.is_fixed(), last_split })
     })
 }

@@ -247,19 +247,38 @@ impl Classic {
             return;
         }
         let mut grown = self.unnoticed_growth(step).map(|topic| format!("topic {topic}"));
+        let mut split = None;
         for (topic, known) in &mut self.header.partitions {
             let Some(shape) = step.topics.get(topic).filter(|shape| shape.is_elastic) else { continue };
             match shape.partitions.cmp(known) {
-                Ordering::Greater => grown = Some(format!("topic {topic}")),
+                Ordering::Greater => split = Some((topic.clone(), shape.last_split)),
                 // The topic may have been recreated.
                 Ordering::Less => step.assign(topic, shape.partitions),
                 Ordering::Equal => {}
             }
             *known = shape.partitions;
         }
+        if let Some((topic, partition)) = split {
+            self.let_reader_lead(&topic, partition);
+            grown = Some(format!("topic {topic}"));
+        }
         if let Some(subject) = grown {
             self.retries = 0;
             self.rebalance(step, Cause::PartitionsChanged, subject, None);
+        }
+    }
+
+    /// A Java leader assigns the partitions that it knows of, and only the member whose fetch has met the split has
+    /// refreshed its metadata. Any other would leave the new partition unread for `metadata.max.age.ms`.
+    fn let_reader_lead(&mut self, topic: &TopicName, partition: u32) {
+        let reads = |row: &Row| {
+            let assigned = self.header.partitions_of(row);
+            assigned.iter().any(|(name, partitions)| name == topic && partitions.contains(&partition))
+        };
+        let reader = self.members.iter().find(|(_, member)| reads(&member.row)).map(|(id, _)| id.clone());
+        // A group that has just become classic is known by its lack of a leader.
+        if let Some(reader) = reader.filter(|_| !self.header.leader.is_empty()) {
+            self.header.leader = reader;
         }
     }
 

@@ -310,7 +310,7 @@ fn absent_static_member_keeps_its_place_until_it_is_removed() {
 fn split_causes_one_rebalance_even_if_it_happens_during_a_failover() {
     let (mut world, [member]) = World::stable([new()]);
     for (is_elastic, expected) in [(false, Ok(())), (true, Err(RebalanceInProgress))] {
-        world.topics.set(topic(), Some(Shape { id: TopicId(1), partitions: 2, is_elastic }));
+        world.topics.set(topic(), Some(Shape { id: TopicId(1), partitions: 2, is_elastic, last_split: 0 }));
         world.fail_over();
         world.run(Classic::on_topics_changed);
         assert_eq!(world.heartbeat(&member), expected);
@@ -326,7 +326,9 @@ fn rebalance_is_repeated_while_a_new_partition_is_unassigned() {
     // The leader learns of the split in its nth rebalance, or never.
     for (learns_in, fails_over, expected) in [(1, true, 1), (3, false, 3), (3, true, 3), (99, false, 9)] {
         let (mut world, [mut member]) = World::stable([new()]);
-        world.topics.set(topic(), Some(Shape { id: TopicId(1), partitions: 2, is_elastic: true }));
+        world
+            .topics
+            .set(topic(), Some(Shape { id: TopicId(1), partitions: 2, is_elastic: true, last_split: 0 }));
         world.run(Classic::on_topics_changed);
         for _ in 0..3600 {
             if world.heartbeat(&member).is_err() {

@@ -66,7 +66,8 @@ impl World {
     }
 
     fn set_topic(&mut self, id: u8, partitions: u32, is_elastic: bool) {
-        self.topics.set(topic(id), Some(Shape { id: TopicId(id.into()), partitions, is_elastic }));
+        self.topics
+            .set(topic(id), Some(Shape { id: TopicId(id.into()), partitions, is_elastic, last_split: 0 }));
         self.run(Consumer::on_topics_changed);
     }
 

@@ -145,8 +145,10 @@ impl World {
 
     fn set_topic(&mut self, partitions: i32, is_elastic: bool) {
         self.partitions = partitions;
-        self.topics
-            .set(topic(), Some(Shape { id: TOPIC, partitions: partitions.cast_unsigned(), is_elastic }));
+        self.topics.set(
+            topic(),
+            Some(Shape { id: TOPIC, partitions: partitions.cast_unsigned(), is_elastic, last_split: 0 }),
+        );
         self.run(Machine::on_topics_changed);
     }
 

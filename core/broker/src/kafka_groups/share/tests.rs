@@ -55,7 +55,8 @@ impl World {
     }
 
     fn set_topic(&mut self, id: u128, partitions: u32) {
-        self.topics.set(name("t"), Some(Shape { id: TopicId(id), partitions, is_elastic: true }));
+        self.topics
+            .set(name("t"), Some(Shape { id: TopicId(id), partitions, is_elastic: true, last_split: 0 }));
     }
 
     fn run(

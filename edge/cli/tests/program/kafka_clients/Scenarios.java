@@ -20,6 +20,7 @@ class Scenarios {
             eachProtocolReadsWhatTheOtherWrote(admin);
             pipelinedBatchesKeepTheirOrderAndShareTheNativeKeyHash(admin);
             groupsFollowASplitAndAMerge(admin);
+            groupFollowsASplitThatItsLeaderDoesNotRead();
             transactionsCommitAbortAndFence(admin);
         }
     }
@@ -116,6 +117,23 @@ class Scenarios {
             member.consumer.close();
             equal(malachi("consume elastic -g " + group, ""), "");
         }
+    }
+
+    /** The first member leads, and the one with the lowest client id gets the only partition. */
+    static void groupFollowsASplitThatItsLeaderDoesNotRead() throws Exception {
+        malachi("topic create shared", "");
+        var leader = new Member("shared", "group.id=two", "heartbeat.interval.ms=100", "client.id=b");
+        while (leader.consumer.assignment().isEmpty()) leader.poll();
+        var reader = new Member("shared", "group.id=two", "heartbeat.interval.ms=100", "client.id=a");
+        var members = List.of(leader, reader);
+        while (reader.consumer.assignment().isEmpty()) members.forEach(Member::poll);
+        writeNatively("shared", 0);
+        while (reader.deliveries < KEYS) members.forEach(Member::poll);
+        malachi("range split shared 0 --yes", "");
+        // A leader that waited for its next periodic refresh would outlast the deadline of all scenarios.
+        while (members.stream().anyMatch(it -> it.consumer.assignment().isEmpty())) members.forEach(Member::poll);
+        equal(leader.consumer.assignment(), Set.of(new TopicPartition("shared", 1)));
+        members.forEach(member -> member.consumer.close());
     }
 
     static void transactionsCommitAbortAndFence(Admin admin) throws Exception {
