@@ -7,9 +7,9 @@
 //! Every failure leaves the start unknown, and another consumer of that name can only lower the member's own. Both make
 //! the group repeat records after a split, and not skip them.
 //!
-//! The exception is a member that stays silent in a partition for the whole watch, while such a consumer begins there.
-//! The nodes then see the same requests as if the member had begun, because clients fetch on other connections than the
-//! one to their coordinator.
+//! A member may be slow to begin, so a start counts only once there are more resets than other groups that are being
+//! watched under that name. A further consumer, such as one without a group, can still pass for a silent member: the
+//! nodes see the same requests, because clients fetch on other connections than the one to their coordinator.
 
 use std::time::Duration;
 
@@ -25,10 +25,8 @@ use crate::api::kafka::offsets::{Fetched, Reply};
 use crate::budget::{Charge, Pool};
 use crate::jobs::calls::Call;
 use crate::runtime::InternalEvent;
-use crate::runtime::start_watches::{Partition, Start, Trace};
+use crate::runtime::start_watches::{Observed, Partition, Start};
 
-/// The member waits this long at most for a node that hangs.
-const BEGIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pauses before each look at a watch. The first soon stores the starts, and the second lowers those that another
 /// consumer has set.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(2500)];
@@ -43,6 +41,7 @@ const WATCHES_MAX: usize = 2048;
 pub(crate) struct WatchStarts {
     ticket: u64,
     client: Client,
+    group: GroupName,
     partitions: Vec<Partition>,
 }
 
@@ -52,9 +51,9 @@ impl Call for WatchStarts {
     type Reply = bool;
 
     async fn serve(self, job: &Job) -> bool {
-        let Self { ticket, client, partitions } = self;
+        let Self { ticket, client, group, partitions } = self;
         let watched = partitions.clone();
-        job.with(move |ctx| ctx.rt.start_watches.begin(ticket, &client, &watched)).await;
+        job.with(move |ctx| ctx.rt.start_watches.begin(ticket, &client, &group, &watched)).await;
         job.spawn(move |job| async move {
             job.sleep(WATCH_PERIOD).await;
             job.with(move |ctx| ctx.rt.start_watches.end(ticket, &partitions)).await;
@@ -73,12 +72,12 @@ impl Call for ReadTraces {
     const KIND: u8 = 199;
     type Host = Admin;
     /// `None` if the node is not watching, as after a restart.
-    type Reply = Option<SortedMap<Partition, Vec<Trace>>>;
+    type Reply = Option<SortedMap<Partition, Observed>>;
 
     async fn serve(self, job: &Job) -> Self::Reply {
         job.with(move |ctx| {
             let watches = &ctx.rt.start_watches;
-            self.partitions.iter().map(|it| Some((*it, watches.traces(self.ticket, *it)?))).collect()
+            self.partitions.iter().map(|it| Some((*it, watches.observed(self.ticket, *it)?))).collect()
         })
         .await
     }
@@ -127,8 +126,8 @@ impl Admin {
             let Beginner { group, client, partitions } = beginner;
             let ticket = job.with(|ctx| ctx.rt.random() as u64).await;
             let nodes = job.with(|ctx| kafka_nodes(ctx)).await;
-            let begin = WatchStarts { ticket, client, partitions: partitions.clone() };
-            if job.ask_each(nodes.clone(), begin, BEGIN_TIMEOUT).await.missing.is_empty() {
+            let begin = WatchStarts { ticket, client, group: group.clone(), partitions: partitions.clone() };
+            if job.ask_each(nodes.clone(), begin, NODE_TIMEOUT).await.missing.is_empty() {
                 let watch = Watch { group, nodes, request: ReadTraces { ticket, partitions } };
                 job.spawn(move |job| follow(job, watch, slot));
             }
@@ -169,16 +168,12 @@ impl Watch {
         if !replies.missing.is_empty() {
             return None;
         }
-        let mut all: SortedMap<Partition, Vec<Trace>> = SortedMap::new();
+        let mut all: SortedMap<Partition, Observed> = SortedMap::new();
         for (_, of_node) in replies.answers {
-            for (partition, traces) in of_node? {
-                all.entry(partition).or_default().extend(traces);
+            for (partition, observed) in of_node? {
+                all.entry(partition).or_default().merge(observed);
             }
         }
-        Some(
-            all.iter()
-                .filter_map(|(partition, traces)| Some((*partition, Trace::start_of(traces)?)))
-                .collect(),
-        )
+        Some(all.iter().filter_map(|(partition, observed)| Some((*partition, observed.start()?))).collect())
     }
 }

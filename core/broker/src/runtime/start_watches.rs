@@ -3,7 +3,7 @@
 
 use types::collections::{SortedMap, SortedSet};
 use types::quota::Client;
-use types::{Codec, KeySpan, TopicId};
+use types::{Codec, GroupName, KeySpan, TopicId};
 
 use crate::api::event::ConnectionId;
 
@@ -24,9 +24,34 @@ pub(crate) struct Start {
     pub(crate) offset: u64,
 }
 
+/// What the nodes have seen of a member's user and client id in one partition.
+#[derive(Debug, Default, Codec)]
+pub(crate) struct Observed {
+    traces: Vec<Trace>,
+    /// The other groups that are being watched there under the same user and client id. Each counts once, because
+    /// a member can lose the partition before its reset, which would then be awaited in vain.
+    namesakes: u32,
+    /// The connections that have listed an offset since the first of all these watches began.
+    listers: u32,
+}
+
+impl Observed {
+    /// Adds another node's. Every node knows of every watch, and only of its own connections.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.traces.extend(other.traces);
+        self.namesakes = self.namesakes.max(other.namesakes);
+        self.listers = self.listers.saturating_add(other.listers);
+    }
+
+    /// `None` while the namesakes can account for all resets, because the member may not have begun yet.
+    pub(crate) fn start(&self) -> Option<Start> {
+        Trace::start_of(&self.traces).filter(|_| self.listers > self.namesakes)
+    }
+}
+
 /// What one connection has done in one partition.
 #[derive(Clone, Debug, Default, Codec)]
-pub(crate) struct Trace {
+struct Trace {
     /// The results of ListOffsets.
     listed: SortedMap<u64, KeySpan>,
     /// The offsets of the fetches that did not continue an earlier one.
@@ -42,7 +67,7 @@ impl Trace {
     /// The lowest position of these connections, because any of them may be the member's.
     ///
     /// `None` unless one has fetched at a listed offset, as a reset does. A query for the lag only lists.
-    pub(crate) fn start_of(traces: &[Self]) -> Option<Start> {
+    fn start_of(traces: &[Self]) -> Option<Start> {
         let fetched: SortedSet<u64> = traces.iter().flat_map(|trace| trace.fetched.iter().copied()).collect();
         let resets =
             traces.iter().flat_map(|trace| &trace.listed).filter(|(offset, _)| fetched.contains(*offset));
@@ -60,16 +85,30 @@ pub(crate) struct StartWatches {
 #[derive(Debug)]
 struct Watch {
     client: Client,
+    group: GroupName,
     traces: SortedMap<ConnectionId, Trace>,
+    /// How many of `traces` have a listed offset.
+    listers: u32,
 }
 
 impl StartWatches {
     /// Watches nothing if there is no room for all. [`Self::end`] must follow.
-    pub(crate) fn begin(&mut self, ticket: u64, client: &Client, partitions: &[Partition]) {
+    pub(crate) fn begin(
+        &mut self,
+        ticket: u64,
+        client: &Client,
+        group: &GroupName,
+        partitions: &[Partition],
+    ) {
         if self.watches.len() + partitions.len() <= WATCHES_MAX {
             for partition in partitions {
-                self.watches
-                    .insert((*partition, ticket), Watch { client: client.clone(), traces: SortedMap::new() });
+                let watch = Watch {
+                    client: client.clone(),
+                    group: group.clone(),
+                    traces: SortedMap::new(),
+                    listers: 0,
+                };
+                self.watches.insert((*partition, ticket), watch);
             }
         }
     }
@@ -81,8 +120,21 @@ impl StartWatches {
     }
 
     /// `None` unless the partition is being watched.
-    pub(crate) fn traces(&self, ticket: u64, partition: Partition) -> Option<Vec<Trace>> {
-        Some(self.watches.get(&(partition, ticket))?.traces.values().cloned().collect())
+    pub(crate) fn observed(&self, ticket: u64, partition: Partition) -> Option<Observed> {
+        let own = self.watches.get(&(partition, ticket))?;
+        let mut observed = Observed::default();
+        let mut namesakes = SortedSet::new();
+        let watches = self.watches.range((partition, 0)..=(partition, u64::MAX));
+        for (_, watch) in watches.filter(|(_, watch)| watch.client == own.client) {
+            observed.listers = observed.listers.max(watch.listers);
+            if watch.group == own.group {
+                observed.traces.extend(watch.traces.values().cloned());
+            } else {
+                namesakes.insert(&watch.group);
+            }
+        }
+        observed.namesakes = namesakes.len() as u32;
+        Some(observed)
     }
 
     pub(crate) fn on_listed(
@@ -92,7 +144,9 @@ impl StartWatches {
         partition: Partition,
         start: Start,
     ) {
-        for trace in self.traces_mut(connection, client, partition) {
+        for watch in self.watches_mut(client, partition) {
+            let trace = watch.traces.entry(connection).or_default();
+            watch.listers += u32::from(trace.listed.is_empty());
             trace.listed.insert(start.offset, start.span);
             if trace.listed.len() > OFFSETS_MAX {
                 trace.listed.pop_last();
@@ -107,7 +161,8 @@ impl StartWatches {
         partition: Partition,
         offset: u64,
     ) {
-        for trace in self.traces_mut(connection, client, partition) {
+        for watch in self.watches_mut(client, partition) {
+            let trace = watch.traces.entry(connection).or_default();
             trace.fetched.insert(offset);
             if trace.fetched.len() > OFFSETS_MAX {
                 trace.fetched.pop_last();
@@ -115,15 +170,9 @@ impl StartWatches {
         }
     }
 
-    fn traces_mut(
-        &mut self,
-        connection: ConnectionId,
-        client: &Client,
-        partition: Partition,
-    ) -> impl Iterator<Item = &mut Trace> {
+    fn watches_mut(&mut self, client: &Client, partition: Partition) -> impl Iterator<Item = &mut Watch> {
         let watches = self.watches.range_mut((partition, 0)..=(partition, u64::MAX));
-        let own = watches.filter(move |(_, watch)| watch.client == *client);
-        own.map(move |(_, watch)| watch.traces.entry(connection).or_default())
+        watches.map(|(_, watch)| watch).filter(move |watch| watch.client == *client)
     }
 }
 
