@@ -41,6 +41,7 @@ pub(super) struct State {
     /// The names that the node has given for topic ids.
     pub(super) topic_names: SortedMap<TopicId, super::topic_ids::Answer>,
     pub(super) fetches: super::fetch::Fetches,
+    pub(super) resets: super::fetch::Resets,
     pub(super) share_sessions: super::share_fetch::Sessions,
     pub(super) unacknowledged: super::produce::Unacknowledged,
     pub(super) redirects: super::redirects::Redirects,

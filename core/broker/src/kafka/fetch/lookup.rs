@@ -161,8 +161,13 @@ impl Lookup {
         let (partition, target) = self.targets[index];
         let topic = deps.ctx.meta.resolve(self.topic).map_err(|_| Error::Unavailable)?;
         let chain = topic.chain(partition).ok_or(Error::NoSuchPartition)?;
-        if target == Target::Start || matches!(target, Target::EndOfEpoch(epoch) if epoch != topic.name_epoch)
-        {
+        let is_start = match target {
+            Target::Start => true,
+            Target::EndUnlessExpired(offset) => offset < start_of(topic, chain),
+            Target::EndOfEpoch(epoch) => epoch != topic.name_epoch,
+            _ => false,
+        };
+        if is_start {
             return Poll::Ready(listed(start_of(topic, chain)));
         }
         self.searches.insert(index, Step::End(chain.tail()));
@@ -217,7 +222,9 @@ impl Lookup {
                     pending
                 }));
             }
-            Target::Start | Target::End | Target::EndOfEpoch(_) => return Poll::Ready(listed(visible_end)),
+            Target::Start | Target::End | Target::EndUnlessExpired(_) | Target::EndOfEpoch(_) => {
+                return Poll::Ready(listed(visible_end));
+            }
             Target::Time(at) => Some(at),
             Target::MaxTimestamp => None,
         };
@@ -290,7 +297,8 @@ impl Lookup {
             }
         }
         for (result, &(number, target)) in self.results.iter().zip(&self.targets) {
-            if let (None, Target::Start | Target::End | Target::Time(_)) = (&self.change, target)
+            if let (None, Target::Start | Target::End | Target::EndUnlessExpired(_) | Target::Time(_)) =
+                (&self.change, target)
                 && let (Ok(Some(listed)), Some(chain)) = (result, topic.chain(number))
             {
                 let partition = Partition { topic: self.topic, number };

@@ -30,8 +30,9 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
     let mut queries = Queries::new();
     for topic in &request.topics {
         for asked in &topic.partitions {
+            let partition = asked.partition_index.cast_unsigned();
             let target = match asked.timestamp {
-                LATEST => Ok(Target::End),
+                LATEST => Ok(cx.state(|state| state.resets.end_of(topic.name.as_str(), partition))),
                 EARLIEST => Ok(Target::Start),
                 MAX_TIMESTAMP if cx.version >= 7 => Ok(Target::MaxTimestamp),
                 EARLIEST_LOCAL if cx.version >= 8 => Ok(Target::LocalStart),
@@ -51,6 +52,11 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
         let partitions = topic.partitions.iter().map(|asked| {
             let found = results[&(topic.name.as_str(), asked.partition_index)];
             let found = found.and_then(|found| found.in_epoch(asked.current_leader_epoch));
+            if found.is_ok() || asked.timestamp != LATEST {
+                cx.state(|state| {
+                    state.resets.forget(topic.name.as_str(), asked.partition_index.cast_unsigned())
+                });
+            }
             let row = Row::of(found);
             ListOffsetsPartitionResponse::default()
                 .with_partition_index(asked.partition_index)

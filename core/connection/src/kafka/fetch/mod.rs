@@ -7,6 +7,7 @@ mod lookups;
 mod partitions;
 mod producers;
 pub(super) mod progress;
+mod resets;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ pub(super) use lookups::{
     begin_replays, delete_records, is_any_beyond_end, list_offsets, offset_for_leader_epoch,
 };
 pub(super) use producers::describe_producers;
+pub(super) use resets::Resets;
 pub(super) use session::try_resize;
 
 /// The first version of Fetch whose clients know `KAFKA_STORAGE_ERROR`.
@@ -359,6 +361,12 @@ fn on_result(cx: &Call, known: &mut Topic, topic: &mut TopicPartitions, partitio
 /// Notes where the client will continue.
 fn deliver(cx: &Call, topic: &mut Topic, asked: Asked, result: Converted) -> encode::Partition {
     let partition = asked.partition.cast_unsigned();
+    cx.state(|state| match result {
+        Err(Error::OutOfRange) => {
+            state.resets.on_refused(&topic.name, partition, asked.offset.cast_unsigned())
+        }
+        _ => state.resets.forget(topic.name.as_str(), partition),
+    });
     let (data, Served { mut parts, count, end }) = result.map_err(|error| {
         topic.on_error(partition, error);
         if error == Error::Split {

@@ -266,6 +266,8 @@ pub struct SessionStats {
 pub enum Target {
     Start,
     End,
+    /// The start if the records at this offset have been deleted, and else the end.
+    EndUnlessExpired(u64),
     /// Where this leader epoch ends. Any but the current one was that of another topic, and so ends at the start.
     EndOfEpoch(u32),
     /// The first record with at least this timestamp.

@@ -209,6 +209,18 @@ fn split_or_added_partition_moves_no_position_of_a_latest_group() {
 }
 
 #[test]
+#[ignore = "needs python"]
+fn slow_member_is_not_given_the_start_of_another_group_with_its_client_id() {
+    python(Fixture::new(), "slow_member_beside_a_namesake");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn latest_group_that_retention_has_overtaken_reads_the_retained_records() {
+    python(Fixture::new(), "overtaken_by_retention");
+}
+
+#[test]
 #[ignore = "needs kcat, python"]
 fn topic_that_kcat_has_read_does_not_split_by_itself() {
     let fixture = Fixture::new()

@@ -590,8 +590,6 @@ def split_moves_no_position() -> None:
         malachi(f"topic create {arguments}")
     write("old")
     latest = {"auto.offset.reset": "latest", "enable.partition.eof": True}
-    # A classic group finds an added partition only in its own metadata.
-    latest |= {"topic.metadata.refresh.interval.ms": 200}
     all_groups = [Group(name, settings | latest) for name, settings in GROUPS.items()]
     for group in all_groups:
         group.members.append(Consumer(group.settings))
@@ -603,6 +601,10 @@ def split_moves_no_position() -> None:
     malachi("range split t 0 --yes")
     poll_until(all_groups, lambda it: it.shares() == [7])
     malachi("topic alter growing -p 3 --yes")
+    # A classic group finds an added partition only in its own metadata. Periodic refreshes would pile up at a slow
+    # broker, ahead of the fetches.
+    for group in all_groups:
+        group.members[0].list_topics(timeout=DEADLINE_SECONDS)
     poll_until(all_groups, lambda it: it.shares() == [8])
     for group in all_groups:
         group.members[0].resume(group.members[0].assignment())
@@ -610,6 +612,65 @@ def split_moves_no_position() -> None:
     poll_until(all_groups, lambda it: values(it) >= expected)
     for group in all_groups:
         equal((group.name, values(group) - expected), (group.name, set()))
+
+
+def slow_member_beside_a_namesake() -> None:
+    """An `earliest` member has learned that it has no offset, but begins only after a `latest` group and a split."""
+
+    def on_assign(consumer: Consumer, partitions: list[TopicPartition]) -> None:
+        if not found:
+            found.extend(consumer.committed(partitions, DEADLINE_SECONDS))
+            other.join()
+            poll_until([other], lambda it: it.ended)
+            malachi("range split t 0 --yes")
+
+    malachi("topic create t")
+    writer = NativeWriter()
+    writer.write()
+    found: list[TopicPartition] = []
+    other = Group("other", CLASSIC | {"auto.offset.reset": "latest", "enable.partition.eof": True})
+    slow = Group("slow", CLASSIC)
+    slow.members.append(Consumer(slow.settings))
+    slow.members[0].subscribe(["t"], on_assign=on_assign)
+    poll_until([slow], lambda _: found)
+    assert found[0].offset < 0, found
+    writer.write()
+    poll_until([slow], writer.was_read)
+
+
+def overtaken_by_retention() -> None:
+    """Offsets 0 to 5 of nine are deleted, when one group runs at offset 1 and two have stopped there."""
+
+    def offsets(group: Group) -> list[int]:
+        return [record.offset() for record in group.read]
+
+    malachi("topic create t -p 1")
+    malachi("produce t", "read\n")
+    latest = {"auto.offset.reset": "latest"}
+    running = Group("running", latest)
+    stopped = Group("stopped", latest)
+    strict = Group("strict", {"auto.offset.reset": "error"})
+    partition = [TopicPartition("t", 0)]
+    for group, offset in [(running, 0), (stopped, 1), (strict, 1)]:
+        committer = Consumer(group.settings)
+        committer.commit(offsets=[TopicPartition("t", 0, offset)], asynchronous=False)
+        committer.close()
+    member = running.join()
+    poll_until([running], lambda it: it.read)
+    member.pause(partition)
+    malachi("produce t", "unread\n" * 8)
+    admin = AdminClient(BROKER)
+    for future in admin.delete_records([TopicPartition("t", 0, 6)]).values():
+        future.result()
+    member.resume(partition)
+    stopped.join()
+    poll_until([running, stopped], lambda it: 8 in offsets(it))
+    equal([offsets(running), offsets(stopped)], [[0, 6, 7, 8], [6, 7, 8]])
+    equal(member.get_watermark_offsets(partition[0], DEADLINE_SECONDS), (6, 9))
+
+    member = strict.join()
+    equal(member.poll(DEADLINE_SECONDS).error().code(), KafkaError._AUTO_OFFSET_RESET)
+    equal(member.committed(partition, DEADLINE_SECONDS)[0].offset, 1)
 
 
 def reader_without_a_group() -> None:
