@@ -456,8 +456,8 @@ groups:
         annotations:
           summary: "A Kafka consumer on {{ $labels.instance }} lost its position"
           runbook: docs/operators/alerts.md#malachikafkaoffsetoutofrange
-        #: Retention has probably overtaken a consumer. It now follows its `auto.offset.reset`, which by default also
-        #: skips all retained records. A fetch names no group, so look for a sudden drop in
+        #: Retention has probably [overtaken a consumer](retention.md#when-a-consumer-falls-behind), which may then
+        #: skip the retained records too. A fetch names no group, so look for a sudden drop in
         #: `malachi_group_lag_records`. Stop that group and use `malachi group reset` to read what is left. See
         #: [stalled groups].
 
