@@ -357,6 +357,8 @@ fn producer_that_swaps_the_nodes_of_two_ranges_without_memory_is_refused_once() 
     for (node, partition) in [(0, 0), (1, 1)] {
         let sent = send_to_partition(&mut cluster, node, partition);
         assert!(offset(cluster.await_reply(node, sent.id)).is_ok());
+    }
+    for node in [0, 1] {
         cluster.nodes[node].unread.push(CLIENT);
     }
     let at_leader = send_to_partition(&mut cluster, 0, 1);
