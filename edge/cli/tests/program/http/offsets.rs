@@ -81,6 +81,19 @@ fn a_copy_keeps_its_partition_in_a_topic_of_the_same_size() {
 }
 
 #[test]
+fn a_copy_and_a_new_record_of_one_key_keep_their_order() {
+    let (fixture, _broker, api) = start();
+    ok(&fixture, "topic create t --partitions 4");
+    let record = |value: &str| json!({ "key": "k", "value": value });
+    api.post(RECORDS, json!({ "records": [record("copy")] })).ok();
+    let copy = records(&read(&api, "order=log")).next().unwrap().clone();
+    api.post(RECORDS, json!({ "records": [copy, record("new"), copy, record("last")] })).ok();
+    let page = read(&api, "order=log");
+    let values = Vec::from_iter(records(&page).map(|record| record["value"].as_str().unwrap()));
+    assert_eq!(values, ["copy", "copy", "new", "copy", "last"]);
+}
+
+#[test]
 fn a_viewer_gets_the_partition_table_but_no_record() {
     let (fixture, _broker, api) = start();
     fill(&fixture, &api);

@@ -125,7 +125,7 @@ async fn produce_records(
     Ok(Json(RecordsStored { stored, ids }))
 }
 
-/// A request for each partition that records name, and one for the others. Each has its records' indexes in the body.
+/// The requests to send in turn, each for one partition or for hashing, and with its records' indexes in the body.
 async fn parse_produce(
     caller: &mut Caller,
     topic: &str,
@@ -143,7 +143,10 @@ async fn parse_produce(
         let page = client::partitions::page(caller, topic, u32::MAX, 1).await?;
         partition_count = (TopicKind::from(page.kind) == TopicKind::Fixed).then_some(page.total);
     }
-    let mut parts: BTreeMap<Option<u32>, (Vec<usize>, Vec<Record>)> = BTreeMap::new();
+    // A hashed record may share its partition with a placed one, so the runs of either kind keep their order.
+    let mut run = 0;
+    let mut was_placed = false;
+    let mut parts = BTreeMap::<_, (Vec<usize>, Vec<Record>)>::new();
     for (index, record) in body.records.into_iter().enumerate() {
         let source = record.source().filter(|(_, count)| Some(*count) == partition_count);
         if source.is_some_and(|(number, count)| number >= count) {
@@ -151,12 +154,15 @@ async fn parse_produce(
         }
         let record = record.into_record(now);
         let record = record.map_err(|error| ApiError::invalid(format!("records[{index}]: {error}")))?;
-        let (indexes, records) = parts.entry(body.partition.or(source.map(|it| it.0))).or_default();
+        let partition = body.partition.or(source.map(|it| it.0));
+        run += usize::from(partition.is_some() != was_placed);
+        was_placed = partition.is_some();
+        let (indexes, records) = parts.entry((run, partition)).or_default();
         indexes.push(index);
         records.push(record);
     }
     let mut requests = Vec::new();
-    for (partition, (indexes, records)) in parts {
+    for ((_, partition), (indexes, records)) in parts {
         requests.push((indexes, produce_request(topic, &records, partition, frame_bytes_max)?));
     }
     Ok(requests)
