@@ -76,7 +76,7 @@ impl<H: Host> Connection<H> {
         if !is_produce && self.tasks.is_empty() && bytes <= UNCHARGED_BYTES_MAX {
             frame.memory = Charge::default();
         } else if frame.wanted_bytes.is_none()
-            && !self.host.may_start(bytes, &mut frame.memory, self.tasks.is_empty())
+            && !self.host.may_start(bytes, &mut frame.memory, self.is_alone())
         {
             self.arrivals.on_delayed(self.now);
             self.next = Some(Frame { wanted_bytes: Some(bytes), ..frame });
@@ -179,7 +179,7 @@ impl<H: Host> Connection<H> {
         };
         let blocker = self.tasks.back().filter(|last| !(may_follow(last.header.key) && last.allows_overlap));
         self.arrivals.set_blocked(blocker.is_some_and(|task| !task.may_park()), self.now);
-        let has_turn = blocker.is_none() && (has_room || self.tasks.is_empty());
+        let has_turn = blocker.is_none() && (has_room || self.is_alone());
         if !has_turn || !self.backlog.is_empty() {
             return false;
         }
@@ -201,7 +201,7 @@ impl<H: Host> Connection<H> {
         }
         let Some(bytes) = frame.wanted_bytes else { return true };
         self.arrivals.on_delayed(self.now);
-        self.host.may_start(bytes, &mut frame.memory, self.tasks.is_empty())
+        self.host.may_start(bytes, &mut frame.memory, self.is_alone())
     }
 
     fn start(&mut self, frame: Frame, Decoded { header, request, .. }: Decoded) -> Result<Step, Close> {

@@ -264,6 +264,11 @@ impl<H: Host> Connection<H> {
         }
     }
 
+    /// Whether no request is in flight. The node may still have the batches of a Produce that has timed out.
+    pub(super) fn is_alone(&self) -> bool {
+        self.tasks.is_empty() && !self.sent.values().any(|sent| sent.key == ApiKey::Produce)
+    }
+
     fn on_reply(&mut self, number: u64, mut reply: Reply) {
         let Some(sent) = self.sent.remove(&number) else { return };
         self.events.extend(self.backlog.pop_front());

@@ -299,6 +299,20 @@ fn timeout_of_a_produce_leaves_its_outcome_unknown_and_its_successor_unacknowled
 }
 
 #[test]
+fn produce_that_has_timed_out_counts_as_in_flight_until_its_result() {
+    let limit = crate::in_flight::IN_FLIGHT_MAX;
+    let mut client = Client::logged_in(None);
+    for _ in 0..limit {
+        client.send(9, produce().with_timeout_ms(1));
+        client.wait_for_deadline();
+    }
+    client.send(9, produce());
+    assert_eq!(client.asked.len(), limit);
+    client.store(0);
+    assert_eq!(client.asked.len(), limit + 1);
+}
+
+#[test]
 fn first_produce_that_cannot_start_is_announced_once() {
     let mut half_sent = Client::logged_in(None);
     half_sent.write(&client::request(9, 1, &produce())[..10]);

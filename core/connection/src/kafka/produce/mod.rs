@@ -112,6 +112,11 @@ async fn take_turn(cx: &Call, request: &mut ProduceRequest) -> Vec<TopicProduceR
     }
     let waited = cx.arrival.waited + cx.now().since(started_at);
     for (topic, target) in std::mem::take(&mut request.topic_data).into_iter().zip(targets) {
+        // A response for each topic in each turn would grow with their product.
+        if !produce.rest.is_empty() {
+            produce.rest.push(topic);
+            continue;
+        }
         let id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
         let (response, append) = produce.prepare(topic, target).await;
         if let Some(mut append) = append {
@@ -140,7 +145,8 @@ async fn take_turn(cx: &Call, request: &mut ProduceRequest) -> Vec<TopicProduceR
     if redirected.is_empty() && request.topic_data.is_empty() {
         cx.allow_overlap();
     }
-    let has_timeout = request.acks == -1 && request.timeout_ms > 0;
+    // The memory of recompressed batches is charged only until this handler ends.
+    let has_timeout = request.acks == -1 && request.timeout_ms > 0 && !produce.recompressor.holds_memory();
     let timeout = Duration::from_millis(request.timeout_ms.cast_unsigned().into());
     let deadline = has_timeout.then(|| cx.now().plus(timeout));
     // The node replies in any order, but a batch's result depends on that of its predecessor.
@@ -324,7 +330,7 @@ impl Produce<'_> {
         let mut postponed = SortedSet::new();
         let mut rest = Vec::new();
         for partition in std::mem::take(&mut data.partition_data) {
-            if !rest.is_empty() || !self.rest.is_empty() {
+            if !rest.is_empty() {
                 rest.push(partition);
                 continue;
             }
