@@ -415,7 +415,7 @@ fn log_store(event: &store::LogEvent, names: &mut Names<'_>) {
             tracing::info!(directories, "deleted partially created segment replicas");
         }
         store::LogEvent::ErasureFailed { detail } => {
-            tracing::warn!(%detail, "deleted records are not erased yet; the node keeps trying");
+            tracing::warn!(%detail, "deleted records are not erased yet");
         }
         store::LogEvent::IndexRebuilt { segment } => {
             tracing::info!(topic = names.topic(segment.range), %segment, "index rebuilt");
