@@ -10,7 +10,8 @@
 //! - A barrier waits for batches behind other barriers only if those have a lower rank, so there is no cycle.
 //! - A batch that cannot wait any longer is refused. It goes on unconfirmed only if a node is gone, or in the
 //!   cases below.
-//! - Only the connections of a barrier's own user can hold it up, and for [`BARRIER_TIME_MAX`] at most.
+//! - Only the connections of a barrier's own user can hold it up, and for [`BARRIER_TIME_MAX`] at most. Beyond
+//!   [`BARRIERS_MAX`], it first waits for its turn behind those of all users.
 //!
 //! ```text
 //! producer ── b1 ──▶ A
