@@ -53,6 +53,9 @@ pub struct Summary {
     pub bytes: u64,
     /// Describes the records that the backup lacks.
     pub gaps: Vec<String>,
+    /// Those of `gaps` whose loss no operator had accepted in the cluster.
+    #[serde(skip)]
+    pub open_gaps: Vec<String>,
     /// Describes what an outage kept out of the backup. Empty unless the backup is partial.
     pub partial: Vec<String>,
     /// Describes the vnodes and topics that are consistent, but older than the backup.
@@ -214,6 +217,7 @@ impl<'a> Backup<'a> {
     pub(crate) fn summary(&self) -> Summary {
         let Manifest { time, cluster, users, policies, shards, omitted, .. } = &self.manifest;
         let mut gaps = Vec::new();
+        let mut open_gaps = Vec::new();
         let mut partial = omitted.clone();
         let mut behind = Vec::from_iter(shards.iter().filter_map(|shard| {
             let vnode = shard.vnode?;
@@ -223,11 +227,18 @@ impl<'a> Backup<'a> {
         for (name, topic) in &self.labeled() {
             let mut is_cut = false;
             for (id, row, content) in topic.segments() {
-                gaps.extend(content.gaps(row.start).map(|gap| describe_gap(name, topic, id, &gap)));
-                let holed = content.pieces.iter().filter(|piece| piece.remote.has_gaps);
-                gaps.extend(
-                    holed.map(|piece| format!("some of {}", describe_gap(name, topic, id, &piece.offsets))),
-                );
+                for gap in content.gaps(row.start) {
+                    let text = describe_gap(name, topic, id, &gap);
+                    if !topic.export.is_loss_accepted(id.range, gap) {
+                        open_gaps.push(text.clone());
+                    }
+                    gaps.push(text);
+                }
+                for piece in content.pieces.iter().filter(|piece| piece.remote.has_gaps) {
+                    let text = format!("some of {}", describe_gap(name, topic, id, &piece.offsets));
+                    open_gaps.push(text.clone());
+                    gaps.push(text);
+                }
                 is_cut |= content.is_cut;
             }
             if topic.may_split_transactions {
@@ -264,6 +275,7 @@ impl<'a> Backup<'a> {
             compacted: totals.is_compacted,
             bytes: totals.bytes,
             gaps,
+            open_gaps,
             partial,
             behind,
         }

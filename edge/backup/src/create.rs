@@ -89,7 +89,7 @@ pub async fn create(
     by_name.sort_unstable_by(|one, other| one.export.topic().1.name.cmp(&other.export.topic().1.name));
     let (jobs, mut new_records) = jobs_of(by_name, &stored);
     if options.dry_run {
-        let mut summary = Summary { gaps: Vec::new(), ..backup.summary() };
+        let mut summary = Summary { gaps: Vec::new(), open_gaps: Vec::new(), ..backup.summary() };
         summary.records += new_records;
         return Ok(Created { summary, new_records, replaced });
     }
@@ -114,8 +114,8 @@ pub async fn create(
         new_records += compaction::without_compaction(cluster, &paused, Box::pin(again)).await?;
     }
     let mut summary = backup.summary();
-    if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
-        return Err(Error::Incomplete(summary.gaps));
+    if !summary.open_gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
+        return Err(Error::Incomplete(summary.open_gaps));
     }
     summary.id = Box::pin(finish(&uploader, backup)).await?.to_string();
     Ok(Created { summary, new_records, replaced })

@@ -304,13 +304,19 @@ impl Export {
         accepted.map(|((range, end), row)| LostOffsets::new(range.seq, row.start..end))
     }
 
+    /// Whether an operator has accepted the loss of all these offsets by name.
+    #[must_use]
+    pub fn is_loss_accepted(&self, range: RangeId, offsets: Range<Offset>) -> bool {
+        self.tables.losses.cover(range, offsets, |row| row.is_accepted)
+    }
+
     /// Whether a gap between two segments is neither withdrawn nor accepted by name.
     #[must_use]
     pub fn has_open_gaps(&self) -> bool {
         let (_, topic) = self.topic();
         self.tables.segments.gaps().any(|(range, gap)| {
             let is_withdrawn = topic.doubts.get(&(range.seq, gap.start)).is_some_and(Doubt::is_withdrawn);
-            !is_withdrawn && !self.tables.losses.cover(range, gap, |row| row.is_accepted)
+            !is_withdrawn && !self.is_loss_accepted(range, gap)
         })
     }
 

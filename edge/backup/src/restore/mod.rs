@@ -346,12 +346,12 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
             .retain(|name, _| chosen.values().any(|topic| policy_of(&topic.export) == Some(name)));
         backup.topics = chosen;
     }
-    let Summary { gaps, partial, behind, .. } = backup.summary();
+    let Summary { gaps, open_gaps, partial, behind, .. } = backup.summary();
     if !partial.is_empty() && !options.allow_gaps {
         return Err(Error::Partial(partial));
     }
-    if !gaps.is_empty() && !options.allow_gaps {
-        return Err(Error::Incomplete(gaps));
+    if !open_gaps.is_empty() && !options.allow_gaps {
+        return Err(Error::Incomplete(open_gaps));
     }
     warnings.extend(behind);
     warnings.extend(gaps.iter().map(|gap| format!("the backup lacks {gap}")));

@@ -188,8 +188,8 @@ async fn verify(args: Verify) -> anyhow::Result<()> {
     if !summary.partial.is_empty() && !args.allow_gaps {
         return Err(classify(Error::Partial(summary.partial)));
     }
-    if !summary.gaps.is_empty() && !args.allow_gaps {
-        return Err(classify(Error::Incomplete(summary.gaps)));
+    if !summary.open_gaps.is_empty() && !args.allow_gaps {
+        return Err(classify(Error::Incomplete(summary.open_gaps)));
     }
     if args.transfer.common.json {
         return Ok(print::json(&summary)?);

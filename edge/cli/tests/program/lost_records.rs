@@ -96,6 +96,23 @@ fn import_does_not_finish_without_the_lost_records() {
 }
 
 #[test]
+fn accepted_loss_fails_no_backup_or_restore() {
+    let damaged = Damaged::start();
+    let location = damaged.fixture.dir.path().join("location");
+    let create = format!("backup create {}", location.display());
+    refused(&damaged.fixture, &create, &["partition 0", "partition 2"]);
+    damaged.accept();
+    let created = damaged.fixture.cli(&create).output().unwrap();
+    assert!(created.status.success() && text(&created.stderr).contains("the backup lacks"), "{created:?}");
+    ok(&damaged.fixture, &format!("backup verify {}", location.display()));
+    let target = Fixture::new();
+    let mut broker = target.start();
+    broker.allow_log("consumer skipped records");
+    ok(&target, &format!("restore {}", location.display()));
+    assert_eq!(sorted_lines(&ok(&target, "consume t")), INTACT);
+}
+
+#[test]
 fn restore_keeps_a_loss_that_a_tiering_round_has_recorded() {
     let damaged = Damaged::start();
     let source = &damaged.fixture;
