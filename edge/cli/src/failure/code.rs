@@ -60,7 +60,7 @@ codes! {
     CANCELLED = "cancelled" => "Run the command again if you still want the change.",
     /// A node is down or not ready, data or metadata is under-replicated, or a loss of records is not accepted.
     CLUSTER_UNHEALTHY = "cluster_unhealthy" =>
-        "Start the nodes that are down, and run `malachi cluster wait`. If that does not end, see `malachi explain \
+        "If nodes are down, start them and run `malachi cluster wait`. If that does not end, see `malachi explain \
          node NODE`. For lost records, see `malachi explain topic TOPIC`.",
     /// Cannot connect to the broker.
     CONNECT_FAILED = "connect_failed" =>

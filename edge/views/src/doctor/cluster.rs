@@ -250,8 +250,9 @@ fn retention(nodes: &[&Examined], topics: &Topics, has_location: bool) -> Vec<Fi
         check.add(Warn, "a new topic has no limit", fix);
     }
     if let Some(names) = matching(topics, |policy| fills_disks(policy) && is_chosen(policy)) {
-        let fix = "plan disk space for their growth, or set a limit";
-        check.add(Warn, format!("topics whose policy keeps every record: {names}"), fix);
+        let fix =
+            "plan disk space for their growth, or set a limit; a compacted topic grows only with its keys";
+        check.add(Warn, format!("topics whose policy limits neither age nor size: {names}"), fix);
     }
     if let Some(names) = matching(topics, |policy| is_unlimited(policy) && is_tiered(policy)) {
         let fix = "plan for the growth of the location, or set retention.ms";

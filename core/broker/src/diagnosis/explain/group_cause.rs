@@ -249,9 +249,11 @@ impl Evidence<'_> {
     }
 
     fn progressing(&self) -> Cause {
-        let GroupProgress { lag, catch_up_ms, .. } = *self.progress();
+        let GroupProgress { lag, catch_up_ms, commit_rate, append_rate, .. } = *self.progress();
+        let is_slower = commit_rate.zip(append_rate).is_some_and(|(out, into)| out < into - into / 10);
         let outlook = match catch_up_ms.map(readable::millis) {
             Some(left) => format!("will catch up with its lag of {lag} in about {left}"),
+            None if is_slower => format!("will fall behind if that lasts; its lag is {lag}"),
             None => format!("keeps pace with a lag of {lag}"),
         };
         Cause::progressing("reading", format!("the group {}, and {outlook}", self.rates()), NO_ACTION)

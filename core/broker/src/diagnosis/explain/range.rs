@@ -465,11 +465,11 @@ fn cause_of_split_limit(view: &View<'_>, id: RangeId) -> Option<Cause> {
             "use a topic with a wider keyspace; this range is already as small as possible"
         }
         SplitLimit::Pinned => {
-            "run `malachi topic alter --unpin`, unless a reader of the topic stores its own offsets"
+            "run `malachi topic alter TOPIC --unpin`, unless a reader of the topic stores its own offsets"
         }
         SplitLimit::UngroupedReader => {
-            "if every Kafka consumer of the topic subscribes as a group by now, run `malachi topic alter --unpin`; \
-             otherwise split the range manually, and then restart the others"
+            "if every Kafka consumer of the topic subscribes as a group by now, run `malachi topic alter TOPIC \
+             --unpin`; otherwise split the range manually, and then restart the others"
         }
         SplitLimit::UnverifiedReader => "check that the topic's Kafka groups are stable",
         SplitLimit::Fixed => "add partitions with `malachi topic alter --partitions`",
