@@ -220,6 +220,9 @@ fn variable_that_is_one_slip_from_a_setting_is_refused() {
         ("RETENTION_MAX_AGE", "RETENTION_MAX_AGE_MS"),
         ("RETENTION_MAX_AGE_DAYS", "RETENTION_MAX_AGE_MS"),
         ("RETENTION_AGE_MS", "RETENTION_MAX_AGE_MS"),
+        ("RETENTION", "RETENTION_MAX_AGE_MS"),
+        ("RETENTION_DAYS", "RETENTION_MAX_AGE_MS"),
+        ("MAX_AGE", "RETENTION_MAX_AGE_MS"),
         ("MALACHI_ACL_STRICT", "ACL_STRICT"),
     ] {
         let line = format!("environment: MALACHI_{typo} is not a setting; did you mean MALACHI_{meant}?\n");

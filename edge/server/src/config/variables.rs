@@ -53,11 +53,21 @@ fn is_service_link(variable: &str, text: &str, all: &BTreeMap<String, String>) -
 /// The primary name of the setting from which the unknown `name` is one slip away.
 pub(super) fn one_slip_from(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_uppercase();
+    if means_retention_age(&name) {
+        return Some("RETENTION_MAX_AGE_MS");
+    }
     let close = Vec::from_iter(active_names().filter(|real| is_slip(&name, real)));
     if close.is_empty() {
         return None;
     }
     list::find(nearest(&name, close.into_iter())).map(|setting| setting.name)
+}
+
+/// People have many names for this limit, and the nearest real ones are those of other limits.
+fn means_retention_age(name: &str) -> bool {
+    const OF_AGE: [&str; 9] = ["AGE", "TIME", "PERIOD", "MS", "SECONDS", "MINUTES", "HOURS", "DAYS", "MAX"];
+    let is_about_retention = name.starts_with("RETENTION") || name.starts_with("MAX_AGE");
+    is_about_retention && name.split('_').all(|word| word == "RETENTION" || OF_AGE.contains(&word))
 }
 
 /// The setting that `variable` would name if its prefix were right, as with `malachi_` or `MALACI_`. A digit in it is
