@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use imbl::OrdMap;
 use types::codec::{Codec, Reader, Writer};
 use types::collections::{SharedSort, SortedSet};
-use types::{LostOffsets, Offset, OpenGap, RangeId, RangeSeq, TopicId};
+use types::{LostOffsets, Offset, OpenGap, RangeId, RangeSeq, SegmentId, TopicId};
 
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
@@ -223,6 +223,15 @@ impl Vnode {
     #[must_use]
     pub fn is_loss_accepted(&self, range: RangeId, offsets: Range<Offset>) -> bool {
         self.tables.losses.cover(range, offsets, |row| row.is_accepted)
+    }
+
+    /// Whether a sealed segment has lost records within it, all of which an operator has given up.
+    #[must_use]
+    pub fn has_only_accepted_losses(&self, segment: SegmentId) -> bool {
+        let offsets = self.segment(segment).and_then(|row| Some(row.start..row.end()?));
+        let Some(offsets) = offsets.filter(|offsets| !offsets.is_empty()) else { return false };
+        let mut rows = self.tables.losses.overlapping(segment.range, offsets).peekable();
+        rows.peek().is_some() && rows.all(|(row, _)| row.is_accepted)
     }
 
     /// Whether each of these offsets was found lost or accepted.

@@ -65,7 +65,9 @@ fn produce(node: &Node, topic: &str, records: usize) {
 }
 
 /// Restarts each node after it has missed records. One `cluster wait` must be enough to stop the next.
-fn roll(nodes: &[Node; 3]) {
+///
+/// The segment with a range's last records must have `last_copies` replicas. It may have been open during the wait.
+fn roll(nodes: &[Node; 3], last_copies: usize) {
     let mut brokers = start(nodes);
     nodes[0].fixture.run("topic create orders --partitions 2").unwrap();
     produce(&nodes[0], "orders", 4);
@@ -86,10 +88,11 @@ fn roll(nodes: &[Node; 3]) {
         let segments = segments.unwrap();
         let sealed = Vec::from_iter(segments.iter().filter(|segment| segment.end > Some(segment.start)));
         assert!(sealed.len() >= 8 && node.is_ready());
-        for segment in sealed {
+        for segment in &sealed {
+            let is_last = !sealed.iter().any(|it| it.range == segment.range && it.start > segment.start);
             let has_all = |health| matches!(health, ReplicaHealth::Complete | ReplicaHealth::InSync);
             let complete = segment.replicas.iter().filter(|replica| has_all(replica.health));
-            assert!(complete.count() >= 3, "{segment:?}");
+            assert!(complete.count() >= if is_last { last_copies } else { 3 }, "{segment:?}");
         }
     }
     expect(&nodes[0].fixture, "cluster health", 0, &["healthy: "]);
@@ -97,12 +100,37 @@ fn roll(nodes: &[Node; 3]) {
 
 #[test]
 fn wait_returns_only_once_a_restarted_node_has_its_replicas() {
-    roll(&nodes_with_slow_repairs(&[]));
+    roll(&nodes_with_slow_repairs(&[]), 3);
 }
 
 #[test]
 fn wait_asks_the_replicas_until_the_upgrade_is_finalized() {
-    roll(&nodes_with_slow_repairs(&[("MALACHI_RA_MACHINE_VERSION", "5")]));
+    // At this version, an open segment needs only a majority.
+    roll(&nodes_with_slow_repairs(&[("MALACHI_RA_MACHINE_VERSION", "5")]), 2);
+}
+
+#[test]
+fn accepted_loss_on_all_replicas_holds_up_no_restart() {
+    let nodes = three_nodes();
+    let brokers = start(&nodes);
+    let fixture = &nodes[0].fixture;
+    fixture.run("topic create t --partitions 1").unwrap();
+    for value in ["before", "middle", "after"] {
+        crate::process::write(&fixture.dir.path().join("input"), &format!("{value}-record\n"));
+        fixture.run("produce t --file input --compression none").unwrap();
+    }
+    wait(&nodes[0]);
+    brokers.into_iter().flatten().for_each(|broker| assert!(broker.stop().success()));
+    nodes.iter().for_each(|node| node.fixture.corrupt_record(b"middle-record"));
+    let mut brokers = nodes.each_ref().map(|node| tolerant(node.spawn()));
+    brokers.iter_mut().for_each(|broker| broker.allow_log("malachi_server::log_events"));
+    wait_for("the loss to be accepted", || {
+        // A node may find the damage only by reading.
+        drop(fixture.run("consume t"));
+        fixture.run("topic accept-loss t --yes").is_ok_and(|report| report.contains("1 gap(s)"))
+    });
+    wait(&nodes[0]);
+    assert!(fixture.run("consume t").unwrap().contains("after-record"));
 }
 
 #[test]

@@ -270,7 +270,7 @@ impl RepairQueue {
         }
         let desired = placement_rules::replication_factor(&ctx.meta, segment.range)
             .min(ctx.meta.cluster().nodes().count());
-        if job.complete_in_set() < desired && !is_evicted(&ctx.meta, segment) {
+        if job.sufficient_in_set(&ctx.meta) < desired && !is_evicted(&ctx.meta, segment) {
             self.under_replicated.entry(segment).or_insert(ctx.rt.now);
         } else {
             self.under_replicated.remove(&segment);

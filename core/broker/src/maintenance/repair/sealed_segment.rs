@@ -188,6 +188,17 @@ impl RepairJob {
         self.complete_replicas().count()
     }
 
+    /// The complete replicas, and the corrupt ones too if an operator has accepted the segment's loss.
+    pub(super) fn sufficient_in_set(&self, meta: &Catalog) -> usize {
+        let corrupt = self.replicas.iter().filter(|node| self.is(**node, Condition::Damaged));
+        self.complete_in_set() + if self.is_loss_accepted(meta) { corrupt.count() } else { 0 }
+    }
+
+    fn is_loss_accepted(&self, meta: &Catalog) -> bool {
+        meta.segment(self.segment).is_some()
+            && meta.state_for(self.segment.range.topic).has_only_accepted_losses(self.segment)
+    }
+
     pub(super) fn planned_move(&self) -> Option<Move> {
         self.planned_move
     }
@@ -462,8 +473,9 @@ impl RepairJob {
             Some(Failure::NoSource | Failure::Target) => Condition::Failed,
         };
         let was_damaged = self.conditions.insert(node, condition) == Some(Condition::Damaged);
-        // No retry can help an only replica. The store, the scrubber and readers report its damage.
-        if failure == Some(Failure::NoSource) && self.replicas == [node] {
+        // No retry can help an only replica or an accepted loss. The store, the scrubber and readers report the damage.
+        let is_final = self.replicas == [node] || was_damaged && self.is_loss_accepted(&ctx.meta);
+        if failure == Some(Failure::NoSource) && is_final {
             return self.repair_next_replica(ctx, limits);
         }
         let RepairJob { backfilled, started_at, expected, .. } = *self;

@@ -107,7 +107,9 @@ impl Isr {
         let ReplicaResponse::Store(reply) = reply else { return };
         let Some(row) = ctx.meta.segment(segment) else { return };
         let lacks_records = match reply {
-            Reply::Inspected(extent) => !rejoin::is_complete(row, extent),
+            Reply::Inspected(extent) => {
+                !rejoin::is_complete(row, extent) && !rejoin::has_what_is_left(&ctx.meta, segment, extent)
+            }
             Reply::Failed(Error::NoSuchSegment | Error::Damaged(_) | Error::Quarantined(_)) => true,
             _ => false,
         };

@@ -16,6 +16,7 @@ use types::{Instant, NodeId, Offset, SegmentId, Term, VnodeId};
 use super::updates::Updates;
 use crate::context::Context;
 use crate::maintenance::repair::failover::replica_status;
+use crate::metadata::Catalog;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::{IsrTimer, RepairIo};
@@ -180,7 +181,7 @@ impl Rejoins {
         }
         let row = ctx.meta.segment(segment);
         if let (Some(row), ReplicaResponse::Store(Reply::Inspected(extent))) = (row, &reply)
-            && check.accept(ctx.rt.now, row, extent)
+            && check.accept(ctx.rt.now, row, extent, has_what_is_left(&ctx.meta, segment, extent))
         {
             self.advance(ctx, updates, key, check);
             return None;
@@ -196,13 +197,13 @@ impl Rejoins {
 
 impl Check {
     /// Returns whether the inspection of a replica of `row` has brought the check forward.
-    fn accept(&mut self, now: Instant, row: &Segment, extent: &Extent) -> bool {
+    fn accept(&mut self, now: Instant, row: &Segment, extent: &Extent, has_what_is_left: bool) -> bool {
         if self.asks_for_goal {
             self.goal = Some(Goal { end: extent.end, seen_at: now });
             return true;
         }
         let reached = match (row.end(), self.goal) {
-            (Some(end), _) if is_complete(row, extent) => end,
+            (Some(end), _) if has_what_is_left || is_complete(row, extent) => end,
             (_, Some(goal)) if is_sound(extent) && extent.end >= goal.end => goal.end,
             _ => return false,
         };
@@ -216,6 +217,13 @@ pub(super) fn is_complete(row: &Segment, extent: &Extent) -> bool {
     let Some(end) = row.end() else { return false };
     let expected = SealedExtent { base: row.start, end, bytes: row.sealed_bytes() };
     matches!(expected.diagnose(&replica_status(extent)), Diagnosis::Complete | Diagnosis::Seal)
+}
+
+/// Whether a corrupt replica is as good as any can become, because an operator has accepted its segment's loss.
+pub(super) fn has_what_is_left(meta: &Catalog, segment: SegmentId, extent: &Extent) -> bool {
+    replica_status(extent).health == Health::Damaged
+        && meta.segment(segment).and_then(Segment::end).is_some_and(|end| extent.end >= end)
+        && meta.state_for(segment.range.topic).has_only_accepted_losses(segment)
 }
 
 /// Whether a replica is neither out of service nor being rebuilt.
