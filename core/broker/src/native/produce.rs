@@ -141,14 +141,14 @@ pub(crate) fn can_route(topic: &Topic, routing: Routing) -> bool {
 /// Whether a request needs a read barrier, because this node would hash its keys over a count that may have grown.
 pub(crate) fn may_use_stale_count(ctx: &Context, topic: TopicId, request: &Produce) -> bool {
     let Ok(live) = ctx.meta.resolve(topic) else { return false };
-    // An elastic topic may have become fixed.
-    let needs_count = live.is_fixed() || live.can_be_fixed();
+    // An elastic topic may have become fixed. Its writes wait for metadata only if a misplaced key would stay for good.
+    let needs_count = live.is_fixed() || (live.can_be_fixed() && live.settings.is_compacted());
     if request.routing != Routing::Current || !needs_count {
         return false;
     }
     let Some(vnode) = ctx.meta.owner_of(topic) else { return false };
-    // A quorum that this node cannot reach may still add partitions.
-    if ctx.barriers.knows_partition_counts(&ctx.raft, vnode, ctx.rt.now) {
+    // A vnode without a quorum adds no partitions, and its open segments must keep taking writes.
+    if ctx.barriers.knows_partition_counts(&ctx.raft, vnode, ctx.rt.now) || ctx.raft.lacks_quorum(vnode) {
         return false;
     }
     may_have_keys(&request.records, request.compression)

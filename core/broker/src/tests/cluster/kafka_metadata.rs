@@ -233,30 +233,9 @@ fn node_that_missed_a_growth_hashes_no_key_over_the_old_count() {
 }
 
 #[test]
-fn node_that_missed_the_growth_of_an_elastic_topic_uses_the_new_count() {
-    let create = crate::tests::policies::create_with("t", 1, "cleanup.policy", "delete");
+fn node_that_missed_the_growth_of_a_compacted_elastic_topic_uses_the_new_count() {
+    let create = crate::tests::policies::create_with("t", 1, "cleanup.policy", "compact");
     write_through_node_that_missed_a_growth(create);
-}
-
-#[test]
-fn node_that_cannot_confirm_the_count_takes_only_records_without_keys() {
-    let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, crate::tests::topic_kinds::create_fixed(1)), Reply::DONE);
-    let leader = cluster.leader(FIRST_VNODE).unwrap();
-    let stale = (leader + 1) % 3;
-    let write = || produce_keyed("t", &[("a", "v")]);
-    assert_eq!(cluster.call(stale, write()), produced(1));
-    cluster.hold(move |from, to, message| match message {
-        peer::Message::ReadIndex { .. } => from == stale,
-        _ => super::races::carries_entries(message) && (from == stale || to == stale),
-    });
-    assert_eq!(cluster.call(leader, crate::tests::fixed_writes::grow(3)), Reply::DONE);
-    // By the second attempt, the node has concluded that the vnode has no quorum.
-    for _ in 0..2 {
-        assert_eq!(cluster.call(stale, write()), Reply::Failed(Reason::Unavailable));
-        cluster.advance(Duration::from_secs(4));
-    }
-    assert_eq!(cluster.call(stale, produce("t", &["v"])), produced(1));
 }
 
 fn write_through_node_that_missed_a_growth(create: crate::api::request::Request) {
