@@ -601,8 +601,8 @@ def split_moves_no_position() -> None:
     malachi("range split t 0 --yes")
     poll_until(all_groups, lambda it: it.shares() == [7])
     malachi("topic alter growing -p 3 --yes")
-    # A classic group finds an added partition only in its own metadata. Periodic refreshes would pile up at a slow
-    # broker, ahead of the fetches.
+    # A classic group finds an added partition only in its own metadata. Periodic refreshes would pile up at
+    # a slow broker, ahead of the fetches.
     for group in all_groups:
         group.members[0].list_topics(timeout=DEADLINE_SECONDS)
     poll_until(all_groups, lambda it: it.shares() == [8])
@@ -615,7 +615,7 @@ def split_moves_no_position() -> None:
 
 
 def slow_member_beside_a_namesake() -> None:
-    """An `earliest` member has learned that it has no offset, but begins only after a `latest` group and a split."""
+    """An `earliest` member without an offset begins only after a `latest` group and a split."""
 
     def on_assign(consumer: Consumer, partitions: list[TopicPartition]) -> None:
         if not found:
