@@ -299,7 +299,8 @@ reasons! {
     /// This node does not hold the cluster Raft leader's lease for changing metadata shards.
     NotLeaseHolder = "not_lease_holder", Retry::Soon, Effect::None, closes: false =>
         "Retry, or connect to the leader shown by `malachi cluster status`.",
-    /// The record was not skipped, because the consumer group has uncommitted records before it.
+    /// The record was not skipped, because the consumer group has uncommitted records before it, or because it has
+    /// not failed in the share group.
     NotNextRecord = "not_next_record", Retry::AfterChange, Effect::None, closes: false =>
         "List the records that can be skipped with `malachi group skip TOPIC GROUP`.",
     /// This node no longer coordinates the member's consumer group.

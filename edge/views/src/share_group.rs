@@ -22,7 +22,8 @@ pub struct ShareGroup {
     /// the upgrade to 0.6 is finalized, and is null until then.
     #[schema(required)]
     pub dead_records_total: Option<u64>,
-    /// Whether the group has no dead-letter topic; null until the upgrade to 0.6 is finalized.
+    /// Whether the group has no dead-letter topic; null until the upgrade to 0.6 is finalized. In an ordered group
+    /// without one, only a reject or a skip makes a record dead.
     #[schema(required)]
     pub discards_dead_records: Option<bool>,
     /// Null unless `discards_dead_records` is false and you may see the group's configs.
@@ -64,7 +65,7 @@ pub struct UnreadableRecord {
     pub offset: String,
 }
 
-/// A key with waiting records. The other fields are of the record that they wait for.
+/// A key with waiting records, or whose only record has failed. The other fields are of the record that they wait for.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BlockedKey {
     pub waiting_records: u64,

@@ -41,7 +41,7 @@ pub(super) fn is_changed(meta: &Catalog, group: &GroupName, changes: &Changes) -
     changes.contains_key(KEY_ORDER) && sets_order(changes) != meta.share_config(group).is_ordered
 }
 
-fn sets_order(changes: &Changes) -> bool {
+pub(super) fn sets_order(changes: &Changes) -> bool {
     matches!(changes.get(KEY_ORDER), Some(Some(value)) if is_true(value))
 }
 

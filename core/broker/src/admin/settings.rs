@@ -133,7 +133,7 @@ pub(crate) fn configure(
     dry_run: bool,
 ) -> Outcome {
     let mut changes = parse(scope.kind(), changes)?;
-    if directs_dead_letters(&changes) {
+    if directs_dead_letters(&changes) || may_copy_by_default(&ctx.meta, scope, &changes) {
         let user = RecordedUser::of(ctx, session)?;
         changes.insert(settings::DEAD_LETTER_USER.to_owned(), Some(user.to_stored(&ctx.meta)?));
     }
@@ -198,6 +198,18 @@ pub(crate) fn restore_group(
 fn directs_dead_letters(changes: &Changes) -> bool {
     let is_set = |name: &str| matches!(changes.get(name), Some(Some(_)));
     is_set(settings::DEAD_LETTER_TOPIC) || is_set(settings::DEAD_LETTER_COPY)
+}
+
+/// Whether `changes` may put the records into a group's dead letters by way of the default of ordered groups. Their
+/// author must not get to read them with the permissions of the user who chose letters without records.
+fn may_copy_by_default(meta: &Catalog, scope: &ConfigScope, changes: &Changes) -> bool {
+    let ConfigScope::Group(name) = scope else { return false };
+    let Ok(group) = group_of(name) else { return false };
+    match meta.group_layers(&group).own.switch(settings::DEAD_LETTER_COPY) {
+        Some(true) => false,
+        Some(false) => changes.contains_key(settings::DEAD_LETTER_COPY),
+        None => key_order::sets_order(changes) && key_order::is_changed(meta, &group, changes),
+    }
 }
 
 /// Makes `changes` that were computed from the values in `expected`, unless another change has come between.

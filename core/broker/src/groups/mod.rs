@@ -376,6 +376,7 @@ impl Groups {
                 }
             }
             GroupsCall::Evict(id) => eviction::on_evicted(deps.ctx, id, result),
+            GroupsCall::Skip(id) => self.skips.on_leader_reply(deps, id, result),
             GroupsCall::Kafka(call) => self.on_kafka_group(deps.ctx, call.0, call.1, result),
             GroupsCall::Positions(key) => self.on_positions_reply(deps, key, result),
         }

@@ -241,17 +241,22 @@ impl Groups {
         let exists = !members.is_empty() || !committed.is_empty();
         let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
         // An outage of the other coordinator's vnode must not hide a group that is known to exist, or stop new ones.
+        let is_share = deps.ctx.positions.is_share_group(&deps.ctx.meta, &key);
         let is_optional = creates
+            || is_share && matches!(operation, GroupOperation::Next(..))
             || exists
                 && matches!(operation, GroupOperation::Describe | GroupOperation::Next(_, Task::List { .. }));
         let kafka = if is_optional { kafka.unwrap_or_default() } else { kafka? };
         let kafka = kafka.filter(|group| !group.members.is_empty());
         let exists = exists || kafka.is_some();
-        let is_share = deps.ctx.positions.is_share_group(&deps.ctx.meta, &key);
         match operation {
             // Before the other refusals, whose advice would not help. A dry run must fail too.
-            GroupOperation::Reset { .. } | GroupOperation::Next(..) if is_share => {
+            GroupOperation::Reset { .. } if is_share => {
                 return Err(Reason::WrongGroupKind);
+            }
+            // Its members keep no position, so they may go on running.
+            GroupOperation::Next(session, task) if is_share => {
+                self.skips.start(deps, id, session, key, task)?
             }
             GroupOperation::Lag { from_range, page_size } => {
                 let requester = LagRequester::Client { id, from_range, page_size };

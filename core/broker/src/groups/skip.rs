@@ -4,6 +4,9 @@
 //! Any node finds the record and proposes the skip. The vnode refuses it if the position has moved meanwhile,
 //! and afterwards keeps late commits from undoing it.
 //!
+//! A share group has no single next record. The leader of the vnode names those that have failed, and
+//! [gives one up](crate::share_groups::skip).
+//!
 //! Invariants:
 //! - A skip passes no other record that can be read.
 //! - Only the member that reads the record's keys restarts.
@@ -11,11 +14,12 @@
 use std::collections::VecDeque;
 use std::task::Poll;
 
+use metadata::machine::Version;
 use metadata::vnode::{Command, Live, Refusal, SkipRecord};
 use peer::message::group::GroupKey;
-use types::collections::{SharedSort, SortedMap};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::cursor::SpanPosition;
-use types::{KeySpan, RangeSeq, RecordId, ResetEpoch, limits};
+use types::{KeySpan, RangeId, RangeSeq, RecordId, ResetEpoch, limits};
 use wire::response::{NextRecord, NextRecords};
 use wire::{Payload, Reason};
 
@@ -27,13 +31,16 @@ use crate::api::event::{ConnectionId, RequestId, requests_of};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::jobs::calls::{self, Call};
 use crate::metadata::Catalog;
+use crate::metadata::leader_calls::Target;
 use crate::native::next_records::{Next, Search};
 use crate::native::positions;
 use crate::read::Caller;
-use crate::runtime::tags::groups::GroupsProposal;
+use crate::runtime::tags::groups::{GroupsCall, GroupsProposal};
 use crate::runtime::tags::read::{GroupsRead, ReadTag};
-use crate::runtime::{ProposalError, VnodeResult};
+use crate::runtime::{CallResult, ProposalError, VnodeResult};
+use crate::share_groups::skip::{GiveUp, GiveUpReply, ListSkippable, Skippable};
 
 /// How much of other keys' records a list reads. A skip has no limit, or such a range could never be skipped.
 const LIST_FILTERED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -56,6 +63,8 @@ pub(crate) enum Task {
 pub(super) struct Skips {
     reading: SortedMap<RequestId, PendingSkip>,
     proposed: SortedMap<RequestId, (PendingSkip, NextRecord)>,
+    /// The tasks of share groups that wait for the leader. A skip has its record.
+    asking: SortedMap<RequestId, (PendingSkip, Option<NextRecord>)>,
 }
 
 #[derive(Debug)]
@@ -63,6 +72,7 @@ struct PendingSkip {
     session: Session,
     key: GroupKey,
     task: Task,
+    is_share: bool,
     /// The group's positions when the job started.
     committed: Vec<SpanPosition>,
     ticket: u64,
@@ -122,10 +132,15 @@ impl Skips {
         key: GroupKey,
         task: Task,
     ) -> Result<(), Reason> {
-        if self.reading.len() + self.proposed.len() >= limits::LAG_QUERIES_MAX {
+        if self.reading.len() + self.proposed.len() + self.asking.len() >= limits::LAG_QUERIES_MAX {
             return Err(Reason::Overloaded);
         }
+        let is_share = deps.ctx.positions.is_share_group(&deps.ctx.meta, &key);
+        if is_share && deps.ctx.meta.cluster().version() < Version::RELEASE_0_7 {
+            return Err(Reason::UpgradePending);
+        }
         let mut job = PendingSkip {
+            is_share,
             committed: positions_of(deps.ctx, &key).to_vec(),
             session,
             key,
@@ -138,9 +153,39 @@ impl Skips {
             page: NextRecords::default(),
         };
         job.plan(&deps.ctx.meta)?;
+        if is_share && matches!(job.task, Task::List { .. }) {
+            ask_leader(deps.ctx, id, &job.key, &ListSkippable { key: job.key.clone() })?;
+            self.asking.insert(id, (job, None));
+            return Ok(());
+        }
         self.reading.insert(id, job);
         self.resume(deps, id, None);
         Ok(())
+    }
+
+    /// Goes on with a task of a share group.
+    pub(super) fn on_leader_reply(&mut self, deps: &mut Deps<'_>, id: RequestId, result: CallResult) {
+        let (mut job, skipped) = self.asking.remove(&id).expect("a call has one outcome");
+        let reply = result.map(|(_, reply)| reply);
+        let Some(mut skipped) = skipped else {
+            let Ok(Some(partitions)) = reply.and_then(calls::decode::<ListSkippable>) else {
+                return deps.ctx.reply(id, Err(Reason::Unavailable));
+            };
+            job.plan_failed(partitions);
+            self.reading.insert(id, job);
+            return self.resume(deps, id, None);
+        };
+        if !job.may_read(deps.ctx) {
+            skipped.preview = None;
+        }
+        let outcome = match reply.and_then(calls::decode::<GiveUp>) {
+            Ok(GiveUpReply::Done) => Ok(Payload::Skipped(Some(Box::new(skipped)))),
+            Ok(GiveUpReply::Passed) => Ok(Payload::Skipped(None)),
+            Ok(GiveUpReply::NotFailed) => Err(Reason::NotNextRecord),
+            // The record may have been given up.
+            Ok(GiveUpReply::Unavailable) | Err(_) => Err(Reason::Timeout),
+        };
+        deps.ctx.reply(id, outcome);
     }
 
     /// Goes on reading, and then replies or proposes the skip.
@@ -160,6 +205,13 @@ impl Skips {
                     job.page.records.iter_mut().for_each(|record| record.preview = None);
                 }
                 ctx.reply(id, Ok(Payload::NextRecords(job.page)));
+            }
+            Ok(Outcome::IsNext(Next { record, slot, .. })) if job.is_share => {
+                let request = GiveUp { key: job.key.clone(), record: record.id, slot };
+                match ask_leader(ctx, id, &job.key, &request) {
+                    Ok(()) => _ = self.asking.insert(id, (job, Some(record))),
+                    Err(reason) => ctx.reply(id, Err(reason)),
+                }
             }
             Ok(Outcome::IsNext(Next { record, after, .. })) => {
                 let skip = SkipRecord::new(
@@ -192,7 +244,23 @@ impl Skips {
     }
 }
 
+fn ask_leader<C: Call>(ctx: &mut Context, id: RequestId, key: &GroupKey, request: &C) -> Result<(), Reason> {
+    let vnode = ctx.meta.owner_of(key.topic).ok_or(Reason::Unavailable)?;
+    let message = calls::encode(Some(vnode), request).ok_or(Reason::Overloaded)?;
+    ctx.call_leader(Target::Group(vnode), message, C::RETRY, GroupsCall::Skip(id));
+    Ok(())
+}
+
 impl PendingSkip {
+    /// Replaces the planned searches with those for the failed records of the same ranges.
+    fn plan_failed(&mut self, partitions: Vec<Skippable>) {
+        let wanted: SortedSet<RangeSeq> = self.searches.drain(..).map(|search| search.range).collect();
+        for Skippable { range, records } in partitions.into_iter().filter(|it| wanted.contains(&it.range)) {
+            let range = RangeId { topic: self.key.topic, seq: range };
+            self.searches.push_back(Search::for_records(range, records));
+        }
+    }
+
     fn plan(&mut self, meta: &Catalog) -> Result<(), Reason> {
         let topic = meta.resolve(self.key.topic).map_err(|_| Reason::Unavailable)?;
         let span_of = |seq| Some(topic.range(seq)?.span);
@@ -288,13 +356,18 @@ impl PendingSkip {
         }
         let absent =
             failed.filter(|reason| *reason != Reason::PositionBeyondEnd).unwrap_or(Reason::NoSuchRecord);
-        let slot = *self.slot.insert(found.ok_or(absent)?.slot);
+        let mut found = found.ok_or(absent)?;
+        let slot = *self.slot.insert(found.slot);
+        let (id, leaf) =
+            topic.leaves().find(|(_, range)| range.span.covers(slot)).ok_or(Reason::Unavailable)?;
+        if self.is_share {
+            found.record.range = id.seq.0;
+            return Ok(Some(Outcome::IsNext(found)));
+        }
         // A child range has a higher number than its parents.
         if self.start_of(topic, slot).iter().any(|at| (at.range, at.next) > (record.range, record.offset)) {
             return Ok(Some(Outcome::Passed));
         }
-        let (id, leaf) =
-            topic.leaves().find(|(_, range)| range.span.covers(slot)).ok_or(Reason::Unavailable)?;
         self.searches.push_back(Search::new(id, self.start_of(topic, leaf.span)));
         Ok(None)
     }

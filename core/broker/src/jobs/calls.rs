@@ -164,11 +164,11 @@ pub(crate) fn node_name(meta: &Catalog, node: NodeId) -> String {
     meta.cluster().node(node).map_or_else(|| node.to_string(), |row| row.name.as_str().to_owned())
 }
 
-fn encode<C: Call>(leader_of: Option<VnodeId>, request: &C) -> Option<Message> {
+pub(crate) fn encode<C: Call>(leader_of: Option<VnodeId>, request: &C) -> Option<Message> {
     Some(Message::Job { leader_of, kind: C::KIND, body: request.to_bytes() }).filter(Message::fits_stream)
 }
 
-fn decode<C: Call>(reply: Message) -> Result<C::Reply, CallError> {
+pub(crate) fn decode<C: Call>(reply: Message) -> Result<C::Reply, CallError> {
     match reply {
         Message::JobReply(JobReply::Response(body)) => {
             C::Reply::from_bytes(body).map_err(|_| CallError::Unknown)

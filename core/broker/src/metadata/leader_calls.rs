@@ -68,6 +68,7 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         Groups(GroupsCall::Commit(..) | GroupsCall::Members(_) | GroupsCall::Evict(_)) => {
             (3 * BACKOFF, seconds(10))
         }
+        Groups(GroupsCall::Skip(_)) => (seconds(3), seconds(5)),
         // Outlasts an election. A commit may wait for two of them, and its client for 10 s.
         Groups(GroupsCall::Kafka(call)) if matches!(call.1, tags::groups::KafkaQuery::Guard) => {
             (seconds(3), seconds(1))

@@ -5,7 +5,7 @@
 
 use metadata::vnode::{Live, RunState, Runs};
 use peer::message::group::{Committed, GroupKey, ShareOutcomes};
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{GroupName, Instant, ResetEpoch, WallTime};
 
@@ -25,6 +25,12 @@ pub(crate) struct InFlight {
     pub(crate) offsets: SortedMap<u64, u64>,
     /// When the newest of the locks began.
     pub(crate) delivered_at: Option<Instant>,
+    /// The partitions in which a key's records wait for a worker that seems to hang, by the start of their spans.
+    pub(crate) hung: SortedSet<u64>,
+    /// Those whose further records an ordered group's bound holds back.
+    pub(crate) bounded: SortedSet<u64>,
+    /// Whether the topic's limit on unfinished offsets keeps the group from new ones.
+    pub(crate) is_topic_full: bool,
 }
 
 /// A member's answer. It includes every commit that was acknowledged before query `ticket` started.

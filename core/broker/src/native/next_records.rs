@@ -63,7 +63,12 @@ impl Search {
     /// A search that finds this record or none. `span` is that of the range which stores it.
     pub(crate) fn for_record(RecordId { topic, range, offset }: RecordId, span: KeySpan) -> Self {
         let at = SpanPosition { range, span, next: offset };
-        Self { is_exact: true, ..Self::new(RangeId { topic, seq: range }, vec![at]) }
+        Self::for_records(RangeId { topic, seq: range }, vec![at])
+    }
+
+    /// A search that finds the records at exactly these positions, whose keys are now in `range`.
+    pub(crate) fn for_records(range: RangeId, positions: Vec<SpanPosition>) -> Self {
+        Self { is_exact: true, ..Self::new(range, positions) }
     }
 
     /// Reads until every position has a record or is at the end. `allowed_bytes` pays for the records of other

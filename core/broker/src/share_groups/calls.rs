@@ -12,6 +12,7 @@ use types::codec::Codec;
 use super::ordered::calls::{
     AcquireInOrder, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake, Withdraw,
 };
+use super::skip::{GiveUp, ListSkippable};
 use super::{Job, ShareGroups, queues};
 pub(crate) use crate::api::kafka::share::{Action, Item, Readable, Settlement, Stretch};
 use crate::jobs::calls::{Call, serve};
@@ -37,6 +38,8 @@ pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         ReadKeys::KIND => serve::<ReadKeys>(&job, body).await,
         Wake::KIND => serve::<Wake>(&job, body).await,
         InspectDetails::KIND => serve::<InspectDetails>(&job, body).await,
+        ListSkippable::KIND => serve::<ListSkippable>(&job, body).await,
+        GiveUp::KIND => serve::<GiveUp>(&job, body).await,
         _ => None,
     }
 }

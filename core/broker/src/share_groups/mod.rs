@@ -26,6 +26,7 @@ pub(crate) mod ordered;
 mod queue;
 mod queues;
 mod sessions;
+pub(crate) mod skip;
 
 use std::time::Duration;
 

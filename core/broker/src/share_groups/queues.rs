@@ -154,6 +154,7 @@ impl Queues {
             lock_duration: config.lock_duration,
             delivery_limit: config.delivery_limit,
             backoff: config.backoff,
+            keeps_failed: config.keeps_failed(),
         };
         let step = Step { now: ctx.rt.now, rules, ticket };
         let view = View {
@@ -221,7 +222,7 @@ impl Queues {
 
     /// Ends the locks that have timed out or whose node is down, and drops a queue that is not needed.
     pub(super) fn on_timer(&mut self, ctx: &mut Context, key: &GroupKey) -> Option<Outcomes> {
-        let swept = self.update(ctx, key, None, |Access { entry, view, .. }, ctx, outcomes| {
+        let swept = self.update(ctx, key, None, |Access { entry, view, room }, ctx, outcomes| {
             let has_ended = |held: &super::locks::Held| {
                 held.until <= ctx.rt.now || ctx.rt.liveness.is_dead(held.holder.node)
             };
@@ -229,6 +230,8 @@ impl Queues {
             let has_locks = entry.queue.locked() > 0 || entry.is_passing_expired || entry.ordered.is_active();
             let mut in_flight = entry.queue.in_flight();
             entry.ordered.add_in_flight(view, &mut in_flight);
+            entry.ordered.add_obstacles(view, ctx.rt.config.lag.stall_after, &mut in_flight);
+            in_flight.is_topic_full = room == 0;
             Sweep {
                 next_timeout: entry.queue.next_timeout(),
                 has_locks,

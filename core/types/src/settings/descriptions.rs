@@ -29,7 +29,7 @@ impl Definition {
             "delete.retention.ms" => "How long a tombstone stays after its key's older records are gone.",
             "delete.topic.enable" => "Whether topics can be deleted, by any protocol.",
             "errors.deadletterqueue.copy.record.enable" => {
-                "Whether a dead letter has the key, value and headers of its record."
+                "Whether a dead letter has the key, value and headers of its record. With `malachi.key.order`, the default is true."
             }
             "errors.deadletterqueue.group.enable" => {
                 "Whether share groups may write their dead letters to the topic."
@@ -110,7 +110,7 @@ impl Definition {
                 "Whether a share group gets each key's records one at a time and in order."
             }
             "malachi.retry.backoff.ms" => {
-                "The wait before a share group's first redelivery. It doubles with each one, up to 15 min."
+                "The wait before a share group's first redelivery. It doubles with each one, up to 15 min. With `malachi.key.order`, the default is 1000."
             }
             "max.compaction.lag.ms" => "Age at which records are compacted, whatever the dirty ratio.",
             "max.connections.per.ip" => {
@@ -161,7 +161,9 @@ impl Definition {
             "share.auto.offset.reset" => {
                 "Where a share group begins in a new topic: `latest`, `earliest`, or `by_duration:PT1H`."
             }
-            "share.delivery.count.limit" => "The deliveries after which a record is dead, from 2 to 1,000.",
+            "share.delivery.count.limit" => {
+                "The deliveries after which a record is dead, from 2 to 1,000. An ordered group without a dead-letter topic keeps retrying it."
+            }
             "share.heartbeat.interval.ms" => "The interval of heartbeats in a share group.",
             "share.isolation.level" => {
                 "With `read_committed`, a share group receives no records of open or aborted transactions."

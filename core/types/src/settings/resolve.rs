@@ -1,7 +1,8 @@
 //! Decides which value is in effect: the bound policy's, else the topic's own, else this broker's or the cluster's
 //! live value, else the one of the nodes' environment, else the default. A group's own values rank like a topic's.
 //!
-//! There are four exceptions:
+//! There are five exceptions:
+//! - A group that keeps its keys in order has two defaults of its own.
 //! - A recall turns tiering off, whatever is set.
 //! - An undefined policy may have overridden anything. Its topics neither expire, upload nor evict, except by the
 //!   cluster's age limit for that case.
@@ -167,6 +168,7 @@ impl<'a> Layers<'a> {
         exception
             .or_else(|| self.chosen(name))
             .or_else(|| self.replaced_maximum(name))
+            .or_else(|| self.of_ordered_group(name))
             .unwrap_or_else(|| self.cluster.get(name))
     }
 
@@ -226,6 +228,12 @@ impl<'a> Layers<'a> {
     fn replaced_maximum(&self, name: &str) -> Option<Sourced<&'a str>> {
         let is_maximum = matches!(name, RETENTION_RANGE_BYTES | RETENTION_TOPIC_BYTES);
         (is_maximum && self.chosen(RETENTION_BYTES)?.source == Source::Topic).then(|| Source::Topic.of(OFF))
+    }
+
+    /// Only a group can set these, so they hide no value of the cluster.
+    fn of_ordered_group(&self, name: &str) -> Option<Sourced<&'a str>> {
+        let value = super::share::default_with_order(name)?;
+        (self.own.switch(super::KEY_ORDER) == Some(true)).then(|| Source::Default.of(value))
     }
 
     fn of_policy(&self, name: &str) -> Option<Sourced<&'a str>> {

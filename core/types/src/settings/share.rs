@@ -40,6 +40,18 @@ pub const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
 /// Its value may be more than a name: `core/broker/src/auth/recorded.rs` describes the forms.
 pub const DEAD_LETTER_USER: &str = "malachi.dead.letter.user";
 
+/// The default that [`KEY_ORDER`] gives a setting in place of the table's, which is Kafka's.
+///
+/// A key's later records depend on the one that fails. So its deliveries should outlast a short outage, and its dead
+/// letter should tell what the key has gone without.
+pub(super) fn default_with_order(name: &str) -> Option<&'static str> {
+    match name {
+        RETRY_BACKOFF_MS => Some("1000"),
+        DEAD_LETTER_COPY => Some("true"),
+        _ => None,
+    }
+}
+
 /// Whether a cluster can have this value only once it offers share groups.
 #[must_use]
 pub fn needs_share_groups(name: &str, value: &str) -> bool {

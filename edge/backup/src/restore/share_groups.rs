@@ -61,11 +61,12 @@ fn check_dead_letter_topic(group: &str, saved: &Settings, own: &Settings) -> Res
     if own.get(DEAD_LETTER_TOPIC).is_some() {
         return Ok(());
     }
+    let copies = saved.get(DEAD_LETTER_COPY).map(|value| format!(" {DEAD_LETTER_COPY}={value}"));
     Err(Error::Target(format!(
         "the share group {group:?} would discard its dead records, because the cluster has other settings \
          for it or refuses those of the backup; run `malachi config set --group GROUP \
-         {DEAD_LETTER_TOPIC}={topic} {DEAD_LETTER_COPY}={copies}`, or set an empty name to discard them",
-        copies = saved.get(DEAD_LETTER_COPY).unwrap_or("false")
+         {DEAD_LETTER_TOPIC}={topic}{copies}`, or set an empty name to discard them",
+        copies = copies.unwrap_or_default()
     )))
 }
 

@@ -47,7 +47,8 @@ pub(crate) enum Command {
     Reset(group_position::Reset),
     /// List each partition's or range's next uncommitted record, or move a consumer group past one of them
     ///
-    /// A skip drops no other record, and works while native members run. Repeating it changes nothing.
+    /// A skip drops no other record, and works while native members run. Repeating it changes nothing. In a share
+    /// group, it lists the records that have failed, and rejects one as a worker would, while the workers run.
     Skip(super::group_skip::Args),
     /// Send a share group's dead letters back to their topics, where every group sees them again
     ///

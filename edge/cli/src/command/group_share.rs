@@ -33,8 +33,11 @@ pub(super) fn fields(share: &ShareGroup) -> Vec<Field> {
 
 /// No topic's name has parentheses.
 fn dead_letter_topic(share: &ShareGroup) -> Option<String> {
-    let absence =
-        if share.discards_dead_records? { "(none: dead records are discarded)" } else { "(hidden)" };
+    let absence = match (share.discards_dead_records?, &share.key_order) {
+        (false, _) => "(hidden)",
+        (true, None) => "(none: dead records are discarded)",
+        (true, Some(_)) => "(none: a failing record holds its key until it is rejected or skipped)",
+    };
     Some(share.dead_letter_topic.as_deref().unwrap_or(absence).to_owned())
 }
 

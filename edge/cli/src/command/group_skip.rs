@@ -1,4 +1,5 @@
-//! `malachi group skip`: lists the records that a consumer group reads next, or moves it past one.
+//! `malachi group skip`: lists the records that a consumer group reads next, or moves it past one. In a share
+//! group, those are the records that have failed.
 
 use client::{Client, Error, Preview, Reason, Terms};
 use views::group::{Group, name_of};
@@ -52,7 +53,11 @@ async fn list(client: &Client, GroupArgs { topic, group, json, .. }: &GroupArgs)
         let unit = if terms == Terms::FIXED { "PARTITION" } else { "RANGE" };
         let mut table = Table::new(&["RECORD ID", unit, "LAG", "MEMBER", "APPENDED", "KEY", "VALUE"]);
         next.records.iter().for_each(|record| table.row(row(record)));
-        table.print("(no uncommitted records)")?;
+        table.print(if described.share.is_some() {
+            "(no failed records)"
+        } else {
+            "(no uncommitted records)"
+        })?;
         if next.records.iter().any(|it| it.record.preview.is_none()) {
             print::note(
                 &"note: keys and values are hidden, because this user may not consume the topic, or the node \

@@ -161,6 +161,8 @@ async fn share_group_is_never_restored_without_its_dead_letter_topic_or_its_orde
     assert!(ok(&target, "config get --group jobs").contains("deadletterqueue.topic.name\tdead\tgroup"));
     let ordered = "malachi.key.order\ttrue\tgroup\n";
     assert_eq!(ok(&target, "config get --group jobs malachi.key.order"), ordered);
+    let backoff = ok(&target, "config get --group jobs malachi.retry.backoff.ms");
+    assert_eq!(backoff, "malachi.retry.backoff.ms\t1000\tdefault\n");
     ok(&target, "topic delete t --yes");
     ok(&target, "topic undelete t");
     assert!(json(&target, "group describe t jobs")["share"].is_object());

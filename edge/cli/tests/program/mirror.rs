@@ -374,7 +374,7 @@ async fn share_group_arrives_with_its_settings_and_never_ahead_of_the_records() 
         let config = standby.describe_config(wire::request::ConfigScope::Cluster).await.unwrap();
         assert_eq!(serde_json::from_slice::<Value>(&config).unwrap()["groups"]["jobs"][limit], json!(value));
     }
-    for command in ["reset t jobs --to-start --dry-run", "skip t jobs", "split t jobs"] {
+    for command in ["reset t jobs --to-start --dry-run", "split t jobs"] {
         assert_fails(regions.target.run(&format!("group {command}")), "wrong_group_kind", "share group");
     }
 }

@@ -52,6 +52,10 @@ impl Evidence<'_> {
             }
             GroupState::FallingBehind => self.nothing_to_deliver().unwrap_or_else(|| self.falling_behind()),
             GroupState::Blocked => self.blocked(),
+            GroupState::Stalled if self.measured.assessment.is_only_stuck => {
+                let cause = self.stuck_key().or_else(|| self.nothing_to_deliver());
+                cause.unwrap_or_else(|| self.consumer_stall())
+            }
             GroupState::Stalled | GroupState::LostRecords => {
                 let cause = self.obstacle(facts).or_else(|| self.nothing_to_deliver());
                 let cause = cause.unwrap_or_else(|| self.consumer_stall());

@@ -39,10 +39,12 @@ fn describe_key(BlockedKey { partition, offset, waiting, deliveries, state, .. }
         Blocker::Dead => "waits for its dead letter".to_owned(),
         Blocker::Ready => "waits for a fetch".to_owned(),
     };
-    format!(
-        "{waiting} record(s) of one key wait for offset {offset} of partition {partition}, which was delivered \
-         {deliveries} time(s) and {state}"
-    )
+    let record = format!("offset {offset} of partition {partition}");
+    let subject = match waiting {
+        0 => record,
+        _ => format!("{waiting} record(s) of one key wait for {record}, which"),
+    };
+    format!("{subject} was delivered {deliveries} time(s) and {state}")
 }
 
 fn first_stuck(order: &KeyOrder) -> Option<&BlockedKey> {
@@ -94,7 +96,8 @@ fn advice(key: &BlockedKey) -> String {
         Blocker::Held { .. } if key.deliveries <= 1 => CHECK_HOLDER.to_owned(),
         Blocker::Held { .. } | Blocker::BackingOff | Blocker::Ready => format!(
             "find out why the members do not finish that record. Its key continues once it is accepted or rejected, \
-             or has reached `{SHARE_DELIVERY_LIMIT}`"
+             or `malachi group skip` gives it up. Only with a dead-letter topic does it also die at \
+             `{SHARE_DELIVERY_LIMIT}`"
         ),
     }
 }

@@ -38,7 +38,9 @@ fn dead_letter_facts(details: &ShareDetails) -> Facts {
     match &details.dead_letter_topic {
         DeadLetterTopic::Named(topic) => facts.push((DEAD_LETTER_TOPIC_FACT, topic.clone())),
         DeadLetterTopic::Unset => {
-            facts.push(("discards_dead_records", format!("true: `{DEAD_LETTER_TOPIC}` is not set")));
+            let kept =
+                if details.key_order.is_some() { ", so only a reject or a skip ends a record" } else { "" };
+            facts.push(("discards_dead_records", format!("true: `{DEAD_LETTER_TOPIC}` is not set{kept}")));
         }
         DeadLetterTopic::Hidden => {}
     }
@@ -110,8 +112,11 @@ pub(super) fn nothing_to_deliver(share: &ShareGroup, readable: u64) -> Option<Ca
             _ => limit(share),
         };
     }
+    if let Some(cause) = order.and_then(key_order::stuck_key) {
+        return Some(cause);
+    }
     if let Some(order) = order.filter(|order| order.waiting > 0) {
-        return Some(key_order::stuck_key(order).unwrap_or_else(|| key_order::busy_keys(order)));
+        return Some(key_order::busy_keys(order));
     }
     if locked > 0 {
         let others = if backing_off > 0 { format!(" or backing off ({backing_off})") } else { String::new() };
@@ -159,9 +164,10 @@ pub(super) fn busy_members(share: &ShareGroup) -> Option<Cause> {
 pub(super) fn stall(share: Option<&ShareGroup>, has_members: bool, ranges: &str, forecast: &str) -> Cause {
     let stall = format!("the group has available records in {ranges} and finishes none");
     if !has_members {
+        let key = share.and_then(key_order::mention_stuck_key).unwrap_or_default();
         return Cause::stalled(
             "no_members",
-            format!("{stall}: it has no members{forecast}"),
+            format!("{stall}: it has no members{key}{forecast}"),
             "start a consumer",
         );
     }

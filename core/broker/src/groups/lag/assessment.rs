@@ -8,6 +8,7 @@ use types::{Instant, RangeSeq, ResetEpoch, WallTime, limits};
 use wire::response::{GroupLag, GroupProgress, GroupState, Headroom, KafkaMember};
 
 use super::progress::{History, Movement, Observation, Owner, Unread, scale};
+use super::stuck::{Stuck, Watch};
 use crate::context::Context;
 use crate::groups::kafka::forecast_expiry;
 use crate::kafka::ledgers::OVERDUE_AFTER;
@@ -28,6 +29,7 @@ pub(super) struct TrackedGroups {
 #[derive(Debug)]
 pub(super) struct Tracked {
     history: History,
+    pub(super) watch: Watch,
     reset: ResetEpoch,
     /// The topic's reset epoch at the last observation.
     pub(super) epoch: ResetEpoch,
@@ -71,6 +73,7 @@ impl TrackedGroups {
             let history = History::new(ctx.rt.config.lag.stall_after);
             Tracked {
                 history,
+                watch: Watch::default(),
                 reset,
                 epoch: seen.epoch,
                 cost,
@@ -136,6 +139,23 @@ impl Assessment {
         } else {
             self.movement
         };
+    }
+
+    /// A share group with a stuck part is stalled, however the rest of it moves.
+    pub(super) fn add_stuck(&mut self, Stuck { mut ranges, failing_for, needs_operator }: Stuck) {
+        if ranges.is_empty() {
+            return;
+        }
+        self.is_only_stuck = self.movement != GroupState::Stalled;
+        if !self.is_only_stuck {
+            ranges.extend(self.progress.ranges.iter().copied());
+        }
+        self.movement = GroupState::Stalled;
+        self.progress.ranges = ranges.into_iter().take(RANGES_NAMED_MAX).collect();
+        self.progress.catch_up_ms = None;
+        // With such a time, a group without members counts as idle.
+        let failing_ms = failing_for.map(|time| time.as_millis() as u64);
+        self.progress.stalled_ms = self.progress.stalled_ms.max(failing_ms).filter(|_| !needs_operator);
     }
 
     /// `lag` has the forecasts for this `movement`. A position beyond the end makes no progress, whatever the lag.
@@ -204,6 +224,7 @@ impl Assessment {
             movement: state,
             grace_left: movement.grace_left,
             withheld_for,
+            is_only_stuck: false,
             awaits_first_commit: has(Unread::IfAppended) && !has(Unread::Yes),
         }
     }

@@ -511,6 +511,9 @@ impl LagTracker {
         let past_end = past_end.map(|at| at.range);
         let stall_after = ctx.rt.config.lag.stall_after;
         let mut assessment = Assessment::new(seen, &movement, &lag, past_end, stall_after);
+        if let Some(tracked) = &mut tracked {
+            assessment.add_stuck(tracked.watch.observe(ctx, key));
+        }
         assessment.decide_state(
             measurement.has_native_members && tracked.as_ref().is_some_and(|tracked| tracked.is_mixed),
         );

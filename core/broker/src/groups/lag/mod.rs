@@ -20,6 +20,7 @@ mod measurement;
 mod progress;
 mod retention_headroom;
 mod share;
+mod stuck;
 mod sweep;
 
 use std::collections::VecDeque;

@@ -2,7 +2,8 @@
 //!
 //! - Its lag is the distance from that start to the end, less the finished offsets.
 //! - It progresses whenever it finishes a record, even while the start stays.
-//! - It is not stalled by records that are locked or backing off, or while its members work on long jobs.
+//! - It is not stalled by records that are locked or backing off, or while its members work on long jobs, unless a
+//!   bound keeps the other records from them. [`stuck`](super::stuck) has what else stalls it.
 
 use std::time::Duration;
 
@@ -38,7 +39,16 @@ pub(super) fn is_uncommitted(share: Option<&ShareBasis>) -> bool {
 pub(super) fn is_occupied(ctx: &Context, key: &GroupKey, span: KeySpan, lag: u64) -> bool {
     let Some(in_flight) = ctx.positions.in_flight.get(key) else { return false };
     let offsets: u64 = in_flight.offsets.range(span.start()..span.end()).map(|(_, count)| *count).sum();
+    let config = ctx.meta.share_config(&key.group);
+    let is_bounded = if config.is_ordered {
+        in_flight.bounded.range(span.start()..span.end()).next().is_some()
+    } else {
+        in_flight.is_topic_full || offsets >= config.locks_max
+    };
+    if lag <= offsets || is_bounded {
+        return lag <= offsets;
+    }
     // Members that keep getting records of other partitions are not too busy for these.
     let long_job = ctx.rt.config.lag.stall_after / 5..JOB_DURATION_MAX;
-    lag <= offsets || in_flight.delivered_at.is_some_and(|at| long_job.contains(&ctx.rt.now.since(at)))
+    in_flight.delivered_at.is_some_and(|at| long_job.contains(&ctx.rt.now.since(at)))
 }

@@ -37,10 +37,16 @@ pub(crate) struct GroupsRpc(pub(crate) RequestId);
 
 #[derive(Debug)]
 pub(crate) enum GroupsCall {
-    Heartbeat { vnode: VnodeId, sent_at: Instant, members: Vec<HeartbeatEntry> },
+    Heartbeat {
+        vnode: VnodeId,
+        sent_at: Instant,
+        members: Vec<HeartbeatEntry>,
+    },
     Commit(RequestId, TopicId),
     Members(RequestId),
     Evict(RequestId),
+    /// For a list or a skip in a share group.
+    Skip(RequestId),
     Positions(GroupKey),
     Kafka(Box<(GroupKey, KafkaQuery)>),
 }
@@ -91,6 +97,8 @@ pub(crate) struct Assessment {
     pub(crate) grace_left: Option<Duration>,
     /// The age of the oldest open transaction, if the group has committed all records but those that are withheld.
     pub(crate) withheld_for: Option<Duration>,
+    /// Whether a share group is stalled only by a stuck key or a dead record.
+    pub(crate) is_only_stuck: bool,
 }
 
 /// `None` if the coordinator has no such group.

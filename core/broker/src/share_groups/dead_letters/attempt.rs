@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use metadata::vnode::{Live, PartitionOutcomes, Run, RunState, StoreOutcomes};
+use metadata::vnode::{DeadCause, Live, PartitionOutcomes, Run, RunState, StoreOutcomes};
 use peer::message::group::GroupKey;
 use types::{GroupName, KeySpan, ResetEpoch, TopicName};
 
@@ -34,7 +34,7 @@ const RUNS_MAX: usize = 4096;
 const DOWNLOAD_WAIT: Duration = Duration::from_secs(5);
 
 /// The leading dead runs of one partition, and the state in which they were found.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Work {
     pub(super) key: GroupKey,
     pub(super) partition: u32,
@@ -154,17 +154,23 @@ async fn pass_expired(job: &Job, work: &Work) -> Result<(), Cause> {
 async fn discard(job: &Job, work: &Work) -> Result<(), Cause> {
     let is_fresh = job.barrier(vec![CLUSTER]).await;
     let group = work.key.group.clone();
-    let has_target = job.with(move |ctx| ctx.meta.share_config(&group).dead_letters.is_some()).await;
-    if !is_fresh || has_target {
+    let config = job.with(move |ctx| ctx.meta.share_config(&group)).await;
+    if !is_fresh || config.dead_letters.is_some() {
         return Err(Cause::Unconfirmed);
     }
-    finish(job, work, work.end()).await?;
-    let key = work.key.clone();
-    let partition = work.partition;
-    let runs = work.runs.clone();
+    let mut given_up = work.clone();
+    if config.keeps_failed() {
+        let is_spent =
+            |run: &Run| matches!(run.state, RunState::Dead { cause: DeadCause::DeliveryLimit, .. });
+        given_up.runs.retain(|run| !is_spent(run) || run.end <= work.log_start);
+    }
+    if given_up.runs.is_empty() {
+        return Err(Cause::TargetUnset);
+    }
+    finish(job, &given_up, given_up.end()).await?;
     job.with_env(move |env| {
-        for run in runs {
-            env.share.dead_letters.on_discarded(env.deps.ctx, &key, partition, run);
+        for run in given_up.runs {
+            env.share.dead_letters.on_discarded(env.deps.ctx, &given_up.key, given_up.partition, run);
         }
     })
     .await;

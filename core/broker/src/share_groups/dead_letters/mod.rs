@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A dead record is finished only if its dead letter is durable, if it never was a record of its group's partition,
 //!   if it has expired and the target refuses its letter, or if a read barrier has shown that its group has no
-//!   dead-letter topic.
+//!   dead-letter topic. In an ordered group, the last does not apply to a record that has used its deliveries.
 //! - A group has a [`Progress`] exactly while its job runs or its timer is set.
 
 mod attempt;
@@ -75,6 +75,10 @@ enum Cause {
     SameTopic,
     #[error("the dead-letter topic does not exist")]
     NoTarget,
+    #[error(
+        "the group no longer has a dead-letter topic; set one, or give them up with `malachi group skip`"
+    )]
+    TargetUnset,
     #[error("the dead-letter topic lacks errors.deadletterqueue.group.enable=true")]
     NotEnabled,
     #[error("the user who configured the dead-letter topic may not produce to it")]
@@ -148,7 +152,7 @@ impl DeadLetters {
     }
 
     /// Counts and logs a `Dead` run that was finished because its group has no dead-letter topic.
-    fn on_discarded(&mut self, ctx: &mut Context, key: &GroupKey, partition: u32, run: Run) {
+    pub(super) fn on_discarded(&mut self, ctx: &mut Context, key: &GroupKey, partition: u32, run: Run) {
         self.discards.add(ctx, key, partition, run);
     }
 

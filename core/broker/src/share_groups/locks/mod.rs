@@ -27,6 +27,8 @@ use types::collections::SortedMap;
 use super::calls::{Action, Holder, Item, Stretch};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
+/// A record that is retried without end must not keep a worker busy.
+const ENDLESS_BACKOFF_MIN: Duration = Duration::from_secs(1);
 
 /// The part of a group's config that locks depend on.
 #[derive(Clone, Copy, Debug)]
@@ -35,17 +37,26 @@ pub(super) struct Rules {
     pub(super) delivery_limit: u16,
     /// The pause after the first delivery.
     pub(super) backoff: Duration,
+    /// Whether a record stays available once it has used its deliveries.
+    pub(super) keeps_failed: bool,
 }
 
 impl Rules {
     pub(super) fn backoff_after(self, deliveries: u16) -> Duration {
         let doublings = deliveries.saturating_sub(1).min(31);
-        self.backoff.saturating_mul(1 << doublings).min(BACKOFF_MAX)
+        let pause = self.backoff.saturating_mul(1 << doublings).min(BACKOFF_MAX);
+        let is_endless = self.keeps_failed && deliveries >= self.delivery_limit;
+        if is_endless { pause.max(ENDLESS_BACKOFF_MIN) } else { pause }
+    }
+
+    /// The count of an ordered group's next delivery. It stops at the limit, and so does the backoff.
+    pub(super) fn next_delivery(self, deliveries: u16) -> u16 {
+        deliveries + u16::from(deliveries < self.delivery_limit)
     }
 
     /// What becomes of a record that was delivered this often, and never acknowledged for good.
     pub(super) fn released(self, deliveries: u16) -> RunState {
-        if deliveries >= self.delivery_limit {
+        if deliveries >= self.delivery_limit && !self.keeps_failed {
             RunState::Dead { deliveries, cause: DeadCause::DeliveryLimit }
         } else {
             RunState::Available { deliveries }

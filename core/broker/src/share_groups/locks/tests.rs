@@ -5,8 +5,12 @@ use types::NodeId;
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
-const RULES: Rules =
-    Rules { lock_duration: Duration::from_secs(30), delivery_limit: 3, backoff: Duration::ZERO };
+const RULES: Rules = Rules {
+    lock_duration: Duration::from_secs(30),
+    delivery_limit: 3,
+    backoff: Duration::ZERO,
+    keeps_failed: false,
+};
 
 fn empty() -> SharePartition<'static> {
     SharePartition { start: 0, runs: metadata::vnode::Runs::none() }

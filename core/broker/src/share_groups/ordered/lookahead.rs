@@ -103,6 +103,16 @@ impl Lookahead {
         !self.backoffs.is_empty()
     }
 
+    /// The count stops at its limit, so it cannot tell that the record has failed once more.
+    pub(super) fn forget_backoff(&mut self, offset: u64) {
+        self.backoffs.remove(&offset);
+    }
+
+    /// Whether the key has a record after `offset`.
+    pub(super) fn has_follower(&self, key: u64, offset: u64) -> bool {
+        self.by_key.range((key, offset + 1)..=(key, u64::MAX)).next().is_some()
+    }
+
     /// Keeps only the backoffs. A worker that fetches rarely would otherwise find each of them just begun.
     pub(super) fn forget_keys(&mut self) {
         *self = Self { backoffs: std::mem::take(&mut self.backoffs), ..Self::default() };
@@ -149,7 +159,7 @@ impl Lookahead {
                 return Some(RecordToLock {
                     offset,
                     key,
-                    deliveries: deliveries_of(stored).saturating_add(1),
+                    deliveries: state.step.rules.next_delivery(deliveries_of(stored)),
                 });
             }
             self.refresh(offset, state);
@@ -251,7 +261,7 @@ impl Lookahead {
 
     /// A backoff starts when this leader first sees the delivery that it follows.
     fn backs_off(&mut self, offset: u64, deliveries: u16, Step { now, rules, .. }: Step) -> bool {
-        if deliveries == 0 || rules.backoff.is_zero() {
+        if deliveries == 0 || rules.backoff_after(deliveries).is_zero() {
             return false;
         }
         let known = self.backoffs.get(&offset).filter(|backoff| backoff.deliveries == deliveries);

@@ -367,7 +367,22 @@ impl OrderedQueue {
         for (place, lock) in renewals {
             self.deadlines.renew(place, lock, view.step);
         }
+        self.restart_backoffs(view, &ends);
         Ok(ends)
+    }
+
+    /// Has a new backoff follow each of the `ends` that is a failed delivery.
+    fn restart_backoffs(&mut self, view: View<'_>, ends: &Ends) {
+        for (place, end) in ends {
+            if !matches!(end.outcome, Some(RunState::Available { .. })) {
+                continue;
+            }
+            for inside in view.topic.partitions_in(place.span) {
+                if let Some(partition) = self.partitions.get_mut(&inside.number) {
+                    partition.lookahead.forget_backoff(place.offset);
+                }
+            }
+        }
     }
 
     /// The ends of all locks with this claim, which count as no delivery.
@@ -441,11 +456,10 @@ impl OrderedQueue {
             claim: lock.claim(),
             outcome: Some(view.step.rules.released(lock.deliveries)),
         };
-        run_out
-            .into_iter()
-            .take(RECORDS_PER_CALL_MAX as usize)
-            .map(|(place, lock)| (place, end_of(lock)))
-            .collect()
+        let first = run_out.into_iter().take(RECORDS_PER_CALL_MAX as usize);
+        let ends: Ends = first.map(|(place, lock)| (place, end_of(lock))).collect();
+        self.restart_backoffs(view, &ends);
+        ends
     }
 
     /// Adds the records that no member could fetch now.

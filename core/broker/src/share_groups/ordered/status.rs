@@ -9,14 +9,18 @@ use types::collections::SharedSort;
 use super::calls::{BlockedKey, Blocker, Details, OrderStatus, Unreadable};
 use super::lookahead::{Head, Lookahead, State, deliveries_of};
 use super::queue::{OrderedQueue, Partition, state_of};
+use crate::metadata::positions::InFlight;
 use crate::share_groups::calls::{Holder, OldestLock, PartitionStatus, QueueStatus};
 use crate::share_groups::queue::{View, stored_status};
+use crate::share_groups::skip::first_failed;
 
 const BLOCKED_KEYS_MAX: usize = 5;
 /// A download or a failover makes a read fail once or twice.
 const FAILURES_REPORTED_MIN: u32 = 3;
 /// A shorter hold is no sign of trouble, however short the locks are.
 const STUCK_HOLD_MIN: Duration = Duration::from_secs(5);
+/// A worker that renews its lock may take this many times as long as one that does not.
+const RENEWED_HOLD_FACTOR: u32 = 12;
 
 impl BlockedKey {
     /// Whether its record has failed, or takes long for a group whose locks last `lock_duration`.
@@ -30,6 +34,16 @@ impl BlockedKey {
             Blocker::Ready => self.deliveries > 1,
         }
     }
+}
+
+fn keep_worst_keys(keys: &mut Vec<BlockedKey>, lock_duration: Duration) {
+    keys.shared_sort_by_key(|key| Reverse((key.waiting, key.deliveries)));
+    // Keys that are merely busy must not hide all that are stuck.
+    let first_stuck = keys.iter().position(|key| key.is_stuck(lock_duration));
+    if let Some(index) = first_stuck.filter(|index| *index >= BLOCKED_KEYS_MAX) {
+        keys.swap(index, BLOCKED_KEYS_MAX - 1);
+    }
+    keys.truncate(BLOCKED_KEYS_MAX);
 }
 
 impl OrderedQueue {
@@ -51,6 +65,8 @@ impl OrderedQueue {
                 row.backing_off = partition.lookahead.backing_off(view.step.now);
                 self.add_order(row, partition, &state, &mut order);
             }
+            self.add_first_failed(number, &state, &mut order);
+            keep_worst_keys(&mut order.blocked_keys, view.step.rules.lock_duration);
             status.partitions.push(row);
             let oldest = self.oldest_lock(number, &state);
             status.oldest_lock = status.oldest_lock.into_iter().chain(oldest).max_by_key(|lock| lock.held_ms);
@@ -84,14 +100,63 @@ impl OrderedQueue {
             .into_iter()
             .filter_map(|head| self.blocked_key(row.partition, lookahead, head, state));
         order.blocked_keys.extend(keys);
-        order.blocked_keys.shared_sort_by_key(|key| Reverse((key.waiting, key.deliveries)));
-        // Keys that are merely busy must not hide all that are stuck.
-        let first_stuck =
-            order.blocked_keys.iter().position(|key| key.is_stuck(state.step.rules.lock_duration));
-        if let Some(index) = first_stuck.filter(|index| *index >= BLOCKED_KEYS_MAX) {
-            order.blocked_keys.swap(index, BLOCKED_KEYS_MAX - 1);
+    }
+
+    /// Adds the partition's first failed record, even if it has no key, no record waits for it, or no key is read.
+    fn add_first_failed(&self, partition: u32, state: &State<'_>, order: &mut OrderStatus) {
+        let Some(failed) = first_failed(state.stored) else { return };
+        let offset = failed.offset;
+        if order.blocked_keys.iter().any(|key| key.partition == partition && key.offset == offset) {
+            return;
         }
-        order.blocked_keys.truncate(BLOCKED_KEYS_MAX);
+        let lookahead = self.partitions.get(&partition).map(|known| &known.lookahead);
+        let mut deliveries = failed.deliveries;
+        let blocker = if let Some((place, lock)) = state.locks.blocking(offset, None) {
+            deliveries = lock.deliveries;
+            Blocker::Held { member: lock.holder.member.clone(), held_ms: self.held_ms(place, lock, state) }
+        } else if lookahead.is_some_and(|lookahead| lookahead.is_backing_off(offset, state.step.now)) {
+            Blocker::BackingOff
+        } else {
+            Blocker::Ready
+        };
+        order.blocked_keys.push(BlockedKey { partition, offset, waiting: 0, deliveries, state: blocker });
+    }
+
+    /// Adds the partitions that are at a bound, and those in which a key waits for a worker that seems to hang.
+    pub(in crate::share_groups) fn add_obstacles(
+        &self,
+        view: View<'_>,
+        stall_after: Duration,
+        in_flight: &mut InFlight,
+    ) {
+        let now = view.step.now;
+        let lock_duration = view.step.rules.lock_duration;
+        let patience = stall_after.max(STUCK_HOLD_MIN).max(lock_duration / 2);
+        for (number, partition) in &self.partitions {
+            let Some(stored) = view.partition(*number).filter(|it| it.span == partition.span) else {
+                continue;
+            };
+            let locks = state_of(view, stored).locks;
+            if partition.lacks_room && partition.lookahead.ready() == 0
+                || locks.len() as u64 >= view.locks_max
+            {
+                in_flight.bounded.insert(partition.span.start());
+            }
+            let is_hung = |(place, lock): (LockPlace, &Lock)| {
+                let held = self.deadlines.since(place, lock).map_or(Duration::ZERO, |since| now.since(since));
+                let is_renewed = !self.deadlines.has_run_out(
+                    place,
+                    lock,
+                    now.plus(lock_duration.saturating_sub(patience)),
+                );
+                held >= patience
+                    && (!is_renewed || held >= stall_after * RENEWED_HOLD_FACTOR)
+                    && lock.key.is_some_and(|key| partition.lookahead.has_follower(key, place.offset))
+            };
+            if locks.within(0..u64::MAX).any(is_hung) {
+                in_flight.hung.insert(partition.span.start());
+            }
+        }
     }
 
     /// `None` if no record of the key waits.

@@ -17,7 +17,7 @@ pub struct ShareConfig {
     /// Whether a record is delivered only once all earlier records of its key in its partition are finished.
     pub is_ordered: bool,
     pub lock_duration: Duration,
-    /// The deliveries after which a record is dead. At least 2.
+    /// The deliveries after which a record is dead, unless the group [keeps it](Self::keeps_failed). At least 2.
     pub delivery_limit: u16,
     /// The offsets of one partition that may have been locked and not finished.
     pub locks_max: u64,
@@ -67,8 +67,14 @@ impl ShareConfig {
             session_timeout,
             members_max: number(settings::SHARE_GROUP_SIZE) as usize,
             backoff: duration(settings::RETRY_BACKOFF_MS),
-            dead_letters: DeadLetterTarget::of(layers.own),
+            dead_letters: DeadLetterTarget::of(layers),
         }
+    }
+
+    /// Whether a record that has used its deliveries is tried again. To discard it would let its key go on without it.
+    #[must_use]
+    pub fn keeps_failed(&self) -> bool {
+        self.is_ordered && self.dead_letters.is_none()
     }
 }
 
@@ -81,10 +87,11 @@ impl Default for ShareConfig {
 }
 
 impl DeadLetterTarget {
-    fn of(own: &settings::Settings) -> Option<Self> {
+    fn of(layers: Layers<'_>) -> Option<Self> {
+        let own = layers.own;
         Some(Self {
             topic: TopicName::new(own.get(settings::DEAD_LETTER_TOPIC)?.as_bytes()).ok()?,
-            copies_record: own.switch(settings::DEAD_LETTER_COPY) == Some(true),
+            copies_record: settings::is_true(layers.get(settings::DEAD_LETTER_COPY).value),
             // No user has the empty name, so the records would wait instead of being discarded.
             user: own.get(settings::DEAD_LETTER_USER).unwrap_or_default().into(),
         })
@@ -114,6 +121,20 @@ mod tests {
             dead_letters: None,
         };
         assert_eq!(ShareConfig::default(), expected);
+    }
+
+    #[test]
+    fn ordered_group_backs_off_and_copies_its_records_unless_it_says_otherwise() {
+        let cluster = Defaults::default();
+        let in_effect = |own: &Settings| {
+            let config = ShareConfig::of(cluster.layers(Binding::None, own));
+            (config.backoff, config.dead_letters.is_some_and(|target| target.copies_record))
+        };
+        let own =
+            Settings::default().with(settings::KEY_ORDER, true).with(settings::DEAD_LETTER_TOPIC, "dead");
+        assert_eq!(in_effect(&own), (Duration::from_secs(1), true));
+        let own = own.with(settings::RETRY_BACKOFF_MS, 0).with(settings::DEAD_LETTER_COPY, false);
+        assert_eq!(in_effect(&own), (Duration::ZERO, false));
     }
 
     #[test]

@@ -143,6 +143,8 @@ def configure_group(options: argparse.Namespace) -> None:
         "share.record.lock.duration.ms": str(int(options.lock_seconds * 1000)),
         # A dead record would count as missing.
         "share.delivery.count.limit": "1000",
+        # Most failures here are chance, and a doubling pause would only lengthen the run.
+        "malachi.retry.backoff.ms": "0",
     }
     if not options.unordered:
         configs["malachi.key.order"] = "true"

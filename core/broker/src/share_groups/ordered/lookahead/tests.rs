@@ -29,7 +29,12 @@ impl Fixture {
     }
 
     fn state(&self) -> State<'_> {
-        let rules = Rules { lock_duration: 30 * SECOND, delivery_limit: 5, backoff: 10 * SECOND };
+        let rules = Rules {
+            lock_duration: 30 * SECOND,
+            delivery_limit: 5,
+            backoff: 10 * SECOND,
+            keeps_failed: false,
+        };
         State {
             stored: SharePartition { start: self.start, runs: &self.runs },
             locks: self.locks.of(KeySpan::new(0, 16).unwrap()),

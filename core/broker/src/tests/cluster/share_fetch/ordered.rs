@@ -139,6 +139,7 @@ fn record_whose_lock_times_out_comes_again_before_its_successor_and_after_its_ba
 #[test]
 fn new_leader_keeps_the_locks_for_the_duration_that_their_holders_were_told() {
     let mut it = Fixture::ordered(&[A, B, A, B]);
+    it.set_for_group(RETRY_BACKOFF_MS, "0");
     assert_eq!(it.deliver("x", 10), [(0, 2, 1)]);
     it.set_for_group(SHARE_LOCK_MS, "15000");
     it.replace_leader();
@@ -192,6 +193,7 @@ fn grant_whose_reply_is_lost_is_withdrawn_without_a_delivery() {
 #[test]
 fn only_the_own_locks_of_a_member_that_leaves_end_early() {
     let mut it = Fixture::ordered(&[A, B]);
+    it.set_for_group(RETRY_BACKOFF_MS, "0");
     it.deliver("x", 1);
     it.deliver("y", 1);
     let user = it.holding_user();

@@ -1,5 +1,6 @@
 //! What the tools say of a share group: its lag and state, its locks, the metrics and `explain group`.
 
+mod failing;
 mod key_order;
 
 use types::acl::{Operation, Resource, Rule};
@@ -76,7 +77,9 @@ fn every_node_reports_the_lag_without_the_finished_records() {
         assert_eq!(it.describe_at(node, "other"), None);
         let next =
             wire::Request::NextRecords { topic: name("t"), group: name("g"), ranges: vec![], from_range: 0 };
-        assert_eq!(it.cluster.call(node, next), failed(Reason::WrongGroupKind));
+        let reply = it.cluster.call(node, next);
+        let Reply::Ok(Payload::NextRecords(listed)) = reply else { panic!("{reply:?}") };
+        assert_eq!(Vec::from_iter(listed.records.iter().map(|record| record.id.offset.0)), [1]);
     }
     let leader = it.cluster.leader(FIRST_VNODE).unwrap();
     let stats = it.cluster.nodes[leader].node.gauges().share_groups;
@@ -127,9 +130,14 @@ fn explain_names_a_backoff() {
 fn explain_names_the_limit_on_locks() {
     let mut it = Fixture::with_records();
     it.configure(SHARE_LOCKS, "100");
+    it.configure(SHARE_LOCK_MS, "3600000");
     it.produce(95);
     assert_eq!(it.deliver("a", 500), [(0, 100, 1)]);
     assert!(text(&it.expect_cause("lock_limit").text).contains(SHARE_LOCKS));
+
+    it.cluster.advance(40 * SECOND);
+    assert_eq!(it.measured_state(), GroupState::Stalled);
+    it.expect_cause("lock_limit");
 }
 
 #[test]
@@ -140,6 +148,14 @@ fn explain_names_a_failing_dead_letter_topic() {
     assert_eq!(it.acknowledge("a", &[(0, 1, Ack::Reject), (1, 6, Ack::Accept)]), Ok(()));
     it.cluster.advance(2 * SECOND);
     assert_eq!(facts(&it.expect_cause("dead_letters_failing"), "dead_records_waiting"), ["1"]);
+
+    for offset in 6..46 {
+        it.produce(1);
+        it.deliver("a", 1);
+        assert_eq!(it.acknowledge("a", &[(offset, offset + 1, Ack::Accept)]), Ok(()));
+        it.cluster.advance(SECOND);
+    }
+    assert_eq!(facts(&it.expect_cause("dead_letters_failing"), "state"), ["stalled"]);
 }
 
 #[test]

@@ -36,7 +36,6 @@ impl Fixture {
             self.produce_with_key("other");
             self.work("fast", Ack::Accept);
             self.cluster.advance(SECOND);
-            assert!(!self.measured_state().is_trouble());
         }
     }
 }
@@ -72,6 +71,7 @@ fn explain_names_a_worker_from_before_the_order_was_set() {
     let mut it = Fixture::with_records();
     assert_eq!(it.deliver("hung", 1), [(0, 1, 1)]);
     it.configure(KEY_ORDER, "true");
+    it.configure(RETRY_BACKOFF_MS, "0");
     let explanation = it.expect_cause("unordered_locks");
     assert!(text(&explanation.text).contains("member hung has held offset 0"), "{explanation:?}");
     assert_eq!(facts(&explanation, "locked_records"), ["1"]);
@@ -106,14 +106,15 @@ fn key_that_backs_off_is_named_while_the_others_progress_and_afterwards() {
     assert_eq!(it.work("a", Ack::Release), 0);
     it.keep_other_keys_moving();
     let explanation = it.expect_cause("key_stuck");
-    assert_eq!(explanation.verdict, Verdict::Progressing);
+    assert_eq!(it.measured_state(), GroupState::Stalled);
     let expected = "2 record(s) of one key wait for offset 0 of partition 0, which was delivered 1 time(s) and is \
          backing off";
     assert_eq!(text(&explanation.text), expected);
     assert_eq!(facts(&explanation, "stuck_key"), [expected]);
 
     it.poll_in_vain();
-    assert_eq!(it.expect_cause("key_stuck").verdict, Verdict::Waiting);
+    it.expect_cause("key_stuck");
+    assert_eq!(it.measured_state(), GroupState::Stalled);
 }
 
 #[test]
@@ -131,6 +132,7 @@ fn keys_with_more_waiting_records_do_not_hide_a_stuck_one() {
 #[test]
 fn key_is_stuck_from_its_second_delivery() {
     let mut it = Fixture::ordered(&[Some("x"); 2]);
+    it.configure(RETRY_BACKOFF_MS, "0");
     it.work("a", Ack::Release);
     assert!(!it.key_order().blocked_keys[0].is_stuck);
     assert_eq!(it.deliver("b", 1), [(0, 1, 2)]);
@@ -143,9 +145,10 @@ fn key_is_stuck_once_it_has_been_held_for_half_of_its_lock() {
     it.configure(SHARE_LOCK_MS, "200000");
     it.deliver("slow", 1);
     it.keep_other_keys_moving();
-    it.expect_cause("reading");
+    assert_eq!(it.expect_cause("reading").verdict, Verdict::Progressing);
     it.keep_other_keys_moving();
     let explanation = it.expect_cause("key_stuck");
+    assert_eq!(explanation.verdict, Verdict::Stalled);
     assert!(text(&explanation.text).contains("held by member slow"), "{explanation:?}");
     assert!(text(&explanation.next).contains("outlives a crash"), "{explanation:?}");
 }
@@ -192,6 +195,22 @@ fn full_lookahead_names_the_key_that_fills_it() {
     }
     let explanation = it.expect_cause("lookahead_full");
     assert!(text(&explanation.text).contains("wait for offset 0 of partition 0"), "{explanation:?}");
+
+    it.cluster.advance(40 * SECOND);
+    assert_eq!(it.measured_state(), GroupState::Stalled);
+}
+
+#[test]
+fn worker_that_renews_its_lock_gets_minutes_before_its_key_is_in_trouble() {
+    let mut it = Fixture::ordered(&[Some("x"); 2]);
+    it.deliver("slow", 1);
+    for round in 1..=32 {
+        it.cluster.advance(10 * SECOND);
+        assert_eq!(it.acknowledge("slow", &[(0, 1, Ack::Renew)]), Ok(()));
+        assert_eq!(it.deliver("idle", 1), []);
+        assert!(round > 26 || !it.measured_state().is_trouble(), "in round {round}");
+    }
+    assert_eq!(it.measured_state(), GroupState::Stalled);
 }
 
 #[test]
