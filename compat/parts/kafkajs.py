@@ -25,8 +25,8 @@ def run(run: Run) -> Iterator[tuple[str, bool]]:
 
 PART = Part(
     title=f"KafkaJS {VERSION}",
-    about="Our own scenarios. One more, which Kafka cannot run, follows a native topic through a split.",
+    about="Our own scenarios. Two more are for Malachi alone: a split, and a group that retention overtakes.",
     install=install,
     run=run,
-    malachi_only=("groupFollowsSplitAndMerge",),
+    malachi_only=("defaultGroupReadsWhatRetentionHasLeft", "groupFollowsSplitAndMerge"),
 )

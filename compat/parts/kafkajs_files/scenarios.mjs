@@ -137,6 +137,15 @@ const scenarios = {
     await resumesWith(numbers(5, 10));
   },
 
+  async defaultGroupReadsWhatRetentionHasLeft() {
+    await create(1);
+    await produce(numbers(0, 10));
+    await admin.setOffsets({ groupId, topic, partitions: [{ partition: 0, offset: "2" }] });
+    await admin.deleteTopicRecords({ topic, partitions: [{ partition: 0, offset: "5" }] });
+    const { read } = await join({ fromBeginning: false });
+    await eventually(() => deepEqual(values(read), numbers(5, 10)));
+  },
+
   async saslNeedsTheRightPassword() {
     await create(1);
     for (const mechanism of ["plain", "scram-sha-256", "scram-sha-512"]) {
@@ -209,14 +218,14 @@ async function produce(list, fields = () => ({})) {
 }
 
 /** Starts a member of the group. Its `read` and `partitions` stay up to date. */
-async function join({ autoCommit = true, group = groupId } = {}) {
+async function join({ autoCommit = true, group = groupId, fromBeginning = true } = {}) {
   const consumer = kafka.consumer({ groupId: group, heartbeatInterval: 300, maxWaitTimeInMs: 200 });
   const member = { consumer, read: [], partitions: [] };
   consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
     member.partitions = payload.memberAssignment[topic] ?? [];
   });
   await consumer.connect();
-  await consumer.subscribe({ topic, fromBeginning: true });
+  await consumer.subscribe({ topic, fromBeginning });
   await consumer.run({ autoCommit, eachMessage: async ({ message }) => member.read.push(message) });
   return member;
 }

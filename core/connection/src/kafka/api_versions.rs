@@ -43,6 +43,7 @@ pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiV
     let is_librdkafka =
         name.starts_with("confluent-kafka") || name.contains("rdkafka") || version.contains("rdkafka");
     cx.state(|state| state.is_librdkafka = is_librdkafka);
+    cx.state(|state| state.is_sarama = name.as_str() == "sarama");
     cx.state(|state| state.commits_true_epochs = is_librdkafka || name.as_str() == "apache-kafka-java");
     // Older clients cannot parse a lowest level of 0.
     let supported =

@@ -48,6 +48,7 @@ pub(super) struct State {
     pub(super) zones: super::zones::Zones,
     /// Whether ApiVersions has named librdkafka, or a client that is built on it.
     pub(super) is_librdkafka: bool,
+    pub(super) is_sarama: bool,
     /// Whether it has named a client that commits -1 for an unknown leader epoch.
     pub(super) commits_true_epochs: bool,
     /// Whether the client has closed or reset the connection.

@@ -2,9 +2,14 @@
 
 use std::net::TcpStream;
 
+use kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest, TopicName};
+use kafka::messages::{
+    ApiVersionsRequest, DeleteRecordsRequest, GroupId, JoinGroupRequest, OffsetCommitRequest,
+    OffsetFetchRequest, SyncGroupRequest, TopicName,
+};
 
 use crate::backup::{json, ok};
 use crate::process::hostile::metric;
@@ -51,6 +56,59 @@ fn group_with_offsets_starts_an_added_partition_at_its_beginning_even_after_a_re
     let mut client = connect(port);
     assert_eq!(offset(&mut client, "before", 1), 0);
     assert_eq!(offset(&mut client, "after", 1), -1);
+}
+
+#[test]
+fn expired_offset_becomes_the_first_retained_one_for_sarama_and_kafkajs() {
+    let fixture = Fixture::new()
+        .with("MALACHI_KAFKA_ANONYMOUS_USER", "admin")
+        .with("MALACHI_KAFKA_GROUP_INITIAL_DELAY_MS", "0");
+    let (fixture, port) = with_kafka(fixture);
+    let _broker = fixture.start();
+    ok(&fixture, "topic create t --partitions 1");
+    ok(&fixture, "produce t --sample 9");
+    let mut client = connect(port);
+    commit(&mut client, "g");
+    let below = DeleteRecordsPartition::default().with_offset(6);
+    let topic = DeleteRecordsTopic::default().with_name(TopicName("t".into())).with_partitions(vec![below]);
+    let deleted = client.call_in(2, DeleteRecordsRequest::default().with_topics(vec![topic])).unwrap();
+    assert_eq!(deleted.topics[0].partitions[0].low_watermark, 6);
+
+    let mut sarama = connect(port);
+    let hello = ApiVersionsRequest::default()
+        .with_client_software_name("sarama".into())
+        .with_client_software_version("1".into());
+    assert_eq!(sarama.call_in(3, hello).unwrap().error_code, 0);
+    assert_eq!((offset(&mut sarama, "g", 0), offset(&mut client, "g", 0)), (6, 0));
+
+    let group = GroupId("g".into());
+    let protocol = JoinGroupRequestProtocol::default()
+        .with_name("range".into())
+        .with_metadata(kafka::consumer::subscription(&["t"]));
+    let join = JoinGroupRequest::default()
+        .with_group_id(group.clone())
+        .with_session_timeout_ms(300_000)
+        .with_rebalance_timeout_ms(300_000)
+        .with_protocol_type("consumer".into())
+        .with_protocols(vec![protocol]);
+    let joined = client.call_in(3, join).unwrap();
+    let sync = SyncGroupRequest::default()
+        .with_group_id(group.clone())
+        .with_member_id(joined.member_id.clone())
+        .with_generation_id(joined.generation_id);
+    assert_eq!(client.call_in(3, sync).unwrap().error_code, 0);
+    let end = OffsetCommitRequestPartition::default().with_committed_offset(-1);
+    let topic =
+        OffsetCommitRequestTopic::default().with_name(TopicName("t".into())).with_partitions(vec![end]);
+    let jump = OffsetCommitRequest::default()
+        .with_group_id(group)
+        .with_member_id(joined.member_id)
+        .with_generation_id_or_member_epoch(joined.generation_id)
+        .with_topics(vec![topic]);
+    for expected in [6, -1] {
+        assert_eq!(client.call_in(8, jump.clone()).unwrap().topics[0].partitions[0].error_code, 0);
+        assert_eq!(offset(&mut client, "g", 0), expected, "only a jump from an expired offset is shortened");
+    }
 }
 
 #[test]

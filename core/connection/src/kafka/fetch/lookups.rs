@@ -155,6 +155,27 @@ pub(in crate::kafka) async fn begin_replays(
     results.values().all(|result| matches!(result, Ok(_) | Err(ErrorCode::TopicAuthorizationFailed)))
 }
 
+/// The first retained offsets of these partitions, except those that the user may not see or that do not exist.
+pub(in crate::kafka) async fn first_retained<'a>(
+    cx: &Call,
+    partitions: Vec<(&'a str, i32)>,
+) -> Result<SortedMap<(&'a str, i32), i64>, ErrorCode> {
+    let mut queries: Queries<'_, Target> = Queries::new();
+    for (topic, partition) in partitions {
+        queries.entry(topic).or_default().insert(partition, Ok(Target::Start));
+    }
+    let request = |topic, partitions| Request::ListOffsets { topic, partitions, is_committed: false };
+    let mut starts = SortedMap::new();
+    for (partition, result) in look_up(cx, queries, request).await {
+        match result {
+            Ok(found) => starts.extend(found.listed.map(|start| (partition, start.offset.cast_signed()))),
+            Err(ErrorCode::UnknownTopicOrPartition | ErrorCode::TopicAuthorizationFailed) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(starts)
+}
+
 /// Whether one of these offsets is beyond the end of its partition, so that no consumer can have reached it there.
 pub(in crate::kafka) async fn is_any_beyond_end(
     cx: &Call,

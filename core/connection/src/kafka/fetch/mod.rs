@@ -35,7 +35,7 @@ use self::turns::{Contender, Outcome, Turns};
 use super::{Call, dispatch, redirects, zones};
 
 pub(super) use lookups::{
-    begin_replays, delete_records, is_any_beyond_end, list_offsets, offset_for_leader_epoch,
+    begin_replays, delete_records, first_retained, is_any_beyond_end, list_offsets, offset_for_leader_epoch,
 };
 pub(super) use producers::describe_producers;
 pub(super) use resets::Resets;
@@ -178,7 +178,7 @@ async fn run(
             idle_indexes.push(topic_index);
         }
     }
-    let Some(answer) = read(cx, fetch).await else {
+    let Some(mut answer) = read(cx, fetch).await else {
         for (_, topic) in topics {
             topic.fail_remaining(code_of(Error::Unavailable));
         }
@@ -186,6 +186,17 @@ async fn run(
     };
     for Woken { topic_index, partition } in answer.woken {
         places.push(Place { topic_index: idle_indexes[topic_index], partition: partition.cast_signed() });
+    }
+    if !request.rack_id.is_empty() && cx.state(|state| state.is_librdkafka) {
+        let mut refused = Vec::new();
+        for (place, result) in places.iter().zip(&mut answer.results) {
+            if let (Err(Error::OutOfRange), Some(known)) =
+                (&*result, progress.get(topics[place.topic_index].0))
+            {
+                refused.push((known.name.clone(), place.partition.cast_unsigned(), result));
+            }
+        }
+        resets::leave_to_leaders(cx, refused).await;
     }
     let mut contenders = Vec::new();
     for (place, result) in places.into_iter().zip(answer.results) {

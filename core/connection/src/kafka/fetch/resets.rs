@@ -3,13 +3,36 @@
 //! Its fetch gets `OFFSET_OUT_OF_RANGE`, on which Streams and `auto.offset.reset=none` rely. With `latest`, the
 //! default, it then asks for the partition's end, and would continue there. So that one ListOffsets gets the first
 //! retained offset instead. No other is affected: it must be the connection's next request for the partition.
+//! `offsets::expired` has the clients that reset in other ways.
 
-use interface::api::kafka::fetch::Target;
+use interface::api::kafka::admin::{Reply, Request};
+use interface::api::kafka::fetch::{Error, Target};
 use types::TopicName;
 use types::collections::SortedMap;
 
+use super::{Call, Converted};
+
 /// Of one connection. A client resets its partitions at once, so only one that never does can reach this.
 const PARTITIONS_MAX: usize = 16 * 1024;
+
+/// librdkafka lists offsets at the leader even while it reads from a follower. So a follower sends it there first.
+pub(super) async fn leave_to_leaders(cx: &Call, refused: Vec<(TopicName, u32, &mut Converted)>) {
+    if refused.is_empty() {
+        return;
+    }
+    let mut partitions: SortedMap<TopicName, Vec<u32>> = SortedMap::new();
+    for (topic, number, _) in &refused {
+        partitions.entry(topic.clone()).or_default().push(*number);
+    }
+    let reply = cx.send(Request::LedElsewhere(cx.listener, Vec::from_iter(partitions))).await;
+    for (topic, number, result) in refused {
+        let is_leader = matches!(&reply, Ok(Reply::LedElsewhere(others))
+            if others.get(&topic).is_none_or(|numbers| !numbers.contains(&number)));
+        if !is_leader {
+            *result = Err(Error::Unavailable);
+        }
+    }
+}
 
 /// The offsets that were out of range in the last fetch of their partitions.
 #[derive(Default)]

@@ -20,7 +20,7 @@ use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, Instant, TopicName};
 use wire::Reason;
 
-use super::{TOPIC_ID_VERSION, name_of};
+use super::{TOPIC_ID_VERSION, expired, name_of};
 use crate::kafka::fetch::begin_replays;
 use crate::kafka::groups::{ask, code, text};
 use crate::kafka::repeats::{merged, widen};
@@ -207,9 +207,12 @@ async fn attempt(
             return Err(error);
         }
     }
-    let fetched = read(cx, &group.group_id, topics.clone()).await?;
+    let mut fetched = read(cx, &group.group_id, topics.clone()).await?;
     if fetched.is_share {
         return Err(GroupError::WrongKind);
+    }
+    if topics.is_some() && cx.state(|state| state.is_sarama) {
+        expired::raise(cx, &mut fetched).await?;
     }
     let Some(denied) = fetched.hidden.first().filter(|_| topics.is_some()) else { return Ok(fetched) };
     // A denial is fatal to a consumer, so it must not rest on stale grants.

@@ -1,5 +1,6 @@
 //! The requests that commit and delete offsets, and delete groups.
 
+mod expired;
 mod fetch;
 mod native_groups;
 #[cfg(test)]
@@ -99,11 +100,19 @@ pub(super) async fn commit(
         };
         Some((u32::try_from(it.partition_index).ok()?, offset))
     });
-    let offsets = offsets.collect();
+    let mut offsets = offsets.collect();
     let topic_id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
     let leader_epoch = earliest_epoch(cx, topic).or(by.leader_epoch);
     let by = Committer { leader_epoch, topic_id, ..by.clone() };
-    let result = match name_of(&topic.name, topic.topic_id, names) {
+    let mut name = name_of(&topic.name, topic.topic_id, names);
+    let jumps = expired::jumps_in(&offsets);
+    if let Ok(known) = name
+        && by.generation >= 0
+        && !jumps.is_empty()
+    {
+        name = expired::shorten_jumps(cx, (group, known), jumps, &mut offsets).await.map_err(code).and(name);
+    }
+    let result = match name {
         Ok(name) => change(cx, group, name, |topic| GroupOp::Commit { by, topic, offsets }).await,
         Err(error) => Err(error),
     };
