@@ -3,7 +3,7 @@
 //! a split has interrupted the group. If that may depend on another topic, a second census includes it.
 //! A selected partition that was added while the group had offsets gets its first retained offset too.
 //!
-//! An interrupted group continues where it began, as far as its coordinator knows that from `group_starts`.
+//! A running group without an offset continues where it began, as far as its coordinator knows that from `group_starts`.
 //!
 //! While a topic migrates, neither vnode accepts commits for it, so whichever has it can answer.
 
@@ -102,6 +102,10 @@ struct Row {
 }
 
 impl Row {
+    fn uncommitted(&self) -> impl Iterator<Item = Partition> {
+        self.starts.keys().filter_map(|&number| Some(Partition { topic: self.id?, number }))
+    }
+
     /// Takes the marked partitions out of both tables, and returns their first retained offsets.
     fn take_marked(&mut self) -> SortedMap<u32, u64> {
         let mut marked = SortedMap::new();
@@ -263,9 +267,9 @@ impl Admin {
             fetch.related.extend(unasked);
             return self.ask_for_offsets(&ctx.meta, id, fetch);
         }
-        let must_look =
-            !fetch.has_looked && rows.iter().any(|(name, row)| !row.starts.is_empty() && replays(name, row));
-        let watches = if must_look { self.start_watches.of_group(&fetch.group) } else { Vec::new() };
+        let uncommitted = rows.values().filter(|_| !fetch.has_looked && fetch.selected.is_some());
+        let watches =
+            self.start_watches.of_group(&fetch.group, &uncommitted.flat_map(Row::uncommitted).collect());
         if !watches.is_empty() {
             fetch.has_looked = true;
             return self.serve_admitted(id, move |job| async move {
@@ -276,6 +280,10 @@ impl Admin {
         let Fetch { session, group, mut so_far, selected, related, .. } = *fetch;
         hide_offsets(ctx, &group, &rows)?;
         let running = deps.kafka_groups.group(&group).filter(|_| selected.is_some());
+        let client = session.client();
+        let has_uncommitted = rows.values().any(|row| !row.starts.is_empty());
+        let asking =
+            running.filter(|_| has_uncommitted).map(|it| it.asking(&client, id.connection, ctx.rt.now));
         let mut without_offset = Vec::new();
         for (name, mut row) in rows.into_iter().filter(|(name, _)| !related.contains(name)) {
             if !is_visible(ctx, &session, &name) {
@@ -283,19 +291,26 @@ impl Admin {
                 continue;
             }
             let mut starts = row.take_marked();
-            if selected.is_some() && !row.starts.is_empty() && replays(&name, &row) {
+            let is_replay = replays(&name, &row);
+            if selected.is_some() && !row.starts.is_empty() {
                 for (partition, retained) in std::mem::take(&mut row.starts) {
                     let topic = row.id.and_then(|id| ctx.meta.resolve(id).ok());
                     let began =
-                        running.zip(topic).and_then(|(running, topic)| running.start_in(topic, partition));
-                    if began.is_none() {
-                        self.log_replay(ctx, &group, &name, row.partition_count);
+                        asking.as_ref().zip(topic).and_then(|(it, topic)| it.start_in(topic, partition));
+                    if is_replay {
+                        if began.is_none() {
+                            self.log_replay(ctx, &group, &name, row.partition_count);
+                        }
+                        starts.insert(partition, began.map_or(retained, |began| began.offset.max(retained)));
+                    } else if let Some(began) = began.filter(|began| began.is_from_end) {
+                        row.committed.insert(partition, CommittedOffset::new(began.offset.cast_signed()));
+                    } else {
+                        row.starts.insert(partition, retained);
                     }
-                    starts.insert(partition, began.map_or(retained, |began| began.max(retained)));
                 }
             }
-            if let Some(topic) = row.id.filter(|_| running.is_some_and(|it| it.is_subscribed(&name))) {
-                without_offset.extend(row.starts.keys().map(|number| Partition { topic, number: *number }));
+            if running.is_some_and(|it| it.is_subscribed(&name)) {
+                without_offset.extend(row.uncommitted());
             }
             if selected.is_some() && !starts.is_empty() {
                 for (partition, start) in &starts {
@@ -310,12 +325,15 @@ impl Admin {
             so_far.ids.extend(row.id.map(|id| (name.clone(), id)));
             so_far.topics.insert(name, row.committed);
         }
-        let client = session.client();
-        let must_watch = !without_offset.is_empty()
+        if let Some(lookup) = asking.and_then(|it| it.lookup())
+            && !without_offset.is_empty()
             && ctx.meta.cluster().version() >= Version::RELEASE_0_7
-            && running.is_some_and(|it| it.wants_starts_of(&client, ctx.rt.now));
-        if must_watch {
-            return self.watch_starts(id, Beginner { group, client, partitions: without_offset }, so_far);
+        {
+            return self.watch_starts(
+                id,
+                Beginner { group, client, lookup, partitions: without_offset },
+                so_far,
+            );
         }
         ready(Reply::Fetched(so_far))
     }

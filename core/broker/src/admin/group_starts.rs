@@ -4,8 +4,7 @@
 //! the coordinator sends that answer, it has all nodes watch what the member's user and client id do next in those
 //! partitions. It keeps the result in `kafka_groups::starts`.
 //!
-//! Every failure leaves the start unknown, and another consumer of that name can only lower the member's own. Both make
-//! the group repeat records after a split, and not skip them.
+//! Every failure leaves the start unknown, and another consumer of that name can only lower the member's own.
 //!
 //! A member may be slow to begin, so a start counts only once there are more resets than other groups that are being
 //! watched under that name. A further consumer, such as one without a group, can still pass for a silent member: the
@@ -13,7 +12,7 @@
 
 use std::time::Duration;
 
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::quota::Client;
 use types::{Codec, GroupName, NodeId};
 
@@ -25,7 +24,7 @@ use crate::api::kafka::offsets::{Fetched, Reply};
 use crate::budget::{Charge, Pool};
 use crate::jobs::calls::Call;
 use crate::runtime::InternalEvent;
-use crate::runtime::start_watches::{Observed, Partition, Start};
+use crate::runtime::start_watches::{Lookup, Observed, Partition, Start};
 
 /// The pauses before each look at a watch. The first soon stores the starts, and the second lowers those that another
 /// consumer has set.
@@ -87,6 +86,7 @@ impl Call for ReadTraces {
 pub(super) struct Beginner {
     pub(super) group: GroupName,
     pub(super) client: Client,
+    pub(super) lookup: Lookup,
     pub(super) partitions: Vec<Partition>,
 }
 
@@ -101,6 +101,7 @@ pub(super) struct Watches {
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
     group: GroupName,
+    lookup: Lookup,
     nodes: Vec<NodeId>,
     request: ReadTraces,
 }
@@ -110,9 +111,11 @@ impl Watches {
         Self { shares: Pool::new(WATCHES_MAX), running: SortedMap::new() }
     }
 
-    pub(super) fn of_group(&self, group: &GroupName) -> Vec<Watch> {
+    /// The group's watches of any of these partitions.
+    pub(super) fn of_group(&self, group: &GroupName, partitions: &SortedSet<Partition>) -> Vec<Watch> {
         let all = self.running.range((group.clone(), 0)..=(group.clone(), u64::MAX));
-        all.map(|(_, watch)| watch.clone()).collect()
+        let is_wanted = |watch: &&Watch| watch.request.partitions.iter().any(|it| partitions.contains(it));
+        all.map(|(_, watch)| watch).filter(is_wanted).cloned().collect()
     }
 }
 
@@ -123,12 +126,12 @@ impl Admin {
             return ready(Reply::Fetched(fetched));
         };
         self.serve_admitted(id, move |job| async move {
-            let Beginner { group, client, partitions } = beginner;
+            let Beginner { group, client, lookup, partitions } = beginner;
             let ticket = job.with(|ctx| ctx.rt.random() as u64).await;
             let nodes = job.with(|ctx| kafka_nodes(ctx)).await;
             let begin = WatchStarts { ticket, client, group: group.clone(), partitions: partitions.clone() };
             if job.ask_each(nodes.clone(), begin, NODE_TIMEOUT).await.missing.is_empty() {
-                let watch = Watch { group, nodes, request: ReadTraces { ticket, partitions } };
+                let watch = Watch { group, lookup, nodes, request: ReadTraces { ticket, partitions } };
                 job.spawn(move |job| follow(job, watch, slot));
             }
             ready(Reply::Fetched(fetched))
@@ -157,8 +160,8 @@ impl Watch {
     pub(super) async fn look(&self, job: &Job) -> bool {
         let Some(starts) = self.read_starts(job).await else { return false };
         let has_all = starts.len() == self.request.partitions.len();
-        let group = self.group.clone();
-        job.with(move |ctx| ctx.emit(InternalEvent::GroupStartsFound(group, starts))).await;
+        let (group, lookup) = (self.group.clone(), self.lookup);
+        job.with(move |ctx| ctx.emit(InternalEvent::GroupStartsFound(group, lookup, starts))).await;
         has_all
     }
 

@@ -99,7 +99,9 @@ impl KafkaGroups {
             InternalEvent::GroupTopicsFound(group, user, found) => {
                 self.on_topics_found(ctx, group, user, found)
             }
-            InternalEvent::GroupStartsFound(group, found) => self.on_starts_found(ctx, group, found),
+            InternalEvent::GroupStartsFound(group, lookup, found) => {
+                self.on_starts_found(ctx, group, *lookup, found)
+            }
             InternalEvent::Serving
             | InternalEvent::Suspended
             | InternalEvent::BecameLeader
@@ -151,6 +153,9 @@ impl KafkaGroups {
                 self.on_opened(ctx, &topic, leadership, result)
             }
             KafkaGroupsProposal::Store { group, epoch } => self.on_stored(ctx, &group, epoch, &result),
+            KafkaGroupsProposal::CommitStarts { group, topic } => {
+                self.on_starts_committed(ctx, &group, &topic, &result)
+            }
         }
     }
 
@@ -279,7 +284,7 @@ impl KafkaGroups {
         }
         if must_store {
             group.splits.update(group.machine.roster(), assigned);
-            group.starts.keep_subscribed(group.machine.roster());
+            group.starts.follow_subscriptions(ctx, name, group.machine.roster());
             group.changed_at = Some(now);
             group.mark_changed(ctx.rt.wall);
         }

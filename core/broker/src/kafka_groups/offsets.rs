@@ -459,7 +459,14 @@ impl KafkaGroups {
     fn finish_change(&mut self, ctx: &mut Context, sequence: u64, error: Option<GroupError>) {
         let change = self.commits.in_flight.remove(&sequence).expect("a change ends once");
         assert!(change.is_stored || error.is_some(), "only a stored change is acknowledged");
-        let Accepted { id, partitions, ticket, .. } = change.call;
+        let Accepted { id, topic, partitions, ticket, .. } = change.call;
+        let changes = &change.body.changes;
+        if error.is_none()
+            && changes.transaction.is_none()
+            && let Some(group) = self.groups.get_mut(&change.group)
+        {
+            group.starts.on_committed(&ctx.meta, topic, changes.offsets.keys());
+        }
         ctx.reply(id, error.map_or(GroupReply::OffsetsChanged { partitions }, GroupReply::Failed));
         self.end_commit(ctx, &ticket);
     }

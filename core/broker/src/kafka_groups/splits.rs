@@ -8,7 +8,7 @@
 //! its partitions are therefore removed. They drop those positions, cannot commit them, and look up their offsets too.
 //!
 //! This state is stored with the assignment that changed it, so it is durable before any member reads. A topic
-//! is forgotten with its last subscriber, because a group that stops without a commit starts again, as in Kafka.
+//! is forgotten with its last subscriber, because a group that stops without a commit starts again.
 
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, TopicId, TopicName};

@@ -12,7 +12,7 @@ use storage::store;
 use types::{GroupName, NodeId, RangeId, RangeSeq, SegmentId, TopicId, VnodeId};
 
 use super::awaited::Waiter;
-use super::start_watches::{Partition, Start};
+use super::start_watches::{Lookup, Partition, Start};
 use super::tags;
 use crate::api::action::{SealCause, StopReason};
 use crate::api::append::{Appended, Failure};
@@ -198,7 +198,7 @@ pub(crate) enum InternalEvent {
         is_safe: bool,
     },
     /// Members of a Kafka group, which has no offsets there, have begun to read these partitions.
-    GroupStartsFound(GroupName, Vec<(Partition, Start)>),
+    GroupStartsFound(GroupName, Lookup, Vec<(Partition, Start)>),
     /// A request has closed the topic in the metadata. Its reply must wait until no primary can write to it.
     TopicClosed(RequestId, TopicId, tags::admin::Closure),
     /// A primary has told this vnode leader of a `RetriesRefused`.

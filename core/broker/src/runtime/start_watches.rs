@@ -3,7 +3,7 @@
 
 use types::collections::{SortedMap, SortedSet};
 use types::quota::Client;
-use types::{Codec, GroupName, KeySpan, TopicId};
+use types::{Codec, GroupName, Instant, KeySpan, TopicId};
 
 use crate::api::event::ConnectionId;
 
@@ -22,6 +22,22 @@ pub(crate) struct Partition {
 pub(crate) struct Start {
     pub(crate) span: KeySpan,
     pub(crate) offset: u64,
+    /// Whether a consumer has reset to the partition's end, as `latest` does. Another reset would then skip records.
+    pub(crate) is_from_end: bool,
+}
+
+/// The OffsetFetch that gave a member no offsets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lookup {
+    pub(crate) by: Asker,
+    pub(crate) at: Instant,
+}
+
+/// A member's connection to its coordinator, in one generation of the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub(crate) struct Asker {
+    pub(crate) connection: u64,
+    pub(crate) generation: u32,
 }
 
 /// What the nodes have seen of a member's user and client id in one partition.
@@ -53,7 +69,7 @@ impl Observed {
 #[derive(Clone, Debug, Default, Codec)]
 struct Trace {
     /// The results of ListOffsets.
-    listed: SortedMap<u64, KeySpan>,
+    listed: SortedMap<u64, Start>,
     /// The offsets of the fetches that did not continue an earlier one.
     fetched: SortedSet<u64>,
 }
@@ -69,10 +85,13 @@ impl Trace {
     /// `None` unless one has fetched at a listed offset, as a reset does. A query for the lag only lists.
     fn start_of(traces: &[Self]) -> Option<Start> {
         let fetched: SortedSet<u64> = traces.iter().flat_map(|trace| trace.fetched.iter().copied()).collect();
-        let resets =
-            traces.iter().flat_map(|trace| &trace.listed).filter(|(offset, _)| fetched.contains(*offset));
-        let span = resets.map(|(_, span)| *span).min_by_key(|span| span.size())?;
-        Some(Start { span, offset: traces.iter().filter_map(Self::lowest_position).min()? })
+        let listed = traces.iter().flat_map(|trace| trace.listed.values());
+        let resets = Vec::from_iter(listed.filter(|start| fetched.contains(&start.offset)));
+        Some(Start {
+            span: resets.iter().map(|reset| reset.span).min_by_key(|span| span.size())?,
+            offset: traces.iter().filter_map(Self::lowest_position).min()?,
+            is_from_end: resets.iter().any(|reset| reset.is_from_end),
+        })
     }
 }
 
@@ -147,7 +166,7 @@ impl StartWatches {
         for watch in self.watches_mut(client, partition) {
             let trace = watch.traces.entry(connection).or_default();
             watch.listers += u32::from(trace.listed.is_empty());
-            trace.listed.insert(start.offset, start.span);
+            trace.listed.entry(start.offset).or_insert(start).is_from_end |= start.is_from_end;
             if trace.listed.len() > OFFSETS_MAX {
                 trace.listed.pop_last();
             }
@@ -183,7 +202,10 @@ mod tests {
     fn start(connections: &[(&[u64], &[u64])]) -> Option<u64> {
         let span = KeySpan::new(0, 1).expect("a single position is an aligned block");
         let traces = connections.iter().map(|(listed, fetched)| Trace {
-            listed: listed.iter().map(|offset| (*offset, span)).collect(),
+            listed: listed
+                .iter()
+                .map(|offset| (*offset, Start { span, offset: *offset, is_from_end: true }))
+                .collect(),
             fetched: fetched.iter().copied().collect(),
         });
         Trace::start_of(&Vec::from_iter(traces)).map(|start| start.offset)

@@ -53,7 +53,7 @@ impl Marks {
         }
     }
 
-    fn contains(&self, partition: u32) -> bool {
+    pub(super) fn contains(&self, partition: u32) -> bool {
         self.last_overlapping(&(partition..partition.saturating_add(1))).is_some()
     }
 

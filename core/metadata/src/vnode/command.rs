@@ -71,6 +71,14 @@ pub enum Command {
     HoldSplits { topic: TopicId, reader: types::quota::Client } = 280,
     /// Like `SetPin` with `None`, and lifts the topic's hold for good, if it has one. Idempotent.
     AllowSplits { topic: TopicId } = 281,
+    /// Gives a Kafka group that has offsets in the topic these offsets, where it has none. Idempotent.
+    CommitStarts {
+        topic: TopicId,
+        group: types::GroupName,
+        /// The topic's partition count, as the proposer knows it.
+        partitions: u32,
+        offsets: types::collections::SortedMap<u32, u64>,
+    } = 289,
     /// Marks an elastic topic that has only ever had one range as fixed. Idempotent.
     MakeFixed { topic: TopicId, by: super::Attribution } = 44,
     /// Undoes `MakeFixed`, unless the topic has grown or holds a transaction. Idempotent.
@@ -255,7 +263,7 @@ impl Command {
             | Self::LockRecords(_)
             | Self::EndLocks(_)
             | Self::ReleaseAssignments(_) => Version::RELEASE_0_6,
-            Self::ChangeLosses { .. } => Version::RELEASE_0_7,
+            Self::ChangeLosses { .. } | Self::CommitStarts { .. } => Version::RELEASE_0_7,
             _ => Version::FIRST,
         }
     }

@@ -23,7 +23,7 @@ use super::overlay::{overlay, without};
 use super::position::GroupPositions;
 use super::reset::{DELETED_GROUPS_MAX, EXCESS_BYTES_MAX};
 use super::skip::undoes;
-use super::{Chain, Commit, Refusal, SpanPosition, Vnode};
+use super::{Chain, Commit, Refusal, Reply, SpanPosition, Vnode};
 
 /// Estimated memory of one stored offset without its metadata, and of an empty table of them.
 const OFFSET_BYTES: usize = 112;
@@ -433,6 +433,44 @@ impl Vnode {
 }
 
 impl super::tables::Tables {
+    /// The offsets precede every commit, and do not postpone the group's expiry.
+    pub(super) fn commit_starts(
+        &mut self,
+        topic: TopicId,
+        group: &GroupName,
+        partitions_seen: u32,
+        offsets: &SortedMap<u32, u64>,
+    ) -> Result<Reply, Refusal> {
+        let has_split = self.topics.get(topic).ok_or(Refusal::NoSuchTopic)?.has_split_beyond(partitions_seen);
+        let row = self.positions.get(topic, group).filter(|row| row.kafka.is_some() && row.has_offsets());
+        let row = row.ok_or(Refusal::NoSuchGroup)?;
+        let mut starts = Vec::new();
+        for (&partition, &offset) in offsets {
+            let chain = self.chain(topic, partition).ok_or(Refusal::InvalidPosition)?;
+            if row.kafka_order(chain).is_none()
+                && row.offset(chain).is_none()
+                && !row.marks.contains(partition)
+            {
+                starts.push((chain.position_at(offset), CommittedOffset::new(offset.cast_signed())));
+            }
+        }
+        starts.shared_sort_by_key(|(at, _)| at.span.start());
+        let added = Vec::from_iter(starts.iter().map(|(at, _)| *at));
+        let mut positions = row.positions.clone();
+        if !overlay(&mut positions, &added, limits::CURSOR_POSITIONS_MAX) {
+            return Err(Refusal::TooManyPositions);
+        }
+        self.positions.update(topic, group, |row| {
+            row.positions = positions;
+            let kafka = row.kafka.get_or_insert_default();
+            kafka.is_partial |= has_split && !starts.is_empty();
+            for (at, offset) in starts {
+                kafka.insert(at.span, offset, CommitOrder::default());
+            }
+        });
+        Ok(Reply::PositionsCommitted(vec![Ok(())]))
+    }
+
     pub(super) fn forget_offset_deletions(&mut self) {
         let used = self.topics.iter().filter(|(_, topic)| topic.offset_deletions != OffsetDeletions::Empty);
         for id in Vec::from_iter(used.map(|(id, _)| id)) {

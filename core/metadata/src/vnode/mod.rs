@@ -377,6 +377,9 @@ impl Vnode {
             Command::SetPin { topic, pin } => self.writable_tables(topic)?.set_pin(topic, pin),
             Command::HoldSplits { topic, reader } => self.writable_tables(topic)?.hold_splits(topic, reader),
             Command::AllowSplits { topic } => self.writable_tables(topic)?.allow_splits(topic),
+            Command::CommitStarts { topic, group, partitions, offsets } => {
+                self.writable_tables(topic)?.commit_starts(topic, &group, partitions, &offsets)
+            }
             Command::MakeFixed { topic, by } => {
                 let reply = self.writable_tables(topic)?.make_fixed(topic, by)?;
                 Ok(self.tables.start_producers_if_marked(reply))

@@ -67,6 +67,7 @@ impl Command {
             | Self::SetPin { topic, .. }
             | Self::HoldSplits { topic, .. }
             | Self::AllowSplits { topic }
+            | Self::CommitStarts { topic, .. }
             | Self::MakeFixed { topic, .. }
             | Self::MakeElastic { topic }
             | Self::AddPartitions { topic, .. }

@@ -302,7 +302,8 @@ impl Lookup {
                 && let (Ok(Some(listed)), Some(chain)) = (result, topic.chain(number))
             {
                 let partition = Partition { topic: self.topic, number };
-                let start = Start { span: chain.span(), offset: listed.offset };
+                let is_from_end = matches!(target, Target::End | Target::EndUnlessExpired(_));
+                let start = Start { span: chain.span(), offset: listed.offset, is_from_end };
                 ctx.rt.start_watches.on_listed(self.id.connection, &self.client, partition, start);
             }
         }

@@ -20,6 +20,7 @@ pub(crate) enum KafkaGroupsTimer {
 pub(crate) enum KafkaGroupsProposal {
     Open { topic: TopicName, leadership: (VnodeId, Term) },
     Store { group: GroupName, epoch: u64 },
+    CommitStarts { group: GroupName, topic: TopicName },
 }
 
 #[derive(Debug)]

@@ -370,6 +370,7 @@ fn every_kind_of_command_has_golden_bytes() {
         kafka_commands(),
         compaction_commands(),
         super::split_holds::commands(),
+        vec![super::committed_starts::commit_starts(3)],
         other_commands(),
         group_commands(),
         vec![super::added_partitions::grow_mirror(3)],

@@ -6,6 +6,7 @@ mod added_partitions;
 mod automatic;
 mod chains;
 mod checks;
+mod committed_starts;
 mod compaction;
 mod fuzz;
 mod golden;

@@ -166,6 +166,7 @@ impl Model {
             | Command::SetPin { .. }
             | Command::HoldSplits { .. }
             | Command::AllowSplits { .. }
+            | Command::CommitStarts { .. }
             | Command::Assign { .. }
             | Command::AssignAutomatically { .. }
             | Command::ReleaseAssignments(_)

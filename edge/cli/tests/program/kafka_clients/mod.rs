@@ -8,7 +8,9 @@ mod ordered_queue;
 
 use std::process::Command;
 
+use crate::process::node::{Node, wait_converged};
 use crate::process::{Fixture, ports};
+use crate::security::authentication::kafka_port::with_kafka;
 use crate::shell::{assert_ok, text};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/kafka_clients");
@@ -24,6 +26,12 @@ fn run(fixture: Fixture, client: &mut Command) -> Fixture {
     broker.allow_log("exceeds a split threshold");
     broker.allow_log("refused a Kafka producer");
     broker.allow_log("out of range because of retention");
+    run_against(&fixture, port, client);
+    drop(broker);
+    fixture
+}
+
+fn run_against(fixture: &Fixture, port: u16, client: &mut Command) {
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
         client.env_remove(name);
     }
@@ -38,13 +46,17 @@ fn run(fixture: Fixture, client: &mut Command) -> Fixture {
         .output()
         .unwrap();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
-    drop(broker);
-    fixture
 }
 
-fn python(fixture: Fixture, scenario: &str) -> Fixture {
+fn python(fixture: Fixture, name: &str) -> Fixture {
+    run(fixture, &mut scenario(name))
+}
+
+fn scenario(name: &str) -> Command {
+    let mut python = install::python();
     // Isolated mode ignores `PYTHONOPTIMIZE`, which would remove the assertions.
-    run(fixture, install::python().args(["-I", &format!("{SOURCES}/scenarios.py"), scenario]))
+    python.args(["-I", &format!("{SOURCES}/scenarios.py"), name]);
+    python
 }
 
 /// A broker that demands TLS and a login. Its CA is in `ca.pem`.
@@ -218,6 +230,41 @@ fn slow_member_is_not_given_the_start_of_another_group_with_its_client_id() {
 #[ignore = "needs python"]
 fn latest_group_that_retention_has_overtaken_reads_the_retained_records() {
     python(Fixture::new(), "overtaken_by_retention");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn latest_group_skips_nothing_in_partitions_without_a_commit() {
+    python(Fixture::new(), "latest_before_a_commit");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn slow_member_is_not_given_the_start_of_a_reader_with_its_client_id() {
+    python(Fixture::new(), "slow_member_beside_a_reader");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn latest_reader_at_a_follower_reads_the_retained_records() {
+    let mut nodes: Vec<Node> = Vec::new();
+    let mut kafka_port = 0;
+    for rack in ["a", "b", "c"] {
+        let mut node = Node::new(rack).with_shared_thread();
+        if let Some(first) = nodes.first() {
+            node = node.with_seeds(&first.seed_entry());
+        }
+        (node.fixture, kafka_port) = with_kafka(node.fixture);
+        node.fixture = node
+            .fixture
+            .with("MALACHI_KAFKA_ANONYMOUS_USER", "admin")
+            .with("MALACHI_NODE_ATTRIBUTES", &format!("rack={rack}"));
+        nodes.push(node);
+    }
+    let mut brokers = Vec::from_iter(nodes.iter().map(Node::start));
+    brokers.iter_mut().for_each(|broker| broker.allow_log(" WARN "));
+    wait_converged(&Vec::from_iter(&nodes));
+    run_against(&nodes[2].fixture, kafka_port, &mut scenario("overtaken_at_a_follower"));
 }
 
 #[test]

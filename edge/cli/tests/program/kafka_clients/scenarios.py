@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import (
     AclBinding,
     AclBindingFilter,
@@ -614,6 +614,81 @@ def split_moves_no_position() -> None:
         equal((group.name, values(group) - expected), (group.name, set()))
 
 
+def latest_before_a_commit() -> None:
+    """`latest` groups rebalance and restart with partitions in which they have had no record."""
+
+    def write(value: str, partitions: list[int]) -> None:
+        for partition in partitions:
+            producer.produce("t", value, partition=partition)
+        equal(producer.flush(DEADLINE_SECONDS), 0)
+
+    def values(group: Group) -> set[tuple[int, bytes]]:
+        return {(it.partition(), it.value()) for it in group.read}
+
+    def start(prefix: str) -> list[Group]:
+        latest = {"auto.offset.reset": "latest", "enable.partition.eof": True}
+        started = [Group(prefix + name, settings | latest) for name, settings in GROUPS.items()]
+        for group in started:
+            group.join({"client.id": group.name})
+        poll_until(started, lambda it: len(it.ended) == 2)
+        return started
+
+    malachi("topic create t -p 2")
+    producer = Producer(BROKER)
+    write("old", [0, 1])
+    rebalanced = start("rebalanced-")
+    for group in rebalanced:
+        group.members[0].pause(group.members[0].assignment())
+    write("unread", [0, 1])
+    for group in rebalanced:
+        group.join({"client.id": group.name})
+    poll_until(rebalanced, lambda it: it.shares() == [1, 1])
+    for group in rebalanced:
+        group.members[0].resume(group.members[0].assignment())
+    poll_until(rebalanced, lambda it: len(values(it)) >= 2)
+    for group in rebalanced:
+        equal(values(group), {(0, b"unread"), (1, b"unread")})
+
+    # The broker learns a start in the background, but before it answers another lookup.
+    restarted, retried = start("restarted-"), start("retried-")
+    for group in restarted + retried:
+        Consumer(group.settings).committed([TopicPartition("t", 1)], DEADLINE_SECONDS)
+    for group in retried:
+        group.members.pop().close()
+    write("first", [0])
+    poll_until(restarted, lambda it: it.read)
+    for group in restarted:
+        group.members.pop().close()
+    write("meanwhile", [1])
+    for group in restarted:
+        group.join({"client.id": group.name})
+    for group in retried:
+        group.join({"client.id": group.name, "auto.offset.reset": "earliest"})
+    poll_until(restarted + retried, lambda it: (1, b"meanwhile") in values(it))
+    for group in restarted:
+        equal(values(group), {(0, b"first"), (1, b"meanwhile")})
+    for group in retried:
+        assert (1, b"old") in values(group), group.name
+
+
+def slow_member_beside_a_reader() -> None:
+    """An `earliest` member asks for its offsets, and begins only after a reader without a group."""
+
+    def on_assign(consumer: Consumer, partitions: list[TopicPartition]) -> None:
+        consumer.committed(partitions, DEADLINE_SECONDS)
+        other.members.append(Consumer(other.settings))
+        other.members[0].assign([TopicPartition("t", 0, OFFSET_END)])
+        poll_until([other], lambda it: it.ended)
+
+    malachi("topic create t -p 1")
+    writer = NativeWriter()
+    writer.write()
+    other, slow = Group("unused", {"enable.partition.eof": True}), Group("slow", CLASSIC)
+    slow.members.append(Consumer(slow.settings))
+    slow.members[0].subscribe(["t"], on_assign=on_assign)
+    poll_until([slow], writer.was_read)
+
+
 def slow_member_beside_a_namesake() -> None:
     """An `earliest` member without an offset begins only after a `latest` group and a split."""
 
@@ -671,6 +746,27 @@ def overtaken_by_retention() -> None:
     member = strict.join()
     equal(member.poll(DEADLINE_SECONDS).error().code(), KafkaError._AUTO_OFFSET_RESET)
     equal(member.committed(partition, DEADLINE_SECONDS)[0].offset, 1)
+
+
+def overtaken_at_a_follower() -> None:
+    """Each of three nodes has its own rack, so two of the readers are at followers."""
+    malachi("topic create t -p 1")
+    malachi("produce t", "read\n")
+    latest = {"auto.offset.reset": "latest", "enable.partition.eof": True}
+    readers = [Group(rack, latest | {"client.rack": rack}) for rack in "abc"]
+    for group in readers:
+        group.members.append(Consumer(group.settings))
+        group.members[0].assign([TopicPartition("t", 0, 0)])
+    poll_until(readers, lambda it: it.read)
+    for group in readers:
+        group.members[0].pause([TopicPartition("t", 0)])
+    malachi("produce t", "unread\n" * 8)
+    admin = AdminClient(BROKER)
+    for future in admin.delete_records([TopicPartition("t", 0, 6)]).values():
+        future.result()
+    for group in readers:
+        group.members[0].resume([TopicPartition("t", 0)])
+    poll_until(readers, lambda it: [record.offset() for record in it.read][-3:] == [6, 7, 8])
 
 
 def reader_without_a_group() -> None:
