@@ -64,7 +64,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=queues    share groups against Kafka's and against consumer groups
                       NAME=ordered   share groups that keep each key in order, against those that do not
                                      These two need the same tools and kcat, and take ONLY=measures ROUNDS=n
-                                     SECONDS_EACH=n RECORDS=n BINARY=path
+                                     SECONDS_EACH=n RECORDS=n BINARY=path. The second takes CLIENTS=java,librdkafka
                       NAME=cluster   many nodes in three zones: NODES=n
                       NAME=million   a million partitions, through a lost node, a join and a restart: SCALE=divisor
                       NAME=idle      25,000 idle partitions against none: SCALE=divisor

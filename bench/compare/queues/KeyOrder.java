@@ -1,4 +1,4 @@
-// The loads of `make bench NAME=ordered`. Each has one partition. Queues.java starts them, and checks the order.
+// The loads of `make bench NAME=ordered`. Queues.java starts them, and checks the order.
 
 import java.util.*;
 import java.util.function.IntFunction;
@@ -14,6 +14,7 @@ final class KeyOrder {
     /** One record in this many has the stuck key. */
     static final int STUCK_ONE_IN = 20;
     static final int WAITING_MAX = 100_000;
+    static final int SHORT_JOB_MILLIS = 20;
 
     static void workers() throws Exception {
         var load = load("keyed-workers", FEW_KEYS);
@@ -110,6 +111,71 @@ final class KeyOrder {
         Queues.FIGURES.put("redeliveries", (double) Math.max(load.redeliveries.get(), load.repeats.get()));
     }
 
+    /** Jobs come from every partition until the backlog appears, so the first pass includes the workers' move. */
+    static void oneOfSix() throws Exception {
+        for (int partitions : List.of(1, 6)) {
+            var load = shortJobs("backlog-" + partitions, partitions, FEW_KEYS);
+            load.addWorkers(4, Queues.Work.SLOW_JOBS);
+            load.keyedPartitions = 1;
+            // A quarter of `seconds`, if the workers never wait.
+            int jobs = Queues.seconds * 1000 / SHORT_JOB_MILLIS;
+            Queues.FIGURES.put("jobs/s at first, of " + partitions, load.drain(jobs));
+            Queues.FIGURES.put("jobs/s of " + partitions, load.drain(jobs));
+            load.finish();
+        }
+    }
+
+    /**
+     * The backlog stays small, so a job's delay is about the time for which its key has stopped. It includes the write.
+     * Jobs that still wait at the end count with their age.
+     */
+    static void restart() throws Exception {
+        var load = shortJobs("restart", 6, 60);
+        load.configure("share.record.lock.duration.ms", "600000");
+        load.addWorkers(8, Queues.Work.SLOW_JOBS);
+        load.startTiming();
+        var isOver = Queues.inviteFaults();
+        while (!isOver.getAsBoolean()) {
+            if (load.backlog() < 3 * load.workers.size()) load.send();
+            Thread.sleep(10);
+        }
+        var isLate = Queues.after(10);
+        Queues.await("the last jobs", () -> load.backlog() == 0 || isLate.getAsBoolean(), 5);
+        for (long start : load.sentAt.values()) load.deliveryNanos.add(System.nanoTime() - start);
+        Queues.FIGURES.put("longest stop, s", Queues.percentile(load.deliveryNanos, 1) / 1000);
+        Queues.FIGURES.put("jobs left", (double) load.backlog());
+        if (load.backlog() == 0) load.finish();
+    }
+
+    /** Each waiting record has its own key, and lies between two that were due. */
+    static void scheduled() throws Exception {
+        var load = load("scheduled", MANY_KEYS);
+        load.configure("malachi.delivery.time.header", Queues.TIME_HEADER);
+        load.addWorkers(4, Queues.Work.BATCHES);
+        load.drain(Queues.records);
+        Queues.FIGURES.put("records/s", load.drain(Queues.records));
+
+        var dueKeys = load.keyOf;
+        load.keyOf = sequence -> sequence % 2 == 0 ? Queues.SCHEDULED_KEYS + sequence : dueKeys.apply(sequence);
+        load.drain(2 * WAITING_MAX);
+        load.keyOf = dueKeys;
+        Queues.FIGURES.put("records/s beside waiting ones", load.drain(Queues.records));
+        load.finish();
+    }
+
+    static Queues.Load shortJobs(String topic, int partitions, int keys) throws Exception {
+        var load = new Queues.Load(topic, partitions, true);
+        load.keyOf = randomKeys(keys);
+        load.jobMillis = SHORT_JOB_MILLIS;
+        // This waits until the topic is known.
+        load.producer.partitionsFor(topic);
+        var described = load.admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
+        long leaders = described.partitions().stream().map(partition -> partition.leader()).distinct().count();
+        if (leaders != Math.min(partitions, 3)) throw new IllegalStateException(topic + " has " + leaders + " leaders");
+        return load;
+    }
+
+    /** With one partition. */
     static Queues.Load load(String topic, int keys) throws Exception {
         var load = new Queues.Load(topic, 1, true);
         load.keyOf = randomKeys(keys);

@@ -1,8 +1,12 @@
-// The loads of main.py. Arguments: BOOTSTRAP MEASURE KIND RECORDS SECONDS. Those with keys are in KeyOrder.java.
+// The loads of main.py. Those with keys are in KeyOrder.java.
+//
+// Arguments: BOOTSTRAP MEASURE BROKER KIND RECORDS SECONDS [COMMAND...]. With the command of librdkafka_worker.py, the
+// share groups' workers poll through that instead of Java's client.
 //
 // It prints its figures as one line of JSON. It exits with 0 only if every record that it wrote came back intact,
 // and from an ordered group only after the earlier records of its key.
 
+import java.io.IOException;
 import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.*;
@@ -23,22 +27,29 @@ public final class Queues {
     static final int FILLER_OFFSETS = 1 << 16;
     static final String FILLER = filler();
     static final int JOB_MILLIS = 50;
+    /** The records whose keys begin with this are not due before the run is over. */
+    static final String SCHEDULED_KEYS = "scheduled-";
+    static final String TIME_HEADER = "deliver-at";
     static final Duration POLL = Duration.ofMillis(200);
     static final Duration TIMEOUT = Duration.ofMinutes(5);
     static final Map<String, Double> FIGURES = new LinkedHashMap<>();
     static String bootstrap;
+    static boolean isKafka;
     static boolean isShare;
     static boolean isOrdered;
     static int records;
     static int seconds;
+    static List<String> librdkafka;
 
     public static void main(String[] words) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> fail(error));
         bootstrap = words[0];
-        isOrdered = words[2].equals("ordered");
-        isShare = isOrdered || words[2].equals("share");
-        records = Integer.parseInt(words[3]);
-        seconds = Integer.parseInt(words[4]);
+        isKafka = words[2].equals("Kafka");
+        isOrdered = words[3].equals("ordered");
+        isShare = isOrdered || words[3].equals("share");
+        records = Integer.parseInt(words[4]);
+        seconds = Integer.parseInt(words[5]);
+        librdkafka = List.of(words).subList(6, words.length);
         switch (words[1]) {
             case "rate" -> rate();
             case "workers" -> workers();
@@ -51,6 +62,9 @@ public final class Queues {
             case "one-key" -> KeyOrder.oneKey();
             case "stuck-key" -> KeyOrder.stuckKey();
             case "handover" -> KeyOrder.handover();
+            case "one-of-six" -> KeyOrder.oneOfSix();
+            case "restart" -> KeyOrder.restart();
+            case "scheduled" -> KeyOrder.scheduled();
             default -> throw new IllegalArgumentException(words[1]);
         }
         var entries = FIGURES.entrySet().stream().map(it -> "\"" + it.getKey() + "\": " + it.getValue());
@@ -137,10 +151,24 @@ public final class Queues {
     enum Work {
         /** Polls with the client's defaults, and takes no time. */
         BATCHES,
-        /** Takes one record at a time, for `JOB_MILLIS` each. */
+        /** Takes one record at a time, for `Load.jobMillis` each. */
         SLOW_JOBS,
         /** Keeps its first record locked until the load finishes. */
         STUCK
+    }
+
+    /** A record as its worker got it. */
+    record Delivery(int count, String key, String value) {
+        static List<Delivery> of(ConsumerRecords<String, String> polled) {
+            var all = new ArrayList<Delivery>(polled.count());
+            for (var it : polled) all.add(new Delivery(it.deliveryCount().orElse((short) 1), it.key(), it.value()));
+            return all;
+        }
+
+        static Delivery parse(String line) {
+            String[] words = line.split(" ", 3);
+            return new Delivery(Integer.parseInt(words[0]), words[1], words[2]);
+        }
     }
 
     /** A topic, its producer, and a group of the same name. */
@@ -161,7 +189,7 @@ public final class Queues {
         final AtomicInteger repeats = new AtomicInteger();
         /** Unlike `repeats`, this includes the records whose first delivery did not arrive. */
         final AtomicInteger redeliveries = new AtomicInteger();
-        /** The records that were written to `stuckKey`. They are no backlog. */
+        /** The records that were written to `stuckKey`, or are scheduled. They are no backlog. */
         final AtomicInteger waiting = new AtomicInteger();
         final Map<Integer, Long> sentAt = new ConcurrentHashMap<>();
         final Queue<Long> produceNanos = new ConcurrentLinkedQueue<>();
@@ -169,6 +197,9 @@ public final class Queues {
         volatile IntFunction<String> keyOf = sequence -> null;
         /** A key whose first record is locked, so that no other may arrive. */
         volatile String stuckKey;
+        /** The keys are spread over this many partitions, from the first. */
+        volatile int keyedPartitions;
+        volatile int jobMillis = JOB_MILLIS;
         volatile boolean isTiming;
         volatile boolean isJoining;
         volatile boolean isPaused;
@@ -178,6 +209,7 @@ public final class Queues {
             this.topic = topic;
             this.partitions = partitions;
             this.isShare = isShare;
+            keyedPartitions = partitions;
             admin.createTopics(List.of(new NewTopic(topic, partitions, (short) 3))).all().get();
             if (isShare) configure("share.auto.offset.reset", "earliest");
             if (isShare && isOrdered) configure("malachi.key.order", "true");
@@ -242,7 +274,12 @@ public final class Queues {
             int sequence = sent.getAndIncrement();
             String key = keyOf.apply(sequence);
             if (key != null) noteKey(key, sequence);
-            var record = new ProducerRecord<String, String>(topic, sequence % partitions, key, value(sequence));
+            int partition = key == null ? sequence % partitions : Math.floorMod(key.hashCode(), keyedPartitions);
+            var record = new ProducerRecord<String, String>(topic, partition, key, value(sequence));
+            if (isScheduled(key)) {
+                long due = System.currentTimeMillis() + Duration.ofHours(1).toMillis();
+                record.headers().add(TIME_HEADER, Long.toString(due).getBytes());
+            }
             boolean isTimed = isTiming;
             long start = System.nanoTime();
             if (isTimed) sentAt.put(sequence, start);
@@ -253,20 +290,21 @@ public final class Queues {
         }
 
         void noteKey(String key, int sequence) {
-            if (key.equals(stuckKey)) waiting.incrementAndGet();
+            if (key.equals(stuckKey) || isScheduled(key)) waiting.incrementAndGet();
             synchronized (seen) {
                 Integer predecessor = newestOfKey.put(key, sequence);
                 if (predecessor != null) predecessors.put(sequence, predecessor);
             }
         }
 
-        void verify(ConsumerRecord<String, String> record) {
+        void verify(Delivery record) {
             String value = record.value();
             int sequence = Integer.parseInt(value, 0, value.indexOf(':'), 10);
             if (sequence >= sent.get() || !value.equals(value(sequence))) {
                 throw new IllegalStateException("record " + sequence + " is corrupt");
             }
-            if (record.deliveryCount().orElse((short) 1) > 1) redeliveries.incrementAndGet();
+            if (record.count() > 1) redeliveries.incrementAndGet();
+            if (isScheduled(record.key())) throw new IllegalStateException("record " + sequence + " is early");
             if (stuckKey != null && stuckKey.equals(record.key())) {
                 throw new IllegalStateException("record " + sequence + " has passed its key's locked record");
             }
@@ -320,9 +358,10 @@ public final class Queues {
             var settings = settings();
             settings.put("group.id", load.topic);
             try {
-                if (load.isShare) share(settings);
-                else consume(settings);
-            } catch (InterruptedException error) {
+                if (!load.isShare) consume(settings);
+                else if (librdkafka.isEmpty()) share(settings);
+                else shareThroughLibrdkafka();
+            } catch (IOException | InterruptedException error) {
                 fail(error);
             }
         }
@@ -330,16 +369,37 @@ public final class Queues {
         /** Each poll accepts the records of the one before. */
         void share(Map<String, Object> settings) throws InterruptedException {
             if (work != Work.BATCHES) {
-                settings.put("share.acquire.mode", "record_limit");
                 settings.put("max.poll.records", 1);
+                // Kafka would otherwise lock a whole batch for one worker.
+                if (isKafka) settings.put("share.acquire.mode", "record_limit");
             }
             var text = new StringDeserializer();
             try (var consumer = new KafkaShareConsumer<>(settings, text, text)) {
                 consumer.subscribe(List.of(load.topic));
-                while (awaitTurn()) process(consumer.poll(POLL));
+                while (awaitTurn()) process(Delivery.of(consumer.poll(POLL)));
                 // Closing would release the last poll's records to the other workers.
                 consumer.commitSync();
             }
+        }
+
+        void shareThroughLibrdkafka() throws IOException, InterruptedException {
+            var command = new ArrayList<>(librdkafka);
+            command.addAll(List.of(bootstrap, load.topic));
+            if (work != Work.BATCHES) command.add("max.poll.records=1");
+            var consumer = new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT).start();
+            var lines = consumer.inputReader().lines().iterator();
+            try (var polls = consumer.outputWriter()) {
+                while (awaitTurn()) {
+                    polls.newLine();
+                    polls.flush();
+                    var polled = new ArrayList<Delivery>();
+                    for (var line = lines.next(); !line.isEmpty(); line = lines.next()) {
+                        polled.add(Delivery.parse(line));
+                    }
+                    process(polled);
+                }
+            }
+            if (consumer.waitFor() != 0) throw new IOException("librdkafka's worker has failed");
         }
 
         void consume(Map<String, Object> settings) throws InterruptedException {
@@ -349,7 +409,7 @@ public final class Queues {
                 consumer.subscribe(List.of(load.topic));
                 while (awaitTurn()) {
                     var polled = consumer.poll(POLL);
-                    process(polled);
+                    process(Delivery.of(polled));
                     try {
                         if (!polled.isEmpty()) consumer.commitSync();
                     } catch (CommitFailedException | RebalanceInProgressException | RetriableException error) {
@@ -365,10 +425,10 @@ public final class Queues {
             return !load.isFinished;
         }
 
-        void process(ConsumerRecords<String, String> polled) throws InterruptedException {
+        void process(List<Delivery> polled) throws InterruptedException {
             if (polled.isEmpty()) return;
             // Meanwhile the other workers get their first records.
-            if (work == Work.SLOW_JOBS || load.isJoining) Thread.sleep(JOB_MILLIS);
+            if (work == Work.SLOW_JOBS || load.isJoining) Thread.sleep(load.jobMillis);
             for (var record : polled) load.verify(record);
             hasJoined = true;
             if (work == Work.STUCK) mayUnlock.await();
@@ -381,6 +441,10 @@ public final class Queues {
         new Thread(input).start();
         System.out.println();
         return input::isDone;
+    }
+
+    static boolean isScheduled(String key) {
+        return key != null && key.startsWith(SCHEDULED_KEYS);
     }
 
     static BooleanSupplier after(int seconds) {
