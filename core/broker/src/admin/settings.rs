@@ -72,7 +72,13 @@ pub(super) fn check_version(meta: &Catalog, changes: &Changes) -> Result<(), Rea
     let lacks_share_groups = settings::changes_need_share_groups(changes) && !meta.has_share_groups();
     let lacks_release_0_6 = settings::changes_need_release_0_6(changes)
         && meta.cluster().version() < metadata::machine::Version::RELEASE_0_6;
-    if lacks_share_groups || lacks_release_0_6 { Err(Reason::UpgradePending) } else { Ok(()) }
+    let lacks_release_0_7 = settings::changes_need_release_0_7(changes)
+        && meta.cluster().version() < metadata::machine::Version::RELEASE_0_7;
+    if lacks_share_groups || lacks_release_0_6 || lacks_release_0_7 {
+        Err(Reason::UpgradePending)
+    } else {
+        Ok(())
+    }
 }
 
 /// Says which value of `changes` the cluster or a group cannot have beside its other ones.

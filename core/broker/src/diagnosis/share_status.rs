@@ -111,7 +111,7 @@ fn can_redeliver(partition: &PartitionStatus) -> bool {
     taken.into_iter().fold(partition.start, u64::saturating_add) < partition.frontier
 }
 
-fn sum_up_details(Details { status, dead_total, order }: Details, config: &ShareConfig) -> ShareGroup {
+fn sum_up_details(Details { status, dead_total, order, .. }: Details, config: &ShareConfig) -> ShareGroup {
     let mut group = sum_up(status);
     if let Some(order) = &order {
         group.full_partitions = order.full_partitions;

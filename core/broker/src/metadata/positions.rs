@@ -23,6 +23,9 @@ pub(crate) struct Positions {
 pub(crate) struct InFlight {
     /// Their number in each partition, by the start of its key span.
     pub(crate) offsets: SortedMap<u64, u64>,
+    /// Likewise, the records that wait for their time, or behind one of their key that does. They are no lag, and not
+    /// among `offsets`.
+    pub(crate) delayed: SortedMap<u64, u64>,
     /// When the newest of the locks began.
     pub(crate) delivered_at: Option<Instant>,
     /// The partitions in which a key's records wait for a worker that seems to hang, by the start of their spans.

@@ -10,7 +10,7 @@ use types::NodeId;
 use types::codec::Codec;
 
 use super::ordered::calls::{
-    AcquireInOrder, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake, Withdraw,
+    AcquireDelayed, AcquireInOrder, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake, Withdraw,
 };
 use super::skip::{GiveUp, ListSkippable};
 use super::{Job, ShareGroups, queues};
@@ -32,6 +32,7 @@ pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         EndSession::KIND => serve::<EndSession>(&job, body).await,
         Inspect::KIND => serve::<Inspect>(&job, body).await,
         AcquireInOrder::KIND => serve::<AcquireInOrder>(&job, body).await,
+        AcquireDelayed::KIND => serve::<AcquireDelayed>(&job, body).await,
         SettleInOrder::KIND => serve::<SettleInOrder>(&job, body).await,
         Withdraw::KIND => serve::<Withdraw>(&job, body).await,
         MemberLeft::KIND => serve::<MemberLeft>(&job, body).await,

@@ -43,11 +43,14 @@ pub(super) struct View<'a> {
     pub(super) locks_max: u64,
     /// `malachi.key.order`.
     pub(super) is_ordered: bool,
+    /// The locks of an unordered group, while the look-ahead works for it.
+    pub(super) unordered: Option<&'a Queue>,
 }
 
 /// One partition of a [`View`].
 #[derive(Clone, Copy)]
 pub(super) struct Stored<'a> {
+    number: u32,
     pub(super) span: KeySpan,
     /// Its start has passed the expired offsets.
     pub(super) state: SharePartition<'a>,
@@ -79,7 +82,7 @@ impl<'a> View<'a> {
         let chain = self.topic.chain(number)?;
         let committed = self.topic.share_partition(self.group, number)?;
         let state = SharePartition { start: committed.start.max(start_of(self.topic, chain)), ..committed };
-        Some(Stored { span: chain.span(), state, committed_start: committed.start })
+        Some(Stored { number, span: chain.span(), state, committed_start: committed.start })
     }
 
     /// Whether an acknowledgement below `start` may be for a record that a split has moved to another partition. This
@@ -151,16 +154,33 @@ impl Queue {
             wanted -= take(&candidates.again, wanted, &mut grants);
             take(&candidates.new, wanted.min(room), &mut grants);
         }
-        let holder = Arc::new(request.holder.clone());
-        for grant in &grants {
-            let partition = self.partitions.get_mut(&grant.partition).expect("a candidate has its locks");
-            partition.locks.lock(grant.stretch, &holder, view.step);
-            partition.turn = self.turn;
-        }
+        self.lock(&grants, &request.holder, view.step);
         grants.shared_sort_by_key(|grant| (grant.partition, grant.stretch.start));
         result.acquired.has_more = offered > count(&grants);
         result.acquired.grants = grants;
         result
+    }
+
+    /// Brings the locks of the partitions up to date, for a fetch whose offsets the look-ahead chooses.
+    pub(super) fn open(&mut self, view: View<'_>, partitions: &[Readable]) {
+        for stored in partitions.iter().filter_map(|readable| view.partition(readable.partition)) {
+            self.locks(stored.number, stored, view.step);
+        }
+    }
+
+    /// `None` if the partition is not open.
+    pub(super) fn locks_of(&self, stored: Stored<'_>) -> Option<&Locks> {
+        self.partitions.get(&stored.number).filter(|it| it.span == stored.span).map(|it| &it.locks)
+    }
+
+    /// The offsets must be free, in partitions that were opened in this step.
+    pub(super) fn lock(&mut self, grants: &[Grant], holder: &Holder, step: Step) {
+        let holder = Arc::new(holder.clone());
+        for grant in grants {
+            let partition = self.partitions.get_mut(&grant.partition).expect("a candidate has its locks");
+            partition.locks.lock(grant.stretch, &holder, step);
+            partition.turn = self.turn;
+        }
     }
 
     fn find_candidates(&mut self, view: View<'_>, request: &Acquire, result: &mut Acquisition) -> Candidates {

@@ -21,8 +21,9 @@ use super::calls::{
     Acquire, Acquired, Action, EndSession, Grant, Holder, Item, Refusal, Settle, Settlement, Verdict,
 };
 use super::locks::{Rules, Step, Ticket};
-use super::ordered::OrderedQueue;
 use super::ordered::calls::Details;
+use super::ordered::delay::{Clock, Timing};
+use super::ordered::{OrderedQueue, leader};
 use super::queue::{Queue, View, count};
 use crate::api::kafka::share_stats::ShareStats;
 use crate::budget::{Account, Pool, Table};
@@ -38,6 +39,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The keys of ordered groups may take this fraction of the memory limit of groups.
 const KEY_MEMORY_DIVISOR: usize = 2;
+/// The unfinished offsets that a group may have even if its user's other groups have used up the user's share.
+const OFFSETS_PER_GROUP_MIN: usize = 1024;
+/// One part in this many of the topic's limit is for the users who are within their share.
+const OTHER_USERS_DIVISOR: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Queues {
@@ -97,6 +102,14 @@ pub(super) struct Access<'a> {
     pub(super) room: u64,
 }
 
+impl Access<'_> {
+    /// The queue that has the look-ahead, and a view in which it sees the locks of an unordered group.
+    pub(super) fn ordered(&mut self) -> (&mut OrderedQueue, View<'_>) {
+        let Entry { queue, ordered, .. } = &mut *self.entry;
+        (ordered, View { unordered: (!self.view.is_ordered).then_some(&*queue), ..self.view })
+    }
+}
+
 impl Queues {
     pub(super) fn stats(&self) -> ShareStats {
         let entries = self.topics.values().flat_map(|topic| topic.groups.values());
@@ -110,6 +123,18 @@ impl Queues {
     pub(super) fn key_memory(&mut self, ctx: &Context, user: &str) -> Account {
         let capacity = ctx.rt.config.position_bytes_max / KEY_MEMORY_DIVISOR;
         self.key_memory.get_or_insert_with(|| Pool::new(capacity)).account(user)
+    }
+
+    /// The user's other group that has read the most keys, and their number. Visits all open queues.
+    pub(super) fn largest_lookahead(&self, user: &str, except: &GroupKey) -> Option<(GroupKey, u64)> {
+        let all = self
+            .topics
+            .iter()
+            .flat_map(|(id, topic)| topic.groups.iter().map(move |(group, it)| (*id, group, it)));
+        let others = all
+            .filter(|(id, group, it)| *it.user == *user && (*id != except.topic || **group != except.group));
+        let (topic, group, entry) = others.max_by_key(|(.., entry)| entry.ordered.counts().keys)?;
+        Some((GroupKey { topic, group: group.clone() }, entry.ordered.counts().keys))
     }
 
     /// Whether the group's queue is open, and has stored locks or keys.
@@ -156,14 +181,16 @@ impl Queues {
             backoff: config.backoff,
             keeps_failed: config.keeps_failed(),
         };
-        let step = Step { now: ctx.rt.now, rules, ticket };
+        let step = Step { now: ctx.rt.now, reached: Clock::of(ctx).reached(), rules, ticket };
         let view = View {
             topic: live,
             group: &key.group,
             step,
             locks_max: config.locks_max,
             is_ordered: config.is_ordered,
+            unordered: None,
         };
+        entry.ordered.follow(Timing::of(ctx, key.topic, &config));
         let mut partitions = Vec::new();
         let result = work(Access { entry: &mut entry, view, room }, ctx, &mut partitions);
 
@@ -377,7 +404,9 @@ impl TopicQueues {
     fn room(&self, entry: &Entry, total: u64) -> u64 {
         let without_queue = total.saturating_sub(self.stored + entry.stored) as usize;
         let limit = limits::UNFINISHED_OFFSETS_PER_TOPIC_MAX.saturating_sub(without_queue);
-        self.usage.room(&entry.user, limit).saturating_sub(entry.charge()) as u64
+        let reserve = limits::UNFINISHED_OFFSETS_PER_TOPIC_MAX / OTHER_USERS_DIVISOR;
+        let least = OFFSETS_PER_GROUP_MIN.min(limit.saturating_sub(self.usage.total() + reserve));
+        self.usage.room(&entry.user, limit).max(least).saturating_sub(entry.charge()) as u64
     }
 }
 
@@ -403,6 +432,9 @@ pub(super) async fn acquire(job: &Job, request: Acquire) -> Result<Acquired, Ref
     let holder = request.holder.clone();
     let locked = job.with_env(move |env| {
         let leadership = check(env.deps.ctx, &request.key)?;
+        if env.deps.ctx.meta.share_config(&request.key.group).delay.is_some() {
+            return Ok((leadership, leader::lock_due(env.share, env.deps.ctx, &request)?));
+        }
         let (acquired, expired) = env.share.queues.acquire(env.deps.ctx, &request)?;
         if let Some(expired) = expired {
             env.share.jobs.spawn(move |job| async move { _ = commit(&job, expired).await });
@@ -446,6 +478,11 @@ pub(super) fn returning(key: GroupKey, holder: Holder, grants: &[Grant]) -> Sett
 pub(super) async fn settle(job: &Job, request: Settle) -> Vec<Verdict> {
     let settled = job.with_env(move |env| {
         let (verdicts, outcomes) = env.share.queues.settle(env.deps.ctx, &request);
+        let returned = request.partitions.iter().flat_map(|settlement| {
+            let items = settlement.items.iter().filter(|item| item.action == Action::Return);
+            items.map(move |item| (settlement.partition, item.start..item.end))
+        });
+        leader::on_unlocked(env.share, env.deps.ctx, &request.key, returned);
         (request, verdicts, outcomes)
     });
     let (request, mut verdicts, outcomes) = settled.await;
@@ -489,6 +526,7 @@ pub(super) async fn inspect(job: &Job, key: GroupKey) -> Result<Details, Refusal
                 } else {
                     Details { status: entry.queue.status(view), ..Details::default() }
                 };
+                entry.ordered.add_delay(view, &mut details);
                 details.status.is_topic_full |= room == 0;
                 details.dead_total = view.topic.share_dead_total(view.group);
                 details
@@ -505,11 +543,35 @@ pub(super) async fn inspect(job: &Job, key: GroupKey) -> Result<Details, Refusal
 /// be stale. `dead_letters` discards it after a read barrier.
 pub(super) async fn commit(job: &Job, outcomes: Outcomes) -> bool {
     let is_stored = store(job, outcomes.command.clone()).await.is_ok();
-    job.with_env(move |env| env.share.queues.on_proposal_ended(env.deps.ctx, &outcomes)).await;
+    job.with_env(move |env| {
+        env.share.queues.on_proposal_ended(env.deps.ctx, &outcomes);
+        let StoreOutcomes { topic, group, partitions, .. } = outcomes.command;
+        let offsets = partitions
+            .iter()
+            .flat_map(|it| it.runs.iter().map(move |run| (it.partition, run.start..run.end)));
+        leader::on_unlocked(env.share, env.deps.ctx, &GroupKey { topic, group }, offsets);
+    })
+    .await;
     is_stored
 }
 
 /// Proposes outcomes, which take effect only within this node's current term as the leader.
 pub(super) async fn store(job: &Job, outcomes: StoreOutcomes) -> VnodeResult {
     job.wait(move |env, tag| env.deps.ctx.propose_as_leader(&Command::StoreOutcomes(outcomes), tag)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_has_some_room_after_its_user_has_used_up_a_share_but_not_the_last_of_the_topic() {
+        let entry = |stored| Entry { stored, ..Entry::new(types::ResetEpoch::ZERO, 0) };
+        let limit = limits::UNFINISHED_OFFSETS_PER_TOPIC_MAX as u64;
+        for (others, own, expected) in [(limit / 2, 0, 1024), (limit / 2, 1000, 24), (limit / 8 * 7, 0, 0)] {
+            let mut topic = TopicQueues::new((VnodeId(1), Term(1)));
+            topic.insert(types::GroupName::new(b"other").unwrap(), entry(others));
+            assert_eq!(topic.room(&entry(own), others + own), expected);
+        }
+    }
 }

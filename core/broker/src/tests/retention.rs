@@ -125,7 +125,12 @@ fn clock_jump_does_not_age_segments() {
     broker.wall.0 += step_ms;
     broker.age(2 * MINUTE);
     let history = History { steps: vec![Step { to: broker.wall, by_ms: step_ms }], ..History::default() };
-    broker.step(Event::Clock(ClockStatus { skew_ms: 0, is_confirmed: true, was_confirmed: true, history }));
+    broker.step(Event::Clock(ClockStatus {
+        is_confirmed: true,
+        was_confirmed: true,
+        history,
+        ..ClockStatus::default()
+    }));
     broker.age(2 * MINUTE);
     assert_eq!(broker.expired(), 0);
     broker.age(2 * MINUTE);

@@ -70,6 +70,8 @@ pub struct ClusterClock {
     history: History,
     /// The skew and confirmation in the last status. `None` after a step.
     reported: Option<(i64, bool)>,
+    /// As of the last vote that has changed them noticeably.
+    margins: Margins,
     vote_due: Instant,
 }
 
@@ -77,6 +79,7 @@ pub struct ClusterClock {
 #[derive(Debug)]
 struct PeerClock {
     received_at: Instant,
+    round_trip: Duration,
     wall: i64,
     cluster_time: Option<i64>,
     /// Empty once adopted.
@@ -104,6 +107,16 @@ pub struct ClockStatus {
     /// The time is confirmed, or continues from a confirmed time on the monotonic clock.
     pub was_confirmed: bool,
     pub history: History,
+    pub margins: Margins,
+}
+
+/// The differences among the clocks that agree. What must never be early has to allow for them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Margins {
+    /// How far this node's time is ahead of the majority's.
+    pub lead_ms: u64,
+    /// How far the time of another node, or of this one, is behind the majority's.
+    pub lag_ms: u64,
 }
 
 impl ClockStatus {
@@ -160,6 +173,7 @@ impl ClusterClock {
             is_confirmed,
             was_confirmed: self.ever_confirmed,
             history: self.history.clone(),
+            margins: self.margins,
         })
     }
 
@@ -221,8 +235,10 @@ impl ClusterClock {
         let offset = |time| offset_of(time, sample.probed_at.plus(round_trip / 2));
         let wall = offset(sample.wall);
         let cluster_time = sample.cluster_time.map(offset);
-        self.samples
-            .insert(from, PeerClock { received_at: now, wall, cluster_time, periods: sample.periods });
+        self.samples.insert(
+            from,
+            PeerClock { received_at: now, round_trip, wall, cluster_time, periods: sample.periods },
+        );
         self.vote_due = Instant(0);
     }
 
@@ -247,6 +263,26 @@ impl ClusterClock {
         self.move_to(now, offset);
         if self.is_resumed {
             self.adopt_periods(now);
+        }
+        self.measure_margins();
+    }
+
+    /// A node whose clock does not agree uses the majority's time, and a single node has nobody to differ from.
+    fn measure_margins(&mut self) {
+        let mut margins = Margins::default();
+        if !self.samples.is_empty() {
+            let distance = |clock: i64| Some(clock.abs_diff(self.offset)).filter(|ms| *ms <= TOLERANCE_MS);
+            let behind = self.sorted_clocks().into_iter().filter(|clock| *clock < self.offset);
+            margins.lag_ms = behind.filter_map(distance).max().unwrap_or(0);
+            margins.lead_ms = distance(self.local.max(self.offset)).unwrap_or(0);
+        }
+        let slowest = self.samples.values().map(|peer| peer.round_trip).max().unwrap_or_default();
+        let noise_ms = JITTER_MS + slowest.as_millis() as u64;
+        if margins.lead_ms.abs_diff(self.margins.lead_ms) > noise_ms
+            || margins.lag_ms.abs_diff(self.margins.lag_ms) > noise_ms
+        {
+            self.margins = margins;
+            self.reported = None;
         }
     }
 

@@ -149,6 +149,19 @@ fn seek_allows_for_a_slow_clock_from_before_a_restart() {
 }
 
 #[test]
+fn status_tells_how_far_the_agreeing_clocks_differ() {
+    for (clocks, lead_ms, lag_ms) in
+        [([3000, 0, 0], 3000, 0), ([0, -4000, 0], 0, 4000), ([MONTH, 0, 0], 0, 0), ([0, -MONTH, 0], 0, 0)]
+    {
+        let mut rig = Rig::new(3);
+        rig.after(1, &clocks);
+        assert_eq!(rig.clock.take_status().map(|status| status.margins), Some(Margins { lead_ms, lag_ms }));
+        rig.after(1, &clocks);
+        assert_eq!(rig.clock.take_status(), None);
+    }
+}
+
+#[test]
 fn seek_allows_for_any_number_of_corrections() {
     let mut status = ClockStatus::default();
     let mut now = WallTime(0);

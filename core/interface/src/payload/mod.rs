@@ -41,7 +41,7 @@ pub use kafka_batch::{kafka_checksum, kafka_sequence, original_kafka_checksum};
 pub use kafka_read::{Frames, Served, ServedBatch};
 pub use kafka_read::{Projection, declared_timestamp_max};
 pub use partition::{COMPRESSED_BYTES_MIN, SubBatch, partition};
-pub use record_keys::RecordKey;
+pub use record_keys::{RecordKey, RecordTime};
 pub use routes::{Partitioned, RouteTable, Routes};
 pub use slice::BatchSlice;
 pub use slice::{Budget, KeyFilter, Remainder, Selection};

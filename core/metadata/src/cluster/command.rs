@@ -201,6 +201,9 @@ impl Command {
         match self {
             Self::Noop { version } => *version,
             Self::ChangeAccess(_) => Version::RELEASE_0_7,
+            Self::Configure { changes, .. } if types::settings::changes_need_release_0_7(changes) => {
+                Version::RELEASE_0_7
+            }
             Self::SetCredentials { .. } | Self::SetVnodeCount(_) => Version::RELEASE_0_6,
             Self::Configure { changes, .. } if types::settings::changes_need_release_0_6(changes) => {
                 Version::RELEASE_0_6

@@ -254,6 +254,7 @@ impl Command {
             Self::GrowMirror { .. } | Self::HoldSplits { .. } | Self::AllowSplits { .. } => {
                 Version::RELEASE_0_7
             }
+            Self::StoreOutcomes(outcomes) if outcomes.needs_release_0_7() => Version::RELEASE_0_7,
             Self::StoreOutcomes(_) | Self::SetShareStarts(_) => Version::SHARE_GROUPS,
             Self::GrowTopic { .. }
             | Self::DeleteGroup { .. }

@@ -38,9 +38,18 @@ pub enum RunState {
 pub enum DeadCause {
     Rejected = 0,
     DeliveryLimit = 1,
+    /// The header that should have its time of delivery is no number.
+    MalformedTime = 2,
+    /// Its time of delivery is later than its topic keeps it.
+    TimeTooLate = 3,
 }
 
 impl RunState {
+    /// Whether release 0.6 cannot decode it.
+    pub(super) fn needs_release_0_7(self) -> bool {
+        matches!(self, Self::Dead { cause: DeadCause::MalformedTime | DeadCause::TimeTooLate, .. })
+    }
+
     /// The state of an offset after a further `outcome`.
     fn after(self, outcome: Self) -> Self {
         match (self, outcome) {

@@ -57,6 +57,10 @@ impl StoreOutcomes {
         let mut runs = self.partitions.iter().flat_map(|partition| &partition.runs);
         runs.any(|run| matches!(run.state, RunState::Dead { .. }))
     }
+
+    pub(super) fn needs_release_0_7(&self) -> bool {
+        self.partitions.iter().flat_map(|partition| &partition.runs).any(|run| run.state.needs_release_0_7())
+    }
 }
 
 /// Arguments of [`Command::SetShareStarts`](super::Command::SetShareStarts).
@@ -236,6 +240,14 @@ impl Progress {
 impl Tables {
     pub(super) fn share_runs(&self, topic: TopicId, group: &GroupName) -> Option<&ShareRuns> {
         self.positions.get(topic, group)?.share.as_deref()
+    }
+
+    /// Whether a record has died of a cause that release 0.6 does not know. Visits only the dead runs.
+    pub(super) fn has_deaths_of_release_0_7(&self) -> bool {
+        let groups = self.positions.shares().with_dead_records();
+        let spans =
+            groups.filter_map(|(topic, group)| self.share_runs(*topic, group)).flat_map(ShareRuns::spans);
+        spans.flat_map(|span| span.runs.dead()).any(|run| run.state.needs_release_0_7())
     }
 
     pub(super) fn share_partition(

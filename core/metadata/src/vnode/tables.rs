@@ -91,6 +91,9 @@ macro_rules! tables {
                 if self.positions.has_marks() || self.positions.shares().has_extensions() {
                     version = version.max(Version::RELEASE_0_6);
                 }
+                if self.has_deaths_of_release_0_7() {
+                    version = version.max(Version::RELEASE_0_7);
+                }
                 version
             }
 

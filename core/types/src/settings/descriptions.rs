@@ -106,6 +106,10 @@ impl Definition {
             }
             "local.retention.bytes" => "The size that a tiered partition keeps on the disks.",
             "local.retention.ms" => "Age at which uploaded segments leave the disks.",
+            "malachi.delivery.delay.ms" => "How long after its append a share group gets a record.",
+            "malachi.delivery.time.header" => {
+                "The header with a record's earliest delivery to a share group, in milliseconds since 1970."
+            }
             "malachi.key.order" => {
                 "Whether a share group gets each key's records one at a time and in order."
             }

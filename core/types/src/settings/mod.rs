@@ -97,6 +97,8 @@ pub enum Kind {
     OffsetReset,
     /// The name of a topic that is not one of Kafka's internal ones, or empty.
     Topic,
+    /// The name of a record's header, or empty.
+    Header,
 }
 
 impl Kind {
@@ -106,7 +108,7 @@ impl Kind {
         match self {
             Self::Boolean => Some("false"),
             Self::Long(..0) | Self::Limit(..) => Some(OFF),
-            Self::Attribute | Self::Selector | Self::Pairs | Self::Topic => Some(""),
+            Self::Attribute | Self::Selector | Self::Pairs | Self::Topic | Self::Header => Some(""),
             _ => None,
         }
     }
@@ -169,6 +171,7 @@ impl Kind {
             }),
             Self::OffsetReset => OffsetReset::parse(text).is_some(),
             Self::Topic => share::dead_letter_topic_problem(text).is_none(),
+            Self::Header => !text.contains(char::is_control),
         }
     }
 }
@@ -192,6 +195,7 @@ impl std::fmt::Display for Kind {
             Self::Pairs => f.write_str("a list of name=value"),
             Self::OffsetReset => f.write_str("latest, earliest, or an age such as by_duration:PT1H"),
             Self::Topic => f.write_str("the name of a topic"),
+            Self::Header => f.write_str("the name of a header"),
         }
     }
 }

@@ -27,6 +27,10 @@ pub const SHARE_GROUP_SIZE: &str = "group.share.max.size";
 pub const RETRY_BACKOFF_MS: &str = "malachi.retry.backoff.ms";
 /// Whether a share group gets each key's records one at a time and in order. It needs machine version 6.
 pub const KEY_ORDER: &str = "malachi.key.order";
+/// How long after its append a share group gets a record. It needs machine version 7.
+pub const DELIVERY_DELAY_MS: &str = "malachi.delivery.delay.ms";
+/// The header that has a record's earliest time of delivery, or empty. It needs machine version 7.
+pub const DELIVERY_TIME_HEADER: &str = "malachi.delivery.time.header";
 /// The topic that receives a share group's dead records, or empty.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 /// Whether a dead letter has the key, value and headers of its record.
@@ -58,7 +62,7 @@ pub fn needs_share_groups(name: &str, value: &str) -> bool {
     match name {
         ACCEPTS_DEAD_LETTERS => is_true(value),
         RETRY_BACKOFF_MS | KEY_ORDER | DEAD_LETTER_TOPIC | DEAD_LETTER_COPY | DEAD_LETTER_USER => true,
-        _ => name.starts_with("share.") || name.starts_with("group.share."),
+        _ => ["share.", "group.share.", "malachi.delivery."].iter().any(|prefix| name.starts_with(prefix)),
     }
 }
 
@@ -66,6 +70,14 @@ pub fn needs_share_groups(name: &str, value: &str) -> bool {
 #[must_use]
 pub fn changes_need_share_groups(changes: &super::Changes) -> bool {
     changes.iter().any(|(name, value)| value.as_ref().is_some_and(|value| needs_share_groups(name, value)))
+}
+
+/// Whether any of the changes sets a value that release 0.6 does not know. Every cluster can remove one.
+#[must_use]
+pub fn changes_need_release_0_7(changes: &super::Changes) -> bool {
+    [DELIVERY_DELAY_MS, DELIVERY_TIME_HEADER]
+        .iter()
+        .any(|name| changes.get(*name).is_some_and(Option::is_some))
 }
 
 /// Why a group cannot have this [`DEAD_LETTER_TOPIC`]. The topic need not exist yet.
@@ -164,6 +176,10 @@ mod tests {
             (SHARE_LOCKS, "100", "99"),
             (SHARE_LOCKS, "10000", "10001"),
             (RETRY_BACKOFF_MS, "900000", "900001"),
+            (DELIVERY_DELAY_MS, "0", "-1"),
+            (DELIVERY_DELAY_MS, "31536000000", "31536000001"),
+            (DELIVERY_TIME_HEADER, "", "run\nat"),
+            (DELIVERY_TIME_HEADER, "Run At", &"h".repeat(257)),
             (DEAD_LETTER_TOPIC, "", "__dead"),
             (DEAD_LETTER_TOPIC, "_dead", "@kafka-1"),
         ] {

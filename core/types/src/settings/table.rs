@@ -12,9 +12,10 @@ use super::Place::{After, Opens};
 use super::typed::table;
 use super::variable::variable;
 use super::{
-    ACCEPTS_DEAD_LETTERS, DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, KEY_ORDER, Kind, OFF, REPLICAS_MAX,
-    RETRY_BACKOFF_MS, SHARE_DELIVERY_LIMIT, SHARE_GROUP_SIZE, SHARE_HEARTBEAT_MS, SHARE_ISOLATION,
-    SHARE_LOCK_MS, SHARE_LOCKS, SHARE_OFFSET_RESET, SHARE_RENEWAL, SHARE_SESSION_MS, Scope, Syntax, Variable,
+    ACCEPTS_DEAD_LETTERS, DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, DELIVERY_DELAY_MS, DELIVERY_TIME_HEADER,
+    KEY_ORDER, Kind, OFF, REPLICAS_MAX, RETRY_BACKOFF_MS, SHARE_DELIVERY_LIMIT, SHARE_GROUP_SIZE,
+    SHARE_HEARTBEAT_MS, SHARE_ISOLATION, SHARE_LOCK_MS, SHARE_LOCKS, SHARE_OFFSET_RESET, SHARE_RENEWAL,
+    SHARE_SESSION_MS, Scope, Syntax, Variable,
 };
 use crate::collections::SortedMap;
 use crate::limits::{KAFKA_GROUP_MEMBERS_MAX, RAFT_MEMBERS_MAX};
@@ -329,6 +330,8 @@ table! {
     internal("log.cleaner.threads", POSITIVE, "1"),
     native(LOG_LEVEL, Kind::Choice(&["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"]), "INFO")
         .for_brokers(),
+    group(DELIVERY_DELAY_MS, Kind::Millis(0, 365 * 86_400_000), "0"),
+    group(DELIVERY_TIME_HEADER, Kind::Header, ""),
     group(KEY_ORDER, Kind::Boolean, "false"),
     group(RETRY_BACKOFF_MS, Kind::Int(0, 900_000), "0"),
     kafka(COMPACTION_LAG_MS_MAX, Kind::Long(1), NEVER).broker_name("log.cleaner.max.compaction.lag.ms"),

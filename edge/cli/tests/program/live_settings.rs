@@ -235,3 +235,19 @@ fn http_takes_units_and_previews_the_risks_that_the_cli_asks_about() {
     let reset = json!({ "settings": { "trash.retention.ms": null } });
     assert!(api.post("/api/v1/config/preview", reset).ok()["risks"].is_array());
 }
+
+#[test]
+fn delay_needs_a_value_in_its_range_and_a_finalized_cluster() {
+    let finalized = Fixture::new();
+    let unfinalized = Fixture::new().with("MALACHI_RA_MACHINE_VERSION", "6");
+    let _brokers = [finalized.start(), unfinalized.start()];
+    for setting in ["malachi.delivery.delay.ms=31536000000", "malachi.delivery.time.header=run-at"] {
+        let line = format!("config set --group jobs {setting}");
+        ok(&finalized, &line);
+        refused(&unfinalized, &line, &["upgrade_pending"]);
+    }
+    for value in ["-1", "31536000001", "soon"] {
+        let line = format!("config set --group jobs malachi.delivery.delay.ms={value}");
+        refused(&finalized, &line, &["malachi.delivery.delay.ms", "0 to 31536000000 milliseconds"]);
+    }
+}

@@ -10,6 +10,8 @@ pub(super) fn log(topic: &str, group: &GroupName, event: &ShareEvent) {
             let cause = match cause {
                 DeadCause::Rejected => "rejected",
                 DeadCause::DeliveryLimit => "delivery_limit",
+                DeadCause::MalformedTime => "malformed_time",
+                DeadCause::TimeTooLate => "time_too_late",
             };
             tracing::warn!(topic, group, partition, offset, count, cause, "share group discarded records");
         }

@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::vnode::{DeadCause, Run, RunState, SharePartition};
-use types::Instant;
 use types::collections::SortedMap;
+use types::{Instant, WallTime};
 
 use super::calls::{Action, Holder, Item, Stretch};
 
@@ -72,6 +72,8 @@ pub(super) struct Ticket(pub(super) u64);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     pub(super) now: Instant,
+    /// The time that the cluster has certainly reached.
+    pub(super) reached: WallTime,
     pub(super) rules: Rules,
     pub(super) ticket: Ticket,
 }
@@ -145,13 +147,16 @@ impl Locks {
         self.entries.is_empty()
     }
 
+    /// Whether the offset is held, has an outcome that is being stored, or is backing off.
+    pub(super) fn is_taken(&self, offset: u64, now: Instant) -> bool {
+        let Some(start) = self.start_of_entry_at(offset) else { return false };
+        !self.entries[&start].is_over(now)
+    }
+
     /// Forgets the offsets below `start`, and the backoffs that are over.
     pub(super) fn prune(&mut self, start: u64, now: Instant) {
         self.split_at(start);
-        self.entries.retain(|_, lock| {
-            let is_over = matches!(lock.state, State::BackingOff { until } if until <= now);
-            lock.end > start && !is_over
-        });
+        self.entries.retain(|_, lock| lock.end > start && !lock.is_over(now));
     }
 
     /// Runs below `stored.start` are ignored.
@@ -345,6 +350,10 @@ impl Locks {
 }
 
 impl Lock {
+    fn is_over(&self, now: Instant) -> bool {
+        matches!(self.state, State::BackingOff { until } if until <= now)
+    }
+
     fn held_by(&self, holder: &Holder) -> Option<&Held> {
         match &self.state {
             State::Held(held) if *held.holder == *holder => Some(held),

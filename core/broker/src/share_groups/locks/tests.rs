@@ -17,7 +17,7 @@ fn empty() -> SharePartition<'static> {
 }
 
 fn at(seconds: u32) -> Step {
-    Step { now: Instant(0).plus(seconds * SECOND), rules: RULES, ticket: Ticket(1) }
+    Step { now: Instant(0).plus(seconds * SECOND), reached: WallTime(0), rules: RULES, ticket: Ticket(1) }
 }
 
 fn holder(member: &str) -> Arc<Holder> {

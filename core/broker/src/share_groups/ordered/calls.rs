@@ -6,15 +6,16 @@ use std::sync::Arc;
 
 use metadata::vnode::Claim;
 use peer::message::group::GroupKey;
-use types::KeySpan;
 use types::codec::Codec;
+use types::{KeySpan, WallTime};
 
 use super::{leader, scan};
+use crate::api::kafka::share_config::Delay;
 use crate::jobs::calls::Call;
 use crate::metadata::leader_calls::Retry;
-use crate::payload::RecordKey;
+use crate::payload::{RecordKey, RecordTime};
 use crate::share_groups::calls::{
-    Acquire, AcquireReply, Holder, QueueStatus, Refusal, SERVED_MAX, Settle, Verdict,
+    Acquire, AcquireReply, Acquired, Holder, QueueStatus, Refusal, SERVED_MAX, Settle, Verdict,
 };
 use crate::share_groups::{Job, ShareGroups};
 
@@ -33,6 +34,35 @@ impl Call for AcquireInOrder {
 
     async fn serve(self, job: &Job) -> Option<AcquireReply> {
         leader::acquire(job, self).await
+    }
+}
+
+/// An [`Acquire`], or with a claim an [`AcquireInOrder`], of a group that has a delay. It needs machine version 7.
+///
+/// A leader that knows another delay grants nothing. Its config may be behind, as after a restart.
+#[derive(Clone, Debug, Codec)]
+pub(crate) struct AcquireDelayed {
+    pub(crate) acquire: Acquire,
+    pub(crate) claim: Option<Claim>,
+    pub(crate) delay: Delay,
+}
+
+impl Call for AcquireDelayed {
+    const KIND: u8 = 123;
+    const CONCURRENT_MAX: usize = SERVED_MAX;
+    type Host = ShareGroups;
+    type Reply = Option<AcquireReply>;
+
+    async fn serve(self, job: &Job) -> Option<AcquireReply> {
+        let Self { acquire, claim, delay } = self;
+        let group = acquire.key.group.clone();
+        if job.with(move |ctx| ctx.meta.share_config(&group).delay).await != Some(delay) {
+            return Some(AcquireReply::Acquired(Acquired::default()));
+        }
+        match claim {
+            Some(claim) => AcquireInOrder { acquire, claim }.serve(job).await,
+            None => Some(acquire.serve(job).await),
+        }
     }
 }
 
@@ -107,6 +137,9 @@ pub(crate) struct ReadKeys {
     /// Exclusive.
     pub(crate) end: u64,
     pub(crate) count_max: u32,
+    /// If this is set, the reply has the records' times too. It needs machine version 7.
+    #[codec(trailing)]
+    pub(crate) delay: Option<Delay>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -128,6 +161,9 @@ pub(crate) struct Keys {
     /// Exclusive.
     pub(crate) end: u64,
     pub(crate) records: Vec<RecordKey>,
+    /// One for each of the records, if they were asked for.
+    #[codec(trailing)]
+    pub(crate) times: Vec<RecordTime>,
 }
 
 impl Keys {
@@ -184,6 +220,20 @@ pub(crate) struct Details {
     pub(crate) dead_total: u64,
     /// Set if the group keeps its keys in order.
     pub(crate) order: Option<OrderStatus>,
+    /// Set if the group has a delay, which needs machine version 7.
+    #[codec(trailing)]
+    pub(crate) delay: Option<DelayStatus>,
+}
+
+/// The leader learns of waiting records only through the group's fetches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub(crate) struct DelayStatus {
+    /// The records that wait for their time, or behind one of their key that does.
+    pub(crate) waiting: u64,
+    pub(crate) next_due: Option<WallTime>,
+    /// Whether waiting records leave a partition no room to read further ones, which may be due.
+    pub(crate) is_holding_back: bool,
+    pub(crate) unreadable: Option<Unreadable>,
 }
 
 /// The counts cover the records whose keys the leader has read. It reads only as far as the fetches need.

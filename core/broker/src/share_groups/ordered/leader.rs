@@ -1,6 +1,7 @@
 //! Answers the calls of ordered groups on the leader of their vnode: runs the proposals and the reads of keys that a
 //! queue asks for, and tells it their results.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +10,15 @@ use peer::message::group::GroupKey;
 
 use super::calls::{AcquireInOrder, KeysReply, MemberLeft, SettleInOrder, Wake, Withdraw};
 use super::deadlines::Leaver;
-use super::queue::{Ends, OrderedQueue, Read, Room, stored_locks};
+use super::delay::{Clock, Schedule};
+use super::queue::{Acquisition, Ends, Memory, OrderedQueue, Read, Room, stored_locks};
 use super::scan::READ_WAIT;
 use crate::budget::Table;
 use crate::context::Context;
 use crate::probe::probe;
 use crate::runtime::tags::share_groups::ShareTimer;
 use crate::runtime::{ProposalError, ProposalFailure};
-use crate::share_groups::calls::{AcquireReply, Acquired, Action, Refusal, Verdict};
+use crate::share_groups::calls::{Acquire, AcquireReply, Acquired, Action, Refusal, Verdict};
 use crate::share_groups::locks::Ticket;
 use crate::share_groups::queue::View;
 use crate::share_groups::queues::{self, Access, Outcomes};
@@ -40,7 +42,7 @@ fn update<T>(
 ) -> Result<(T, Option<Outcomes>), Refusal> {
     let updated = share.queues.update(ctx, key, user, |mut access, _, outcomes| {
         let result = work(&mut access, outcomes);
-        (result, access.entry.ordered.take_wakeups(), access.entry.ordered.next_due())
+        (result, access.entry.ordered.take_wakeups(), access.entry.ordered.next_due(access.view.step))
     });
     // A queue that has missed the end of a proposal or a read would wait for it forever.
     let ((result, wakeups, due), outcomes) = updated.inspect_err(|_| share.queues.remove(key))?;
@@ -61,8 +63,10 @@ fn change<T>(
     key: &GroupKey,
     work: impl FnOnce(&mut OrderedQueue, View<'_>) -> T,
 ) -> Result<T, Refusal> {
-    let (result, _) =
-        update(share, ctx, key, None, |access, _| work(&mut access.entry.ordered, access.view))?;
+    let (result, _) = update(share, ctx, key, None, |access, _| {
+        let (queue, view) = access.ordered();
+        work(queue, view)
+    })?;
     Ok(result)
 }
 
@@ -99,16 +103,13 @@ fn choose(
 ) -> Result<(Acquired, LockRecords), Refusal> {
     let key = &request.acquire.key;
     let holder = &request.acquire.holder;
-    let memory = share.queues.key_memory(ctx, &holder.user);
-    let (chosen, expired) = update(share, ctx, key, Some(&holder.user), |access, outcomes| {
-        let Access { entry, view, room } = access;
+    visit(share, ctx, &request.acquire, |access, memory| {
         // This node's config is behind, or locks from before its change are left.
-        if !view.is_ordered || entry.queue.locked() > 0 {
+        if !access.view.is_ordered || access.entry.queue.locked() > 0 {
             return Err(Refusal::Unavailable);
         }
-        let room = Room { free: *room, used: entry.charge() as u64 };
-        let mut acquisition = entry.ordered.acquire(*view, request, room, &memory);
-        entry.pass_expired(&mut acquisition.expired, outcomes);
+        let mut acquisition = take_ready(access, &request.acquire, memory);
+        let Access { entry, view, .. } = access;
         let command = LockRecords {
             topic: key.topic,
             group: key.group.clone(),
@@ -122,9 +123,58 @@ fn choose(
             duration_ms: view.step.rules.lock_duration.as_millis().try_into().unwrap_or(u32::MAX),
             partitions: std::mem::take(&mut acquisition.records),
         };
-        Ok((acquisition, command, view.step.ticket))
+        Ok((acquisition, command))
+    })
+}
+
+/// Locks the due records of an unordered group in memory. A read barrier must pass before they leave.
+pub(in crate::share_groups) fn lock_due(
+    share: &mut ShareGroups,
+    ctx: &mut Context,
+    request: &Acquire,
+) -> Result<Acquired, Refusal> {
+    let (acquired, ()) = visit(share, ctx, request, |access, memory| {
+        // The serving node's config is behind.
+        if access.view.is_ordered {
+            return Err(Refusal::Unavailable);
+        }
+        access.entry.queue.open(access.view, &request.partitions);
+        let acquisition = take_ready(access, request, memory);
+        access.entry.queue.lock(&acquisition.acquired.grants, &request.holder, access.view.step);
+        let (queue, view) = access.ordered();
+        queue.end_grants(view, &acquisition.records, true);
+        Ok((acquisition, ()))
     })?;
-    let (acquisition, command, ticket) = chosen?;
+    Ok(acquired)
+}
+
+fn take_ready(access: &mut Access<'_>, request: &Acquire, memory: &Memory) -> Acquisition {
+    let room = Room { free: access.room, used: access.entry.charge() as u64 };
+    let (queue, view) = access.ordered();
+    queue.acquire(view, request, room, memory)
+}
+
+/// Has `take` choose the records of a fetch, and starts the reads and proposals that its next ones need.
+fn visit<T>(
+    share: &mut ShareGroups,
+    ctx: &mut Context,
+    request: &Acquire,
+    take: impl FnOnce(&mut Access<'_>, &Memory) -> Result<(Acquisition, T), Refusal>,
+) -> Result<(Acquired, T), Refusal> {
+    let Acquire { key, holder, .. } = request;
+    let mut memory = Memory { account: share.queues.key_memory(ctx, &holder.user), largest: 0 };
+    let lender = if memory.is_short() { share.queues.largest_lookahead(&holder.user, key) } else { None };
+    memory.largest = lender.as_ref().map_or(0, |(_, keys)| *keys);
+    let (chosen, expired) = update(share, ctx, key, Some(&holder.user), |access, outcomes| {
+        take(access, &memory).map(|(mut acquisition, result)| {
+            access.entry.pass_expired(&mut acquisition.expired, outcomes);
+            (acquisition, result, access.view.step.ticket)
+        })
+    })?;
+    let (acquisition, result, ticket) = chosen?;
+    if let Some((lender, _)) = lender.filter(|_| acquisition.borrowed > 0) {
+        _ = change(share, ctx, &lender, |queue, _| queue.give_back(acquisition.borrowed));
+    }
     if let Some(expired) = expired {
         share.jobs.spawn(move |job| async move { _ = queues::commit(&job, expired.of_expired()).await });
     }
@@ -134,32 +184,40 @@ fn choose(
     if acquisition.lacks_room {
         ctx.rt.refuse_entry(Table::RecordLocks, &holder.user);
     }
-    Ok((acquisition.acquired, command))
+    Ok((acquisition.acquired, result))
 }
 
 async fn read_keys(job: Job, Read { request: read, failures }: Read, ticket: Ticket) {
     let timeout = READ_TIMEOUT * (1 << failures.min(READ_DOUBLINGS_MAX));
     let mut reply = job.call(read.holder.node, read.clone(), timeout).await;
+    let mut schedule = None;
     if let Some(KeysReply::Keys(keys)) = reply.clone() {
         let read = read.clone();
-        let holes = job.with_env(move |env| {
-            update(env.share, env.deps.ctx, &read.key, None, |access, outcomes| {
-                // After a reset or a split, the queue no longer waits for this read.
-                if access.entry.ordered.is_reading(read.partition, ticket) {
-                    outcomes.extend(OrderedQueue::holes(access.view, &read, &keys));
+        let judged = job.with_env(move |env| {
+            env.share.queues.update(env.deps.ctx, &read.key, None, |access, ctx, outcomes| {
+                // After a reset, a split or a change of the delay, the queue no longer waits for this read.
+                if !access.entry.ordered.is_reading(read.partition, ticket) {
+                    return None;
                 }
+                access.entry.ordered.judge(access.view, &read, &keys, Clock::of(ctx), outcomes)
             })
         });
-        if let Ok(((), Some(holes))) = holes.await {
-            probe!("share: a read of keys finds holes");
-            if !queues::commit(&job, holes).await {
-                reply = None;
+        let mut is_stored = true;
+        if let Ok((found, outcomes)) = judged.await {
+            schedule = found;
+            if let Some(outcomes) = outcomes {
+                probe!("share: a read of keys finds holes");
+                is_stored = queues::commit(&job, outcomes).await;
             }
         }
+        if schedule.is_none() || !is_stored {
+            reply = None;
+        }
     }
+    let schedule: Schedule = schedule.unwrap_or_default();
     job.with_env(move |env| {
         _ = change(env.share, env.deps.ctx, &read.key, |queue, view| {
-            queue.on_read_ended(view, read.partition, ticket, reply.as_ref());
+            queue.on_read_ended(view, read.partition, ticket, reply, &schedule);
         });
     })
     .await;
@@ -249,7 +307,23 @@ pub(in crate::share_groups) fn on_dead_records_finished(
     }
 }
 
-/// Ends the locks and the backoffs whose time is over.
+/// These offsets, each with its partition, have an outcome now or have lost their lock in memory.
+pub(in crate::share_groups) fn on_unlocked(
+    share: &mut ShareGroups,
+    ctx: &mut Context,
+    key: &GroupKey,
+    offsets: impl Iterator<Item = (u32, Range<u64>)>,
+) {
+    if !share.queues.is_ordered(key) {
+        return;
+    }
+    let offsets = Vec::from_iter(offsets);
+    if !offsets.is_empty() {
+        _ = change(share, ctx, key, |queue, view| queue.on_unlocked(view, &offsets));
+    }
+}
+
+/// Ends the locks, backoffs and delays whose time is over.
 pub(in crate::share_groups) fn on_timer(share: &mut ShareGroups, ctx: &mut Context, key: &GroupKey) {
     if !share.queues.is_ordered(key) {
         return;

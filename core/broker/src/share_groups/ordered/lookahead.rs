@@ -12,7 +12,9 @@
 //!
 //! Invariants:
 //! - Every offset below `scanned` is among the records, finished, or a dead hole.
-//! - Each head is either ready or blocked. That may be out of date, so it is checked again before a grant.
+//! - Each head is ready, blocked, or *scheduled* for its time. That may be out of date, so it is checked again before a
+//!   grant.
+//! - Neither a fetch nor a sweep visits the scheduled heads that are not due.
 
 #[cfg(test)]
 mod tests;
@@ -20,12 +22,16 @@ mod tests;
 use std::ops::Range;
 
 use metadata::vnode::{PartitionLocks, RecordToLock, Run, RunState, SharePartition};
-use types::Instant;
 use types::collections::{SortedMap, SortedSet};
+use types::{Instant, WallTime};
 
 use super::calls::Keys;
+use super::delay::Schedule;
 use crate::probe::probe;
-use crate::share_groups::locks::Step;
+use crate::share_groups::locks::{Locks, Step};
+
+/// Bounds one step, if many records are due at the same time.
+const RELEASES_PER_STEP_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Lookahead {
@@ -34,8 +40,18 @@ pub(super) struct Lookahead {
     records: SortedMap<u64, Option<u64>>,
     /// The hash and the offset of each record that has a key.
     by_key: SortedSet<(u64, u64)>,
+    /// By hash, the number of records behind the head, unless that is zero.
+    followers: SortedMap<u64, u64>,
+    /// By offset, for the records that were not due when they were read.
+    times: SortedMap<u64, WallTime>,
+    /// See [`Schedule::rest_due`].
+    rest_due: WallTime,
     ready: SortedSet<u64>,
     blocked: SortedSet<u64>,
+    /// The heads that wait only for their time, with that time.
+    scheduled: SortedSet<(WallTime, u64)>,
+    /// The followers of those.
+    behind_scheduled: u64,
     /// The heads whose locks are being stored.
     granting: SortedSet<u64>,
     /// An entry stays after its end, so that the same delivery does not start it again.
@@ -56,6 +72,8 @@ pub(super) struct State<'a> {
     /// Its start has passed the expired offsets.
     pub(super) stored: SharePartition<'a>,
     pub(super) locks: PartitionLocks<'a>,
+    /// Those of an unordered group.
+    pub(super) memory_locks: Option<&'a Locks>,
     pub(super) step: Step,
 }
 
@@ -78,9 +96,23 @@ impl Lookahead {
         self.ready.len() as u64
     }
 
-    /// The number of records that are not heads.
+    /// The number of records behind a head that is not scheduled.
     pub(super) fn waiting(&self) -> u64 {
-        self.len() - self.ready() - self.blocked.len() as u64
+        self.len() - self.ready() - self.blocked.len() as u64 - self.delayed()
+    }
+
+    /// The number of scheduled heads and their followers.
+    pub(super) fn delayed(&self) -> u64 {
+        self.scheduled.len() as u64 + self.behind_scheduled
+    }
+
+    /// When the first scheduled head is due.
+    pub(super) fn first_time(&self) -> Option<WallTime> {
+        self.scheduled.first().map(|(time, _)| *time)
+    }
+
+    pub(super) fn rest_due(&self) -> WallTime {
+        self.rest_due
     }
 
     pub(super) fn granting(&self) -> u64 {
@@ -118,6 +150,18 @@ impl Lookahead {
         *self = Self { backoffs: std::mem::take(&mut self.backoffs), ..Self::default() };
     }
 
+    /// Keeps only the first `len` records. The others will be read again.
+    pub(super) fn truncate(&mut self, len: u64) {
+        while self.len() > len
+            && let Some((&offset, _)) = self.records.last_key_value()
+        {
+            self.unlist(offset);
+            self.remove(offset);
+            self.scanned = offset;
+            self.rest_due = WallTime(0);
+        }
+    }
+
     /// The first unfinished offset whose key has not been read.
     pub(super) fn next_to_read(&self, stored: SharePartition<'_>) -> u64 {
         let next = self.scanned.max(stored.start);
@@ -126,7 +170,7 @@ impl Lookahead {
 
     /// Adds the unfinished records of `keys`, whose [holes](holes_in) must be stored. Returns whether they continue
     /// the earlier ones. Otherwise nothing changes.
-    pub(super) fn admit(&mut self, keys: &Keys, state: &State<'_>) -> bool {
+    pub(super) fn admit(&mut self, keys: &Keys, schedule: &Schedule, state: &State<'_>) -> bool {
         let next = self.next_to_read(state.stored);
         if keys.start > next {
             return false;
@@ -135,16 +179,23 @@ impl Lookahead {
             if state.stored.state_at(record.offset) == Some(RunState::Finished) {
                 continue;
             }
-            let is_head = record.hash.is_none_or(|key| self.head_of(key).is_none());
-            probe!("share: a record waits for its key", !is_head);
+            let head = record.hash.and_then(|key| self.head_of(key));
+            probe!("share: a record waits for its key", head.is_some());
             self.records.insert(record.offset, record.hash);
+            if let Some(time) = schedule.times.get(&record.offset) {
+                self.times.insert(record.offset, *time);
+            }
             if let Some(key) = record.hash {
                 self.by_key.insert((key, record.offset));
             }
-            if is_head {
+            if let Some((key, head)) = record.hash.zip(head) {
+                *self.followers.entry(key).or_default() += 1;
+                self.behind_scheduled += u64::from(self.is_scheduled(head));
+            } else {
                 self.refresh(record.offset, state);
             }
         }
+        self.rest_due = schedule.rest_due;
         self.scanned = next.max(keys.end);
         true
     }
@@ -155,7 +206,7 @@ impl Lookahead {
             let offset = self.ready.first().copied().filter(|offset| *offset < end)?;
             let key = self.records[&offset];
             let stored = state.stored.state_at(offset);
-            if self.is_free(offset, key, stored, state) {
+            if self.is_free(offset, key, stored, state) && self.time_ahead(offset, state.step).is_none() {
                 return Some(RecordToLock {
                     offset,
                     key,
@@ -187,6 +238,22 @@ impl Lookahead {
         }
     }
 
+    /// Checks the scheduled heads among `offsets` again.
+    pub(super) fn refresh_scheduled(&mut self, offsets: Range<u64>, state: &State<'_>) {
+        let timed = self.times.range(offsets).map(|(offset, _)| *offset);
+        for offset in Vec::from_iter(timed.filter(|offset| self.is_scheduled(*offset))) {
+            self.refresh(offset, state);
+        }
+    }
+
+    /// Makes the first scheduled heads ready, if their time has come.
+    pub(super) fn release_due(&mut self, state: &State<'_>) {
+        let due = self.scheduled.iter().take_while(|(time, _)| *time <= state.step.reached);
+        for offset in Vec::from_iter(due.take(RELEASES_PER_STEP_MAX).map(|(_, offset)| *offset)) {
+            self.refresh(offset, state);
+        }
+    }
+
     /// Checks the head again that a lock has blocked. The lock's own record may be gone.
     pub(super) fn on_lock_ended(&mut self, offset: u64, key: Option<u64>, state: &State<'_>) {
         let head =
@@ -196,17 +263,19 @@ impl Lookahead {
         }
     }
 
-    /// Catches up with all that no event reports: ends of backoffs, expired records and proposals whose results were lost.
+    /// Catches up with all that no event reports: ends of backoffs and delays, expired records, and lost results.
     pub(super) fn sweep(&mut self, state: &State<'_>) {
         self.first_backoff_end = None;
         self.backoffs.retain(|offset, _| state.stored.is_deliverable(*offset));
         for offset in Vec::from_iter(self.ready.range(..state.stored.start).copied()) {
             self.refresh(offset, state);
         }
+        self.refresh_scheduled(0..state.stored.start, state);
         self.refresh_blocked(0..u64::MAX, state);
+        self.release_due(state);
     }
 
-    /// Visits every record that has a key.
+    /// Leaves out the scheduled ones. Visits every record that has a key.
     pub(super) fn heads(&self) -> Vec<Head> {
         let mut heads: Vec<Head> = Vec::new();
         for &(key, offset) in self.by_key.iter() {
@@ -215,6 +284,7 @@ impl Lookahead {
                 _ => heads.push(Head { offset, key, followers: 0 }),
             }
         }
+        heads.retain(|head| !self.is_scheduled(head.offset));
         heads
     }
 
@@ -222,30 +292,67 @@ impl Lookahead {
         self.by_key.range((key, 0)..=(key, u64::MAX)).next().map(|(_, offset)| *offset)
     }
 
-    /// Makes the head at `offset` ready or blocked. If it is finished, its key's next record takes its place.
-    fn refresh(&mut self, mut offset: u64, state: &State<'_>) {
-        if !self.blocked.remove(&offset) {
-            self.ready.remove(&offset);
+    fn is_scheduled(&self, offset: u64) -> bool {
+        self.times.get(&offset).is_some_and(|time| self.scheduled.contains(&(*time, offset)))
+    }
+
+    /// `None` if the record is due.
+    fn time_ahead(&self, offset: u64, step: Step) -> Option<WallTime> {
+        self.times.get(&offset).copied().filter(|time| *time > step.reached)
+    }
+
+    fn followers_of(&self, key: Option<u64>) -> u64 {
+        key.and_then(|key| self.followers.get(&key).copied()).unwrap_or(0)
+    }
+
+    /// Afterwards the record is neither ready, blocked nor scheduled.
+    fn unlist(&mut self, offset: u64) {
+        if self.blocked.remove(&offset) || self.ready.remove(&offset) {
+            return;
         }
-        let key = self.records[&offset];
-        let mut stored = state.stored.state_at(offset);
-        while stored == Some(RunState::Finished) {
-            self.records.remove(&offset);
-            self.backoffs.remove(&offset);
-            let Some(key) = key else { return };
-            self.by_key.remove(&(key, offset));
-            let Some(next) = self.head_of(key) else { return };
-            offset = next;
-            stored = state.stored.state_at(offset);
-        }
-        if self.is_free(offset, key, stored, state) {
-            self.ready.insert(offset);
-        } else {
-            self.blocked.insert(offset);
+        if let Some(time) = self.times.get(&offset)
+            && self.scheduled.remove(&(*time, offset))
+        {
+            self.behind_scheduled -= self.followers_of(self.records[&offset]);
         }
     }
 
-    /// Whether the head at `offset`, which has the outcome `stored`, can be delivered now.
+    /// Drops a record that is not listed. Returns the head that its key has then.
+    fn remove(&mut self, offset: u64) -> Option<u64> {
+        self.times.remove(&offset);
+        let key = self.records.remove(&offset).flatten()?;
+        self.by_key.remove(&(key, offset));
+        let head = self.head_of(key)?;
+        match self.followers.get_mut(&key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.followers.remove(&key),
+        }
+        self.behind_scheduled -= u64::from(self.is_scheduled(head));
+        Some(head)
+    }
+
+    /// Makes the head at `offset` ready, blocked or scheduled. If it is finished, its successor takes its place.
+    fn refresh(&mut self, mut offset: u64, state: &State<'_>) {
+        self.unlist(offset);
+        let key = self.records[&offset];
+        let mut stored = state.stored.state_at(offset);
+        while stored == Some(RunState::Finished) {
+            self.backoffs.remove(&offset);
+            let Some(next) = self.remove(offset) else { return };
+            offset = next;
+            stored = state.stored.state_at(offset);
+        }
+        if !self.is_free(offset, key, stored, state) {
+            self.blocked.insert(offset);
+        } else if let Some(time) = self.time_ahead(offset, state.step) {
+            self.scheduled.insert((time, offset));
+            self.behind_scheduled += self.followers_of(key);
+        } else {
+            self.ready.insert(offset);
+        }
+    }
+
+    /// Whether the head at `offset`, which has the outcome `stored`, can be delivered once it is due.
     fn is_free(
         &mut self,
         offset: u64,
@@ -257,6 +364,7 @@ impl Lookahead {
             && !self.granting.contains(&offset)
             && state.locks.blocking(offset, key).is_none()
             && !self.backs_off(offset, deliveries_of(stored), state.step)
+            && state.memory_locks.is_none_or(|locks| !locks.is_taken(offset, state.step.now))
     }
 
     /// A backoff starts when this leader first sees the delivery that it follows.

@@ -23,9 +23,13 @@
 //! The look-ahead leaves room for the group's quiet partitions, so that a stuck key stops only its own, and for the
 //! user's other groups. A fetch gets at most its member's share of the deliverable records, or one poll would take
 //! every key.
+//!
+//! The look-ahead also reads when a record is due: see [`delay`]. So an unordered group with a delay has its records
+//! chosen here too, as if none had a key. Its locks stay in the leader's memory.
 
 pub(crate) mod calls;
 mod deadlines;
+pub(super) mod delay;
 pub(super) mod leader;
 mod lookahead;
 mod queue;

@@ -1,7 +1,7 @@
 //! One ordered group on one topic, as the leader of its vnode sees it: which records a fetch gets, which keys are read
 //! next, and which locks an acknowledgement ends.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +12,18 @@ use metadata::vnode::{
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, KeySpan, NodeId};
 
-use super::calls::{AcquireInOrder, Keys, KeysReply, ReadKeys, SettleInOrder};
+use super::calls::{DelayStatus, Details, Keys, KeysReply, ReadKeys, SettleInOrder, Unreadable};
 use super::deadlines::{Deadlines, Leaver};
+use super::delay::{Arrivals, Clock, Schedule, Timing};
 use super::lookahead::{Lookahead, State, holes_in};
+use super::status::FAILURES_REPORTED_MIN;
 use crate::budget::{Account, Charge};
 use crate::metadata::positions::InFlight;
 use crate::probe::probe;
-use crate::share_groups::calls::{Acquired, Action, GRANTS_MAX, Grant, Item, Readable, Settlement, Stretch};
-use crate::share_groups::locks::{NotHeld, Rules, Ticket};
+use crate::share_groups::calls::{
+    Acquire, Acquired, Action, GRANTS_MAX, Grant, Item, Readable, Settlement, Stretch,
+};
+use crate::share_groups::locks::{Locks, NotHeld, Rules, Step, Ticket};
 use crate::share_groups::queue::{Stored, View, in_turn};
 
 /// Bounds a Raft entry that grants locks or times them out, and the reply to a read of keys.
@@ -37,11 +41,13 @@ const READ_RETRY: Duration = Duration::from_millis(250);
 const RESERVE_DIVISOR: u64 = 5;
 /// Estimated memory of a record in the look-ahead, with its indexes.
 const RECORD_BYTES: usize = 96;
+/// A group may read this many keys whatever its user's other groups hold. The largest of those then gives some back.
+const RECORDS_PER_GROUP_MIN: u64 = 512;
 /// A stored holder counts as this many unfinished offsets, because it has two names.
 const OFFSETS_PER_HOLDER: u64 = 8;
 /// A member that holds no lock counts toward the others' shares for this long after a fetch.
 const MEMBER_MEMORY: Duration = Duration::from_secs(2);
-/// The keys are dropped when nobody has fetched for this long.
+/// The keys are dropped when nobody has fetched for this long, unless records wait for their time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -63,6 +69,8 @@ pub(in crate::share_groups) struct OrderedQueue {
     /// Pays for the records in the partitions.
     memory: Charge,
     counts: Counts,
+    /// Set if the group has a delay.
+    timing: Option<Timing>,
 }
 
 #[derive(Debug)]
@@ -80,6 +88,7 @@ pub(super) struct Partition {
     pub(super) failures: u32,
     /// Whether the last fetch could not have further keys read.
     pub(super) lacks_room: bool,
+    arrivals: Arrivals,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +103,31 @@ pub(in crate::share_groups) struct Counts {
     /// What counts toward the topic's limit, besides the stored unfinished offsets.
     pub(in crate::share_groups) charge: u64,
     pub(in crate::share_groups) locked: u64,
+    /// The records in the look-ahead.
+    pub(in crate::share_groups) keys: u64,
+}
+
+/// The memory for keys that a fetch's user has.
+pub(super) struct Memory {
+    pub(super) account: Account,
+    /// The records in the look-ahead of the user's largest other group. It matters only if memory is short.
+    pub(super) largest: u64,
+}
+
+impl Memory {
+    pub(super) fn is_short(&self) -> bool {
+        self.free() < RECORDS_PER_GROUP_MIN
+    }
+
+    fn free(&self) -> u64 {
+        (self.account.room() / RECORD_BYTES) as u64
+    }
+
+    /// For a group with `used` records. It includes what the largest would give back, which stays the larger one.
+    fn room(&self, used: u64) -> Room {
+        let credit = RECORDS_PER_GROUP_MIN.saturating_sub(used).min(self.largest.saturating_sub(used) / 2);
+        Room { free: self.free().max(credit), used }
+    }
 }
 
 /// The records that a limit still allows, and those that the group has.
@@ -128,6 +162,8 @@ pub(super) struct Acquisition {
     /// The offsets that retention has removed before the group finished them.
     pub(super) expired: Vec<PartitionOutcomes>,
     pub(super) lacks_room: bool,
+    /// The records of `reads` for which the user's largest look-ahead must make room.
+    pub(super) borrowed: u64,
 }
 
 pub(super) struct Read {
@@ -138,7 +174,8 @@ pub(super) struct Read {
 
 /// One fetch, while it visits its partitions.
 struct Visit<'a> {
-    request: &'a AcquireInOrder,
+    request: &'a Acquire,
+    timing: Option<Timing>,
     members: u64,
     records_left: u64,
     /// See [`BASE_RECORDS`].
@@ -156,7 +193,12 @@ pub(super) fn stored_locks(view: View<'_>) -> &ShareLocks {
 }
 
 pub(super) fn state_of<'a>(view: View<'a>, stored: Stored<'a>) -> State<'a> {
-    State { stored: stored.state, locks: stored_locks(view).of(stored.span), step: view.step }
+    State {
+        stored: stored.state,
+        locks: stored_locks(view).of(stored.span),
+        memory_locks: view.unordered.and_then(|queue| queue.locks_of(stored)),
+        step: view.step,
+    }
 }
 
 impl OrderedQueue {
@@ -169,8 +211,33 @@ impl OrderedQueue {
         let locks = stored_locks(view);
         let ahead: u64 = self.partitions.values().map(|it| it.records().saturating_sub(it.stored)).sum();
         let charge = ahead + locks.holder_count() as u64 * OFFSETS_PER_HOLDER;
-        self.counts = Counts { charge, locked: locks.len() as u64 };
-        self.memory.resize(self.records() as usize * RECORD_BYTES);
+        self.counts = Counts { charge, locked: locks.len() as u64, keys: self.records() };
+        self.memory.resize(self.counts.keys as usize * RECORD_BYTES);
+    }
+
+    /// Call before each change. If the timing is a new one, the records are read again.
+    pub(in crate::share_groups) fn follow(&mut self, timing: Option<Timing>) {
+        if self.timing == timing {
+            return;
+        }
+        self.timing = timing;
+        self.has_news = true;
+        for partition in self.partitions.values_mut() {
+            partition.forget_keys();
+        }
+    }
+
+    /// Drops the last `count` records of the largest partitions.
+    pub(super) fn give_back(&mut self, mut count: u64) {
+        while count > 0
+            && let Some(largest) = self.partitions.values_mut().max_by_key(|it| it.records())
+            && largest.records() > 0
+        {
+            let before = largest.records();
+            largest.reading = None;
+            largest.lookahead.truncate(before.saturating_sub(count));
+            count = count.saturating_sub(before - largest.records());
+        }
     }
 
     fn records(&self) -> u64 {
@@ -185,10 +252,13 @@ impl OrderedQueue {
             || self.deadlines.has_leavers()
     }
 
-    /// When the next lock or backoff may end.
-    pub(super) fn next_due(&self) -> Option<Instant> {
+    /// When the next lock, backoff or delay may end.
+    pub(super) fn next_due(&self, step: Step) -> Option<Instant> {
         let backoffs = self.partitions.values().filter_map(|it| it.lookahead.first_backoff_end());
-        backoffs.chain(self.deadlines.first()).min()
+        let first_time = self.partitions.values().filter_map(|it| it.lookahead.first_time()).min();
+        let delay =
+            first_time.map(|at| step.now.plus(Duration::from_millis(at.0.saturating_sub(step.reached.0))));
+        backoffs.chain(self.deadlines.first()).chain(delay).min()
     }
 
     /// The nodes to wake.
@@ -208,39 +278,42 @@ impl OrderedQueue {
         partition.stored = stored.unfinished();
     }
 
-    /// Chooses records for a fetch, and the keys to read for the next ones. `memory` is the account of its user.
+    /// Chooses records for a fetch, and the keys to read for the next ones.
     pub(super) fn acquire(
         &mut self,
         view: View<'_>,
-        request: &AcquireInOrder,
+        request: &Acquire,
         topic_room: Room,
-        memory: &Account,
+        memory: &Memory,
     ) -> Acquisition {
-        let holder = &request.acquire.holder;
+        let holder = &request.holder;
         if self.deadlines.is_leaving(&Leaver { user: holder.user.clone(), member: holder.member.clone() }) {
             return Acquisition::default();
         }
         self.turn += 1;
         self.fetched_at = Some(view.step.now);
         self.members.insert(holder.member.clone(), view.step.now);
-        self.memory = memory.take(self.memory.amount());
+        self.memory = memory.account.take(self.memory.amount());
+        let records = self.records();
         let reads = self.partitions.values().filter(|partition| partition.reading.is_some()).count();
         let base_records = BASE_RECORDS_PER_TOPIC / view.topic.partition_count().max(1) as u64;
         let mut visit = Visit {
             request,
+            timing: self.timing.clone(),
             members: self.members.len().max(stored_locks(view).holder_count()) as u64,
-            records_left: u64::from(request.acquire.records_max).min(RECORDS_PER_CALL_MAX),
+            records_left: u64::from(request.records_max).min(RECORDS_PER_CALL_MAX),
             base_records: base_records.clamp(*BASE_RECORDS.start(), *BASE_RECORDS.end()),
             topic_room,
-            memory_room: Room { free: (memory.room() / RECORD_BYTES) as u64, used: self.records() },
+            memory_room: memory.room(records),
             reads_left: READS_MAX.saturating_sub(reads),
             result: Acquisition::default(),
         };
         let last_turn = |partition| self.partitions.get(&partition).map_or(0, |known| known.turn);
-        for readable in in_turn(&request.acquire.partitions, self.turn, last_turn) {
+        for readable in in_turn(&request.partitions, self.turn, last_turn) {
             self.visit(view, readable, &mut visit);
         }
         let mut result = visit.result;
+        result.borrowed = (visit.memory_room.used - records).saturating_sub(memory.free());
         result.acquired.grants.shared_sort_by_key(|grant| (grant.partition, grant.stretch.start));
         result.expired.shared_sort_by_key(|outcomes| outcomes.partition);
         if !result.acquired.has_more {
@@ -266,6 +339,10 @@ impl OrderedQueue {
             self.partitions.entry(number).or_insert_with(|| Partition::new(stored.span, view.step.now));
         let state = state_of(view, stored);
         partition.stored = stored.unfinished();
+        if let Some(timing) = &visit.timing {
+            partition.arrivals.note(readable.end, view.step.now, timing.fixed_delay());
+            partition.lookahead.release_due(&state);
+        }
         let records = partition.grant(readable, &state, view.locks_max, visit);
         if !records.is_empty() {
             partition.turn = self.turn;
@@ -278,16 +355,25 @@ impl OrderedQueue {
     pub(super) fn on_grant_ended(&mut self, view: View<'_>, command: &LockRecords, is_stored: bool) {
         self.has_news |= !is_stored;
         let holder = Arc::new(command.holder.clone());
-        for (&number, PartitionRecords { span, records }) in &command.partitions {
-            if is_stored {
-                for record in records {
-                    let place = LockPlace { span: *span, offset: record.offset };
-                    self.deadlines.start(place, &command.lock_on(*record, &holder), view.step);
-                }
+        for PartitionRecords { span, records } in command.partitions.values().filter(|_| is_stored) {
+            for record in records {
+                let place = LockPlace { span: *span, offset: record.offset };
+                self.deadlines.start(place, &command.lock_on(*record, &holder), view.step);
             }
+        }
+        self.end_grants(view, &command.partitions, is_stored);
+    }
+
+    pub(super) fn end_grants(
+        &mut self,
+        view: View<'_>,
+        granted: &SortedMap<u32, PartitionRecords>,
+        is_locked: bool,
+    ) {
+        for (&number, PartitionRecords { records, .. }) in granted {
             self.change(view, number, |partition, state| {
                 for record in records {
-                    partition.lookahead.end_grant(record.offset, is_stored, state);
+                    partition.lookahead.end_grant(record.offset, is_locked, state);
                 }
             });
         }
@@ -297,32 +383,53 @@ impl OrderedQueue {
         self.partitions.get(&number).and_then(|it| it.reading).is_some_and(|reading| reading.ticket == ticket)
     }
 
-    /// The outcomes to store before [`Self::on_read_ended`] gets these keys.
-    pub(super) fn holes(view: View<'_>, read: &ReadKeys, keys: &Keys) -> Option<PartitionOutcomes> {
+    /// Says when the records are due, and adds the outcomes to store before [`Self::on_read_ended`] gets them.
+    /// `None` if they are of no use.
+    pub(super) fn judge(
+        &self,
+        view: View<'_>,
+        read: &ReadKeys,
+        keys: &Keys,
+        clock: Clock<'_>,
+        outcomes: &mut Vec<PartitionOutcomes>,
+    ) -> Option<Schedule> {
         let stored = view.partition(read.partition).filter(|stored| stored.span == read.span)?;
-        Some(PartitionOutcomes {
-            partition: read.partition,
-            span: read.span,
-            runs: holes_in(keys, stored.state),
-        })
+        let arrivals = &self.partitions.get(&read.partition)?.arrivals;
+        let mut schedule = match &self.timing {
+            Some(_) if keys.times.len() != keys.records.len() => return None,
+            Some(timing) => timing.schedule(keys, stored.state, arrivals, clock),
+            None => Schedule::default(),
+        };
+        for runs in [holes_in(keys, stored.state), std::mem::take(&mut schedule.dead)] {
+            outcomes.push(PartitionOutcomes { partition: read.partition, span: read.span, runs });
+        }
+        Some(schedule)
     }
 
-    /// `reply` is `None` if it is lost, or its holes could not be stored.
+    /// `reply` is `None` if it is lost, or its outcomes could not be stored.
     pub(super) fn on_read_ended(
         &mut self,
         view: View<'_>,
         number: u32,
         ticket: Ticket,
-        reply: Option<&KeysReply>,
+        mut reply: Option<KeysReply>,
+        schedule: &Schedule,
     ) {
         if !self.is_reading(number, ticket) {
             return;
         }
+        if let Some(KeysReply::Keys(keys)) = &mut reply
+            && self.timing.as_ref().is_some_and(|timing| !timing.is_ordered)
+        {
+            for record in &mut keys.records {
+                record.hash = None;
+            }
+        }
         let mut has_news = false;
         self.change(view, number, |partition, state| {
             partition.reading = None;
-            match reply {
-                Some(KeysReply::Keys(keys)) if partition.lookahead.admit(keys, state) => {
+            match &reply {
+                Some(KeysReply::Keys(keys)) if partition.lookahead.admit(keys, schedule, state) => {
                     partition.failures = 0;
                     has_news = true;
                 }
@@ -423,6 +530,18 @@ impl OrderedQueue {
         });
     }
 
+    /// See [`leader::on_unlocked`](super::leader::on_unlocked).
+    pub(super) fn on_unlocked(&mut self, view: View<'_>, offsets: &[(u32, Range<u64>)]) {
+        for of_partition in offsets.chunk_by(|(a, _), (b, _)| a == b) {
+            self.refresh(view, of_partition[0].0, |lookahead, state| {
+                for (_, offsets) in of_partition {
+                    lookahead.refresh_blocked(offsets.clone(), state);
+                    lookahead.refresh_scheduled(offsets.clone(), state);
+                }
+            });
+        }
+    }
+
     /// A record that was ready before is news too, because the limit on locks may have held it back.
     fn refresh(&mut self, view: View<'_>, number: u32, work: impl FnOnce(&mut Lookahead, &State<'_>)) {
         self.change(view, number, |partition, state| work(&mut partition.lookahead, state));
@@ -433,13 +552,11 @@ impl OrderedQueue {
     pub(super) fn sweep(&mut self, view: View<'_>) -> Ends {
         let now = view.step.now;
         self.members.retain(|_, fetched_at| now.since(*fetched_at) < MEMBER_MEMORY);
-        if self.fetched_at.is_some_and(|at| now.since(at) >= IDLE_TIMEOUT) {
+        let has_delayed = self.partitions.values().any(|partition| partition.lookahead.delayed() > 0);
+        if !has_delayed && self.fetched_at.is_some_and(|at| now.since(at) >= IDLE_TIMEOUT) {
             self.fetched_at = None;
             self.partitions.retain(|_, partition| {
-                partition.reading = None;
-                partition.failures = 0;
-                partition.lacks_room = false;
-                partition.lookahead.forget_keys();
+                partition.forget_keys();
                 partition.lookahead.has_backoffs()
             });
             self.sleepers.clear();
@@ -464,12 +581,54 @@ impl OrderedQueue {
 
     /// Adds the records that no member could fetch now.
     pub(in crate::share_groups) fn add_in_flight(&self, view: View<'_>, in_flight: &mut InFlight) {
-        for Partition { span, lookahead, .. } in self.partitions.values() {
-            *in_flight.offsets.entry(span.start()).or_default() += lookahead.len() - lookahead.ready();
+        for (&number, partition @ Partition { span, lookahead, .. }) in &self.partitions {
+            // The look-ahead of an unordered group includes its locked records.
+            let offsets = in_flight.offsets.entry(span.start()).or_default();
+            *offsets = (*offsets).max(lookahead.len() - lookahead.ready() - lookahead.delayed());
+            if self.timing.is_some() {
+                in_flight.delayed.insert(span.start(), self.delayed_in(view, number, partition));
+            }
         }
         let delivered =
             stored_locks(view).iter().filter_map(|(place, lock)| self.deadlines.since(place, lock));
         in_flight.delivered_at = in_flight.delivered_at.max(delivered.max());
+    }
+
+    /// Adds what a group with a delay reports of it.
+    pub(in crate::share_groups) fn add_delay(&self, view: View<'_>, details: &mut Details) {
+        if self.timing.is_none() {
+            return;
+        }
+        let mut status = DelayStatus::default();
+        for row in &mut details.status.partitions {
+            row.is_full = row.locked >= view.locks_max;
+            let Some(partition) = self.partitions.get(&row.partition) else { continue };
+            let lookahead = &partition.lookahead;
+            status.waiting += self.delayed_in(view, row.partition, partition);
+            status.next_due = status.next_due.into_iter().chain(lookahead.first_time()).min();
+            if partition.failures >= FAILURES_REPORTED_MIN
+                && let Some(stored) = view.partition(row.partition)
+            {
+                let offset = lookahead.next_to_read(stored.state);
+                status.unreadable.get_or_insert(Unreadable { partition: row.partition, offset });
+            }
+        }
+        let read_and_waiting: u64 = self.partitions.values().map(|it| it.lookahead.delayed()).sum();
+        let is_stopped = self.partitions.values().any(|it| it.lacks_room && it.lookahead.ready() == 0);
+        status.is_holding_back = is_stopped && 2 * read_and_waiting > self.records();
+        details.delay = Some(status);
+    }
+
+    /// The records that wait for their time. Under a fixed delay, most of them are not read yet.
+    fn delayed_in(&self, view: View<'_>, number: u32, partition: &Partition) -> u64 {
+        let Partition { span, lookahead, arrivals, .. } = partition;
+        let Some(stored) = view.partition(number).filter(|stored| stored.span == *span) else { return 0 };
+        let mut first = lookahead.next_to_read(stored.state);
+        if lookahead.rest_due() <= view.step.reached {
+            let delay = self.timing.as_ref().map_or(Duration::ZERO, Timing::fixed_delay);
+            first = first.max(arrivals.first_within(delay, view.step.now));
+        }
+        lookahead.delayed() + arrivals.end().saturating_sub(first)
     }
 }
 
@@ -484,7 +643,15 @@ impl Partition {
             read_at: now,
             failures: 0,
             lacks_room: false,
+            arrivals: Arrivals::default(),
         }
+    }
+
+    fn forget_keys(&mut self) {
+        self.reading = None;
+        self.failures = 0;
+        self.lacks_room = false;
+        self.lookahead.forget_keys();
     }
 
     /// Including those that are being read.
@@ -501,7 +668,9 @@ impl Partition {
         locks_max: u64,
         visit: &mut Visit<'_>,
     ) -> Vec<RecordToLock> {
-        let locked = state.locks.len() as u64 + self.lookahead.granting();
+        let locked = state.locks.len() as u64
+            + state.memory_locks.map_or(0, Locks::locked)
+            + self.lookahead.granting();
         let share = (self.lookahead.ready() + locked).div_ceil(visit.members);
         let acquired = &mut visit.result.acquired;
         let mut records = Vec::new();
@@ -509,7 +678,7 @@ impl Partition {
             && let Some(record) = self.lookahead.first_ready(readable.end, state)
         {
             let is_last = record.deliveries >= state.step.rules.delivery_limit;
-            let may_be_alone = visit.request.acquire.may_be_alone && acquired.grants.is_empty();
+            let may_be_alone = visit.request.may_be_alone && acquired.grants.is_empty();
             let is_full = visit.records_left == 0 || records.len() as u64 >= share;
             if is_full
                 || (is_last && !may_be_alone)
@@ -528,7 +697,7 @@ impl Partition {
 
     /// Has further keys read, unless the members' next fetches will find enough ready records.
     fn read_ahead(&mut self, readable: Readable, state: &State<'_>, locks_max: u64, visit: &mut Visit<'_>) {
-        let acquire = &visit.request.acquire;
+        let acquire = visit.request;
         let demand = u64::from(acquire.records_max) * visit.members / acquire.partitions.len() as u64;
         let wanted = 2 * demand.clamp(1, locks_max);
         let start = self.lookahead.next_to_read(state.stored);
@@ -543,10 +712,19 @@ impl Partition {
         if self.reading.is_some() || self.read_at > state.step.now || visit.reads_left == 0 {
             return;
         }
+        let delay = visit.timing.as_ref().map(|timing| timing.delay.clone());
+        let has_header = delay.as_ref().is_some_and(|delay| delay.header.is_some());
+        // Headers are read even then, so that a bad one is found at once.
+        let is_rest_early = self.lookahead.rest_due() > state.step.reached;
+        if is_rest_early && !has_header {
+            return;
+        }
         let records = self.lookahead.len();
         let mut room = visit.memory_room.for_partition_with(records, visit.base_records);
         let mut end = readable.end;
-        let mut count_max = wanted.clamp(visit.base_records, RECORDS_PER_CALL_MAX);
+        // The more records have turned out to wait, the further it is to the next that is due.
+        let mut count_max =
+            wanted.max(self.lookahead.delayed()).clamp(visit.base_records, RECORDS_PER_CALL_MAX);
         match state.stored.runs.last().filter(|last| start < last.end) {
             // These offsets already count toward the topic's limit, which must not keep a new leader from them.
             Some(last) => {
@@ -556,8 +734,8 @@ impl Partition {
             None => room = room.min(visit.topic_room.for_partition_with(records, visit.base_records)),
         }
         if room < ROOM_MIN.min(end - start) {
-            self.lacks_room = true;
-            visit.result.lacks_room |= self.lookahead.ready() == 0;
+            self.lacks_room = !is_rest_early;
+            visit.result.lacks_room |= self.lacks_room && self.lookahead.ready() == 0;
             return;
         }
         let count_max = count_max.min(room).min(end - start);
@@ -573,6 +751,7 @@ impl Partition {
             start,
             end,
             count_max: count_max as u32,
+            delay,
         };
         visit.result.reads.push(Read { request, failures: self.failures });
     }

@@ -1,11 +1,13 @@
-//! Reads and hashes keys for the leader, on the node that serves a fetch. So the records still bypass the leader.
+//! Reads keys and times for the leader, on the node that serves a fetch. So the records still bypass the leader.
 
 use std::time::Duration;
 
 use super::calls::{Keys, KeysReply, ReadKeys};
 use crate::api::kafka::fetch::{self, Fetch, Idle, PartitionData, PartitionFetch};
 use crate::api::kafka::share::Partition;
+use crate::api::kafka::share_config::ShareConfig;
 use crate::api::session::Session;
+use crate::payload::{RecordKey, RecordTime};
 use crate::share_groups::Job;
 
 /// How long a read waits for a download or an unavailable range.
@@ -21,13 +23,13 @@ pub(super) async fn read_keys(job: &Job, request: ReadKeys) -> KeysReply {
     let holder = request.holder.clone();
     let found = job.with_env(move |env| {
         let login = env.share.sessions.login_of(&key.group, &holder)?;
-        Some((login, env.deps.ctx.meta.share_config(&key.group).is_committed))
+        Some((login, env.deps.ctx.meta.share_config(&key.group)))
     });
-    let Some((login, is_committed)) = found.await else { return KeysReply::NoSession };
-    read(job, &request, login, is_committed).await.map_or(KeysReply::Unreadable, KeysReply::Keys)
+    let Some((login, config)) = found.await else { return KeysReply::NoSession };
+    read(job, &request, login, &config).await.map_or(KeysReply::Unreadable, KeysReply::Keys)
 }
 
-async fn read(job: &Job, request: &ReadKeys, login: Session, is_committed: bool) -> Option<Keys> {
+async fn read(job: &Job, request: &ReadKeys, login: Session, config: &ShareConfig) -> Option<Keys> {
     let count_max = request.count_max as usize;
     let bytes_max = count_max.saturating_mul(READ_BYTES_PER_KEY).min(READ_BYTES_MAX);
     let partition = PartitionFetch {
@@ -48,11 +50,11 @@ async fn read(job: &Job, request: &ReadKeys, login: Session, is_committed: bool)
         bytes_min: 1,
         bytes_max,
         accepts_zstd: true,
-        is_committed,
+        is_committed: config.is_committed,
         // The user pays for these records when they are delivered.
         is_metered: false,
         // Its records have unknown keys, and a restored replica would bring them back.
-        stops_at_corruption: true,
+        stops_at_corruption: config.is_ordered,
     };
     let Ok(fetch::Reply::Fetched(mut fetched)) = job.request(login, fetch::Request::Fetch(fetch)).await
     else {
@@ -72,8 +74,15 @@ async fn read(job: &Job, request: &ReadKeys, login: Session, is_committed: bool)
     }
     let offsets = start.min(end)..end;
     fetched.memory.resize(fetched.memory.amount() + frames.decoded_bytes_max());
-    let records = job.compute(move || frames.record_keys(offsets, count_max)).await.ok()?;
+    let delay = request.delay.clone();
+    let list = move || match delay {
+        Some(delay) => {
+            Some(frames.record_times(offsets, count_max, delay.header.as_deref()).ok()?.into_iter().unzip())
+        }
+        None => Some((frames.record_keys(offsets, count_max).ok()?, Vec::new())),
+    };
+    let (records, times): (Vec<RecordKey>, Vec<RecordTime>) = job.compute(list).await?;
     drop(fetched.memory);
     let last_of_full = records.last().filter(|_| records.len() == count_max);
-    Some(Keys { start, end: last_of_full.map_or(end, |last| last.offset + 1), records })
+    Some(Keys { start, end: last_of_full.map_or(end, |last| last.offset + 1), records, times })
 }

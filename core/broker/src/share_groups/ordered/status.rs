@@ -16,7 +16,7 @@ use crate::share_groups::skip::first_failed;
 
 const BLOCKED_KEYS_MAX: usize = 5;
 /// A download or a failover makes a read fail once or twice.
-const FAILURES_REPORTED_MIN: u32 = 3;
+pub(super) const FAILURES_REPORTED_MIN: u32 = 3;
 /// A shorter hold is no sign of trouble, however short the locks are.
 const STUCK_HOLD_MIN: Duration = Duration::from_secs(5);
 /// A worker that renews its lock may take this many times as long as one that does not.
@@ -76,7 +76,7 @@ impl OrderedQueue {
             order.is_lookahead_full = order.waiting > 0;
             status.is_topic_full = order.waiting == 0;
         }
-        Details { status, dead_total: 0, order: Some(order) }
+        Details { status, dead_total: 0, order: Some(order), delay: None }
     }
 
     fn add_order(

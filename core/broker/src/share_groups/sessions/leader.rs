@@ -15,7 +15,9 @@ use crate::runtime::CallError;
 use crate::share_groups::calls::{
     Acquire, AcquireReply, Acquired, EndSession, Readable, Refusal, Settle, Verdict,
 };
-use crate::share_groups::ordered::calls::{AcquireInOrder, MemberLeft, SettleInOrder, Withdraw};
+use crate::share_groups::ordered::calls::{
+    AcquireDelayed, AcquireInOrder, MemberLeft, SettleInOrder, Withdraw,
+};
 use crate::share_groups::{Deps, Job};
 
 /// No fetch waits this long. But what is granted to a call that has timed out stays locked, and uses up a delivery.
@@ -59,12 +61,18 @@ pub(super) fn readable(deps: &mut Deps<'_>, wanted: &Wanted, is_committed: bool)
 /// An ordered group has a `claim`.
 pub(super) async fn acquire(job: &Job, request: Acquire, claim: Option<Claim>) -> Result<Acquired, Error> {
     let topic = request.key.topic;
-    let reply = match claim {
-        Some(claim) => {
+    let group = request.key.group.clone();
+    let delay = job.with(move |ctx| ctx.meta.share_config(&group).delay).await;
+    let reply = match (delay, claim) {
+        (Some(delay), _) => {
+            let request = AcquireDelayed { acquire: request, claim, delay };
+            call(job, topic, request, ACQUIRE_TIMEOUT).await?.ok_or(Error::Unknown)?
+        }
+        (None, Some(claim)) => {
             let request = AcquireInOrder { acquire: request, claim };
             call(job, topic, request, ACQUIRE_TIMEOUT).await?.ok_or(Error::Unknown)?
         }
-        None => call(job, topic, request, ACQUIRE_TIMEOUT).await?,
+        (None, None) => call(job, topic, request, ACQUIRE_TIMEOUT).await?,
     };
     match reply {
         AcquireReply::Acquired(acquired) => Ok(acquired),

@@ -1,5 +1,6 @@
 //! The requests of share sessions, together with the leader's locks: deliveries, waits, failovers, splits and holes.
 
+mod delayed;
 mod ordered;
 mod reports;
 

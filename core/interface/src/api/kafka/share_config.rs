@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use types::TopicName;
+use types::codec::Codec;
 pub use types::settings::OffsetReset;
 use types::settings::{self, Layers};
 
@@ -28,8 +29,18 @@ pub struct ShareConfig {
     pub members_max: usize,
     /// The wait before a record's second delivery.
     pub backoff: Duration,
+    /// `None` if every record is due at once.
+    pub delay: Option<Delay>,
     /// Without a target, dead records are discarded.
     pub dead_letters: Option<DeadLetterTarget>,
+}
+
+/// When a share group's records are due. A record waits for both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Delay {
+    pub after_append_ms: u64,
+    /// The name of the header that has a record's earliest time.
+    pub header: Option<Arc<str>>,
 }
 
 /// Where a share group's dead records go.
@@ -54,7 +65,11 @@ impl ShareConfig {
         let session_timeout = duration(settings::SHARE_SESSION_MS);
         let heartbeat = duration(settings::SHARE_HEARTBEAT_MS);
         let offset_reset = OffsetReset::parse(layers.get(settings::SHARE_OFFSET_RESET).value);
+        let header = Some(layers.get(settings::DELIVERY_TIME_HEADER).value).filter(|name| !name.is_empty());
+        let delay =
+            Delay { after_append_ms: number(settings::DELIVERY_DELAY_MS), header: header.map(Arc::from) };
         Self {
+            delay: (delay != Delay::default()).then_some(delay),
             offset_reset: offset_reset.unwrap_or(OffsetReset::Latest),
             is_committed: layers.get(settings::SHARE_ISOLATION).value == "read_committed",
             is_ordered: settings::is_true(layers.get(settings::KEY_ORDER).value),
@@ -117,6 +132,7 @@ mod tests {
             heartbeat_interval: Duration::from_secs(5),
             session_timeout: Duration::from_secs(45),
             members_max: types::limits::KAFKA_GROUP_MEMBERS_MAX,
+            delay: None,
             backoff: Duration::ZERO,
             dead_letters: None,
         };

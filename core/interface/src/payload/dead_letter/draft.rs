@@ -190,6 +190,10 @@ fn letter<'a>(
     let message = match death.cause {
         DeadCause::Rejected => "Offset rejected by client.",
         DeadCause::DeliveryLimit => "Offset delivery count exceeded the threshold.",
+        DeadCause::MalformedTime => {
+            "The delivery time header is not a decimal number of milliseconds since 1970."
+        }
+        DeadCause::TimeTooLate => "The delivery time is later than the topic keeps the record.",
     };
     let mut headers = vec![
         (dead_letter::TOPIC_HEADER, dead.topic.as_str().as_bytes()),

@@ -1,4 +1,4 @@
-//! The keys of a partition's records, by which an ordered share group decides what it may deliver.
+//! The keys and times of a partition's records, by which a share group decides what it may deliver.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -6,10 +6,13 @@ mod tests;
 
 use std::ops::Range;
 
+use kafka::batch::Record;
 use storage::format::batch::Batch;
+use types::WallTime;
 use types::codec::Codec;
 use xxhash_rust::xxh64::xxh64;
 
+use super::kafka_read::Stored;
 use super::{Frames, MalformedBatch, Projection, sparse};
 
 /// The gaps that one search may list.
@@ -22,6 +25,14 @@ pub struct RecordKey {
     pub offset: u64,
     /// `None` for a null key. An empty key has a hash. Locks store it, so the function must never change.
     pub hash: Option<u64>,
+}
+
+/// What decides when a record is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct RecordTime {
+    pub appended_at: WallTime,
+    /// The time in its header. Zero if it has no such header, and `None` if that is malformed.
+    pub requested: Option<WallTime>,
 }
 
 impl Frames {
@@ -102,6 +113,35 @@ impl Frames {
         offsets: Range<u64>,
         count_max: usize,
     ) -> Result<Vec<RecordKey>, MalformedBatch> {
+        self.list(offsets, count_max, |key, _, _| Ok(key))
+    }
+
+    /// Like [`record_keys`](Self::record_keys), with each record's times. The last header named `header` counts.
+    pub fn record_times(
+        &self,
+        offsets: Range<u64>,
+        count_max: usize,
+        header: Option<&str>,
+    ) -> Result<Vec<(RecordKey, RecordTime)>, MalformedBatch> {
+        let mut scratch = Vec::new();
+        self.list(offsets, count_max, |key, batch, stored| {
+            let requested = match (header, stored) {
+                (None, _) => Some(WallTime(0)),
+                (Some(name), Stored::Kafka(record)) => requested_time(&record, name),
+                (Some(name), Stored::Native(bytes)) => {
+                    requested_time(&Record::from_native(bytes, &mut scratch).ok_or(MalformedBatch)?, name)
+                }
+            };
+            Ok((key, RecordTime { appended_at: batch.header.append_time, requested }))
+        })
+    }
+
+    fn list<T>(
+        &self,
+        offsets: Range<u64>,
+        count_max: usize,
+        mut describe: impl FnMut(RecordKey, &Batch, Stored<'_>) -> Result<T, MalformedBatch>,
+    ) -> Result<Vec<T>, MalformedBatch> {
         let mut keys = Vec::new();
         for (projection, batch) in self.iter() {
             let start = projection.base + batch.header.base_offset.0;
@@ -113,18 +153,29 @@ impl Frames {
                 continue;
             }
             let mut unseen = start..end;
-            projection.walk_keys(batch, |offset, key, _| {
+            projection.walk_keys(batch, |offset, key, stored| {
                 let Some(offset) = offset else { return Ok(()) };
                 if !unseen.contains(&offset) {
                     return Err(MalformedBatch);
                 }
                 unseen.start = offset + 1;
                 if offsets.contains(&offset) && keys.len() < count_max {
-                    keys.push(RecordKey { offset, hash: key.map(|key| xxh64(key, 0)) });
+                    let hash = key.map(|key| xxh64(key, 0));
+                    keys.push(describe(RecordKey { offset, hash }, batch, stored)?);
                 }
                 Ok(())
             })?;
         }
         Ok(keys)
     }
+}
+
+/// See [`RecordTime::requested`].
+fn requested_time(record: &Record<'_>, header: &str) -> Option<WallTime> {
+    let Some((_, value)) = record.headers().filter(|(name, _)| *name == header.as_bytes()).last() else {
+        return Some(WallTime(0));
+    };
+    let digits = value.filter(|value| !value.is_empty() && value.iter().all(u8::is_ascii_digit))?;
+    let append = |ms: u64, digit: &u8| ms.saturating_mul(10).saturating_add(u64::from(digit - b'0'));
+    Some(WallTime(digits.iter().fold(0, append)))
 }

@@ -354,6 +354,20 @@ fn decoder_takes_only_canonical_runs() {
 }
 
 #[test]
+fn death_by_a_bad_time_needs_version_7_until_its_letter_is_written() {
+    let state = RunState::Dead { deliveries: 0, cause: DeadCause::MalformedTime };
+    let deaths = [Run { start: 1, end: 2, state }];
+    let mut vnode = queue();
+    let early = current(&vnode, 0, &deaths);
+    assert_eq!(run(&mut vnode, &early), Reply::Refused(Refusal::UnknownCommand));
+    run(&mut vnode, &Command::Upgrade { to: Version::RELEASE_0_7 });
+    store(&mut vnode, 0, &deaths);
+    assert_eq!(vnode.tables.version(), Version::RELEASE_0_7);
+    store(&mut vnode, 0, &[finished(1, 2)]);
+    assert_eq!(vnode.tables.version(), Version::RELEASE_0_6);
+}
+
+#[test]
 fn full_topic_refuses_more_runs_and_still_drains() {
     let mut vnode = queue();
     let alternating = Vec::from_iter((0..1_u64 << 20).map(|index| finished(2 * index + 1, 2 * index + 2)));

@@ -143,6 +143,12 @@ fn running_groups_change_their_protocol_in_both_directions() {
 
 #[test]
 #[ignore = "needs python"]
+fn delayed_jobs_are_never_early_and_those_with_bad_times_get_letters() {
+    run(Fixture::new(), install::python().args(["-I", &format!("{SOURCES}/delayed_jobs.py")]));
+}
+
+#[test]
+#[ignore = "needs python"]
 fn offsets_from_before_a_restore_skip_no_new_record() {
     let fixture = Fixture::new().with("MALACHI_RETENTION_INTERVAL_MS", "50");
     run(fixture, install::python().args(["-I", &format!("{SOURCES}/restored_offsets.py")]));

@@ -38,7 +38,13 @@ impl Fixture {
         State {
             stored: SharePartition { start: self.start, runs: &self.runs },
             locks: self.locks.of(KeySpan::new(0, 16).unwrap()),
-            step: Step { now: Instant(0).plus(self.seconds * SECOND), rules, ticket: Ticket(1) },
+            memory_locks: None,
+            step: Step {
+                now: Instant(0).plus(self.seconds * SECOND),
+                reached: WallTime(u64::from(self.seconds) * 1000),
+                rules,
+                ticket: Ticket(1),
+            },
         }
     }
 }
@@ -48,12 +54,18 @@ fn keys(start: u64, text: &str) -> Keys {
     let records = (start..).zip(text.bytes()).filter(|(_, letter)| *letter != b' ');
     let records =
         records.map(|(offset, letter)| RecordKey { offset, hash: (letter != b'.').then_some(letter.into()) });
-    Keys { start, end: start + text.len() as u64, records: records.collect() }
+    Keys { start, end: start + text.len() as u64, records: records.collect(), times: Vec::new() }
 }
 
 fn read(text: &str, fixture: &Fixture) -> Lookahead {
+    read_with_times(text, &[], fixture)
+}
+
+/// `times` has offsets, each with the second at which it is due.
+fn read_with_times(text: &str, times: &[(u64, u64)], fixture: &Fixture) -> Lookahead {
+    let times = times.iter().map(|(offset, second)| (*offset, WallTime(second * 1000))).collect();
     let mut lookahead = Lookahead::default();
-    assert!(lookahead.admit(&keys(0, text), &fixture.state()));
+    assert!(lookahead.admit(&keys(0, text), &Schedule { times, ..Schedule::default() }, &fixture.state()));
     lookahead
 }
 
@@ -90,9 +102,48 @@ fn ready_record_that_has_expired_gives_way_to_its_successor() {
 fn keys_that_leave_a_gap_are_not_admitted() {
     let fixture = Fixture::default();
     let mut lookahead = read("ab", &fixture);
-    assert!(!lookahead.admit(&keys(3, "c"), &fixture.state()));
-    assert!(lookahead.admit(&keys(1, "bcc"), &fixture.state()));
+    assert!(!lookahead.admit(&keys(3, "c"), &Schedule::default(), &fixture.state()));
+    assert!(lookahead.admit(&keys(1, "bcc"), &Schedule::default(), &fixture.state()));
     assert_eq!(grant_all(&mut lookahead, &fixture), [0, 1, 2]);
+}
+
+#[test]
+fn record_that_waits_for_its_time_holds_its_key() {
+    let mut fixture = Fixture::default();
+    let mut lookahead = read_with_times("aab.b.a", &[(0, 20), (3, 10), (4, 30)], &fixture);
+    assert_eq!([lookahead.delayed(), lookahead.waiting()], [4, 1]);
+    assert_eq!(grant_all(&mut lookahead, &fixture), [2, 5]);
+    for (seconds, expected, delayed) in [(9, &[][..], 4), (10, &[3], 3), (20, &[0], 0)] {
+        fixture.seconds = seconds;
+        lookahead.sweep(&fixture.state());
+        assert_eq!(grant_all(&mut lookahead, &fixture), expected);
+        assert_eq!(lookahead.delayed(), delayed);
+    }
+    fixture.start = 4;
+    lookahead.sweep(&fixture.state());
+    assert_eq!(grant_all(&mut lookahead, &fixture), [6]);
+    assert_eq!(lookahead.first_time(), Some(WallTime(30_000)));
+}
+
+#[test]
+fn waiting_record_that_expires_frees_its_key() {
+    let mut lookahead = read_with_times("aa", &[(0, 20)], &Fixture::default());
+    let later = Fixture::with(1, &[]);
+    lookahead.sweep(&later.state());
+    assert_eq!(grant_all(&mut lookahead, &later), [1]);
+    assert_eq!(lookahead.delayed(), 0);
+}
+
+#[test]
+fn records_that_are_given_back_are_read_again() {
+    let fixture = Fixture::default();
+    let mut lookahead = read_with_times("abacab", &[(0, 20)], &fixture);
+    lookahead.truncate(3);
+    assert_eq!([lookahead.delayed(), lookahead.waiting(), lookahead.ready()], [2, 0, 1]);
+    assert_eq!(lookahead.next_to_read(fixture.state().stored), 3);
+    assert!(lookahead.admit(&keys(3, "cab"), &Schedule::default(), &fixture.state()));
+    assert_eq!(grant_all(&mut lookahead, &fixture), [1, 3]);
+    assert_eq!([lookahead.delayed(), lookahead.waiting()], [3, 1]);
 }
 
 #[test]

@@ -214,9 +214,14 @@ fn type_of(name: &str) -> Type {
         Some(Kind::Boolean) => Type::Boolean,
         Some(Kind::Long(..) | Kind::Limit(..) | Kind::Millis(..)) => Type::Long,
         Some(Kind::Ratio) => Type::Double,
-        Some(Kind::Choice(_) | Kind::Attribute | Kind::Selector | Kind::OffsetReset | Kind::Topic) => {
-            Type::String
-        }
+        Some(
+            Kind::Choice(_)
+            | Kind::Attribute
+            | Kind::Selector
+            | Kind::OffsetReset
+            | Kind::Topic
+            | Kind::Header,
+        ) => Type::String,
         Some(Kind::List(_) | Kind::Replicas | Kind::Pairs) => Type::List,
         None if name == "advertised.listeners" => Type::List,
         None if name == "broker.rack" || name == settings::KEY_ROUTING => Type::String,
