@@ -12,6 +12,10 @@ pub const GROUP_HEADER: &str = "__dlq.errors.group";
 pub const DELIVERIES_HEADER: &str = "__dlq.errors.delivery.count";
 /// Why it died.
 pub const MESSAGE_HEADER: &str = "__dlq.errors.message";
+/// The id of the dead record's topic, in hexadecimal. It follows Kafka's six headers.
+pub const TOPIC_ID_HEADER: &str = "malachi-dlq-topic-id";
+/// Follows that if the record is part of a transaction that was not known to have committed.
+pub const UNDECIDED_HEADER: &str = "malachi-dlq-undecided";
 /// Why the letter lacks parts of its record. It precedes [`OMITTED_HEADER`].
 pub const CAUSE_HEADER: &str = "malachi-dlq-cause";
 /// The parts that the letter lacks. It counts only as the last header.
@@ -20,6 +24,12 @@ pub const OMITTED_HEADER: &str = "malachi-dlq-omitted";
 pub const ALL_OMITTED: &str = "key,value,headers";
 /// Ends the copy of a record without key, value and headers, which would otherwise look like no copy.
 pub const COPIED_HEADER: &str = "malachi-dlq-copied";
+/// Marks a copy that a replay has appended to a topic. Its value is the [`stand_in_key`].
+pub const REPLAYED_HEADER: &str = "malachi-dlq-replayed";
+
+/// A share group remembers at least this many of the records that were last replayed on one topic, and at most twice as
+/// many. Changing it needs a new machine version.
+pub const REPLAYS_REMEMBERED: usize = 32_768;
 
 /// The key of a letter that lacks its record's, in a compacted dead-letter topic.
 #[must_use]

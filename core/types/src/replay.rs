@@ -13,21 +13,27 @@ pub struct Report {
     pub progress_group: String,
     /// Whether the share group delivers each key's records in order.
     pub is_ordered: bool,
-    /// By topic.
+    /// By the topic of their records, or the one that gets their copies.
     pub sent: BTreeMap<String, Sent>,
     /// By cause and by the topic that the letters name.
     pub skipped: BTreeMap<(Cause, Option<String>), Skipped>,
+    /// Letters whose records were replayed before, and have not died since.
+    pub repeated: u64,
+    /// Letters that are left for a later replay, because this one does not select them.
+    pub unselected: u64,
     /// Records of the dead-letter topic that do not name this group.
     pub other_records: u64,
     /// Records that expired or were lost before a replay read them.
     pub missing_records: u64,
     /// The cursor at which the replay stops. The first step of a preview sets it.
     pub end: Option<String>,
-    /// The cursor that the last step has reached, unless that is the end.
+    /// Where the next step continues, unless the last one has reached the end.
     pub next: Option<String>,
+    /// Whether the last step has ended at a letter that the broker cannot take yet.
+    pub is_waiting: bool,
 }
 
-/// The letters that go back to one topic.
+/// The letters that are sent, for one topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sent {
     pub letters: u64,
@@ -45,14 +51,16 @@ pub struct Skipped {
 /// Why a letter that names the group is not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    NotCopied,
-    PartlyCopied,
-    Malformed,
-    OtherTopic,
+    Removed,
+    EarlierTopic,
     PermissionDenied,
     NoSuchTopic,
-    NoSuchPartition,
-    ReadOnly,
+    Malformed,
+    OtherTopic,
+    // The others concern only copies.
+    Uncommitted,
+    NotCopied,
+    PartlyCopied,
     KeyRequired,
     TooLarge,
 }
@@ -94,7 +102,7 @@ impl Report {
 pub const ORDER_WARNING: &str =
     "The group keeps each key in order, but a replayed record will follow its key's newer ones.";
 
-/// Why a replay into a compacted topic must be forced.
+/// Why a copy into a compacted topic must be forced.
 #[must_use]
 pub fn compaction_warning(topic: &str) -> String {
     format!(
@@ -103,10 +111,10 @@ pub fn compaction_warning(topic: &str) -> String {
 }
 
 impl Cause {
-    /// Whether the cause may be removed. A replay stops before such a letter, unless it is told to pass it.
+    /// Whether a job would be lost with the letter. A replay leaves it and fails, unless it is told to pass it.
     #[must_use]
     pub fn blocks(self) -> bool {
-        !matches!(self, Self::NotCopied | Self::PartlyCopied | Self::Malformed | Self::OtherTopic)
+        !matches!(self, Self::Malformed | Self::OtherTopic)
     }
 
     /// The name in JSON and in tables.
@@ -119,8 +127,9 @@ impl Cause {
             Self::OtherTopic => "other_topic",
             Self::PermissionDenied => "permission_denied",
             Self::NoSuchTopic => "no_such_topic",
-            Self::NoSuchPartition => "no_such_partition",
-            Self::ReadOnly => "read_only",
+            Self::Removed => "removed",
+            Self::EarlierTopic => "earlier_topic",
+            Self::Uncommitted => "uncommitted",
             Self::KeyRequired => "key_required",
             Self::TooLarge => "too_large",
         }
@@ -134,10 +143,11 @@ impl Cause {
             Self::PartlyCopied => "The letter lacks its record's key or headers.",
             Self::Malformed => "The headers are not those of a dead letter.",
             Self::OtherTopic => "The group does not read the topic now, or this user may not see the topic.",
-            Self::PermissionDenied => "This user may not produce to the topic.",
+            Self::PermissionDenied => "This user may not consume the topic as this group.",
             Self::NoSuchTopic => "The topic is being deleted.",
-            Self::NoSuchPartition => "The topic does not have the record's partition.",
-            Self::ReadOnly => "The topic is sealed, or is being imported.",
+            Self::Removed => "The topic no longer has the record: retention or compaction has removed it.",
+            Self::EarlierTopic => "The record was in an earlier topic of this name.",
+            Self::Uncommitted => "The record may be part of a transaction that has not committed.",
             Self::KeyRequired => "The record has no key, and the topic is compacted.",
             Self::TooLarge => "The record is larger than MALACHI_MAX_FRAME_SIZE allows.",
         }

@@ -19,6 +19,7 @@ pub mod import;
 mod operations;
 pub mod partitions;
 pub mod reason;
+pub mod redelivery;
 pub mod request;
 pub mod response;
 pub mod scan;

@@ -486,6 +486,8 @@ operations! {
     135 "group_progress" GroupProgress { topic: Str, group: Str } -> GroupProgress, Reads;
     /// Returns a share group's locks, redeliveries and dead records on a topic.
     136 "describe_share_group" DescribeShareGroup { topic: Str, group: Str } -> ShareGroup, Reads;
+    /// Makes the records that dead letters name available again to their share group.
+    137 "redeliver" Redeliver(Box<crate::redelivery::Redeliver>) -> Redelivered, Writes;
     /// Lists consumer groups with their last measured states: all, or those with this topic or name.
     213 "list_group_states" ListGroupStates {
         topic: Str,
@@ -595,7 +597,7 @@ mod tests {
             actual,
             expected
                 .chain(110..=122)
-                .chain([125, 126, 130, 131, 135, 136, 140, 141, 150])
+                .chain([125, 126, 130, 131, 135, 136, 137, 140, 141, 150])
                 .chain(151..=153)
                 .chain([156, 170, 171])
                 .chain(178..=185)

@@ -235,6 +235,19 @@ fn request_of_any_key() -> impl Strategy<Value = Request> {
         }
         ApiKey::GroupProgress => Request::GroupProgress { topic: a, group: b },
         ApiKey::DescribeShareGroup => Request::DescribeShareGroup { topic: a, group: b },
+        ApiKey::Redeliver => Request::Redeliver(Box::new(wire::redelivery::Redeliver {
+            topic: a,
+            group: b,
+            purpose: wire::redelivery::Purpose::Copy,
+            dry_run: d.is_some(),
+            key: c,
+            letters: vec![wire::redelivery::Letter {
+                partition: n,
+                offset: x,
+                topic: None,
+                written_at_ms: x,
+            }],
+        })),
         ApiKey::GroupLag => Request::GroupLag { topic: a, group: b, from_range: x, max: n },
         ApiKey::UnlockUser => Request::UnlockUser { username: a, address: b },
         ApiKey::ListUsersPage => Request::ListUsersPage { after: a, max: n },

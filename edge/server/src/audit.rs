@@ -409,6 +409,9 @@ impl Change {
                     .with("group", text(&reset.group))
                     .with("partition", partition.to_string())
             }
+            Wire::Redeliver(request) if !request.dry_run => Self::named(Kind::GroupReset, &request.topic)
+                .with("group", text(&request.group))
+                .with("letters", request.letters.len() as u64),
             Wire::SkipRecord { topic, group, id } => {
                 Self::named(Kind::RecordSkipped, topic).with("group", text(group)).with("record", text(id))
             }
@@ -577,6 +580,7 @@ impl Change {
             | Wire::NextRecords { .. }
             | Wire::GroupProgress { .. }
             | Wire::DescribeShareGroup { .. }
+            | Wire::Redeliver(_)
             | Wire::ListGroupStates { .. }
             | Wire::ListTransactions { .. }
             | Wire::DescribeWithheld { .. }

@@ -12,9 +12,13 @@ pub struct Replay {
     /// The consumer group on the dead-letter topic that stores how far the replays have come.
     pub progress_group: String,
     pub dry_run: bool,
-    /// Sorted by topic. Every group of these topics receives the records again.
+    /// Sorted by the topic of their records, or the one that gets their copies.
     pub sent: Vec<SentLetters>,
     pub skipped: Vec<SkippedLetters>,
+    /// Letters whose records were replayed before, and have not died since. They are not sent again.
+    pub repeated: u64,
+    /// Letters that are not selected. They are left for a later replay.
+    pub unselected: u64,
     /// Records of the dead-letter topic that do not name this group. They are left to their own groups.
     pub other_records: u64,
     /// Records of the dead-letter topic that expired or were lost before a replay read them.
@@ -27,9 +31,12 @@ pub struct Replay {
     /// Repeat the request with `end`, and with this as `after`. Null once the end is reached.
     #[schema(required)]
     pub next: Option<String>,
+    /// Whether the replay waits for the workers to make room among the topic's unfinished records, or for a record's
+    /// newest letter to be written.
+    pub waiting: bool,
 }
 
-/// The dead letters that go back to one topic.
+/// The dead letters that are sent, for one topic.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SentLetters {
     pub topic: String,
@@ -43,12 +50,13 @@ pub struct SkippedLetters {
     #[schema(required)]
     pub topic: Option<String>,
     pub letters: u64,
-    /// `not_copied`, `partly_copied`, `malformed` or `other_topic`. Or one that blocks: `permission_denied`,
-    /// `no_such_topic`, `no_such_partition`, `read_only`, `key_required` or `too_large`.
+    /// `malformed` or `other_topic`. Or one that blocks: `removed`, `earlier_topic`, `permission_denied` or
+    /// `no_such_topic`, and with `to_topic` also `uncommitted`, `not_copied`, `partly_copied`, `key_required` or
+    /// `too_large`.
     pub cause: &'static str,
     /// The cause, for people.
     pub description: &'static str,
-    /// Whether a replay stops before these letters, unless it has `skip_blocked`.
+    /// Whether a replay leaves these letters and fails, unless it has `skip_blocked`.
     pub blocks: bool,
     /// The record id of the first one in the dead-letter topic.
     pub first_id: String,
@@ -75,11 +83,14 @@ impl Replay {
             dry_run,
             sent: sent.collect(),
             skipped: skipped.collect(),
+            repeated: report.repeated,
+            unselected: report.unselected,
             other_records: report.other_records,
             missing_records: report.missing_records,
             force_warning: report.force_warning(),
             end: report.end.clone().unwrap_or_default(),
             next: report.next.clone(),
+            waiting: report.is_waiting,
         }
     }
 }

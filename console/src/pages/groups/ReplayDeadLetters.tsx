@@ -1,4 +1,5 @@
-import { Checkbox, Text } from "@mantine/core";
+import { Checkbox, NumberInput, SimpleGrid, Text, TextInput } from "@mantine/core";
+import { useDebouncedValue } from "@mantine/hooks";
 import { notifications } from "@mantine/notifications";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
@@ -19,9 +20,13 @@ import { recordPath } from "@/lib/url";
 
 type Replay = Schema<"Replay">;
 type Row = Schema<"SentLetters"> | Schema<"SkippedLetters">;
+/** Which letters to replay, and where to. */
+type Choice = Omit<Schema<"ReplayDeadLetters">, "dry_run" | "end" | "after" | "force" | "skip_blocked">;
 
 /** The broker bounds the rows of one step in the same way. */
 const SKIPPED_ROWS_MAX = 100;
+/** A group remembers this many replayed records. Behind a blocked letter, more could be sent twice. */
+const REPLAYS_REMEMBERED = 32_768;
 
 /**
  * A step may wait 30 s for a rate limit at each of its produces and commits. The broker goes on after the
@@ -51,6 +56,8 @@ function addStep(total: Replay, step: Replay): Replay {
     sent: addRows(total.sent, step.sent),
     skipped: addRows(total.skipped, step.skipped),
     other_records: total.other_records + step.other_records,
+    repeated: total.repeated + step.repeated,
+    unselected: total.unselected + step.unselected,
     missing_records: total.missing_records + step.missing_records,
     force_warning: total.force_warning ?? step.force_warning,
   };
@@ -95,10 +102,12 @@ export function ReplayDeadLetters({ group, name }: { group: string; name: string
 function ReplayDialog({ group, name, onClose }: { group: string; name: string; onClose: () => void }) {
   const [force, setForce] = useState(false);
   const [skipBlocked, setSkipBlocked] = useState(false);
-  const [sentSoFar, setSentSoFar] = useState(0);
+  const [soFar, setSoFar] = useState<Replay>();
+  const [typed, setTyped] = useState<Choice>({});
+  const [choice] = useDebouncedValue(typed, 400);
   const preview = useQuery({
-    queryKey: ["replay-preview", group],
-    queryFn: ({ signal }) => replay(group, { dry_run: true }, { signal }),
+    queryKey: ["replay-preview", group, choice],
+    queryFn: ({ signal }) => replay(group, { ...choice, dry_run: true }, { signal }),
     gcTime: 0,
     // The end must not move while the preview is being read.
     refetchOnReconnect: false,
@@ -106,9 +115,8 @@ function ReplayDialog({ group, name, onClose }: { group: string; name: string; o
   });
   const send = useMutation({
     mutationFn(end: string) {
-      setSentSoFar(0);
-      const onStep = (total: Replay) => setSentSoFar(count(total.sent));
-      return replay(group, { end, force, skip_blocked: skipBlocked }, { onStep });
+      setSoFar(undefined);
+      return replay(group, { ...choice, end, force, skip_blocked: skipBlocked }, { onStep: setSoFar });
     },
     onSuccess({ sent, skipped }) {
       const message = `Sent ${plural(count(sent), "dead letter")}, and skipped ${formatCount(count(skipped))}`;
@@ -122,18 +130,21 @@ function ReplayDialog({ group, name, onClose }: { group: string; name: string; o
   const blocked = count(data?.skipped.filter((row) => row.blocks) ?? []);
   const warning = data?.force_warning;
   const hasLetters = !!data && data.sent.length + data.skipped.length > 0;
-  const isAccepted = (!warning || force) && (blocked === 0 || skipBlocked);
+  const sent = count(data?.sent ?? []);
+  const mayLeaveBlocked = sent > 0 && sent + (data?.repeated ?? 0) <= REPLAYS_REMEMBERED;
+  const isAccepted = (!warning || force) && (blocked === 0 || skipBlocked || mayLeaveBlocked);
   return (
     <Confirm
       title={`Replay the dead letters of ${name}`}
       confirmLabel="Replay"
       size={720}
-      disabled={!hasLetters || !isAccepted || preview.isFetching}
+      disabled={!hasLetters || !isAccepted || preview.isFetching || typed !== choice}
       mutation={send}
       onConfirm={() => data && send.mutate(data.end)}
       onClose={onClose}
     >
-      <Loaded query={preview}>{(total) => <Preview total={total} />}</Loaded>
+      <ChoiceFields disabled={send.isPending} onChange={(change) => setTyped({ ...typed, ...change })} />
+      <Loaded query={preview}>{(total) => <Preview total={total} toTopic={choice.to_topic} />}</Loaded>
       {hasLetters && data.force_warning && (
         <Checkbox
           label="Send them out of order"
@@ -145,13 +156,61 @@ function ReplayDialog({ group, name, onClose }: { group: string; name: string; o
       {blocked > 0 && (
         <Checkbox
           label={`Skip ${plural(blocked, "blocked letter")} for good`}
-          description="Otherwise remove the cause first. No later replay sends a skipped letter."
+          description="Otherwise they stay, so that you can remove the cause or send their copies to a topic."
           checked={skipBlocked}
           onChange={() => setSkipBlocked(!skipBlocked)}
         />
       )}
-      {send.isPending && sentSoFar > 0 && <Text role="status">Sent {formatCount(sentSoFar)} so far.</Text>}
+      {send.isPending && soFar && (
+        <Text role="status">
+          Sent {formatCount(count(soFar.sent))} so far.
+          {soFar.waiting && " Waiting for the workers to make room."}
+        </Text>
+      )}
     </Confirm>
+  );
+}
+
+function ChoiceFields({ disabled, onChange }: { disabled: boolean; onChange: (change: Choice) => void }) {
+  const text = (label: string, name: "topic" | "key" | "to_topic") => (
+    <TextInput
+      label={label}
+      disabled={disabled}
+      onChange={({ target }) => onChange({ [name]: target.value || undefined })}
+    />
+  );
+  const number = (label: string, name: "partition" | "first_offset" | "last_offset") => (
+    <NumberInput
+      label={label}
+      disabled={disabled}
+      allowNegative={false}
+      allowDecimal={false}
+      hideControls
+      onChange={(value) => onChange({ [name]: value === "" ? undefined : Number(value) })}
+    />
+  );
+  const time = (label: string, name: "since_ms" | "until_ms") => (
+    <TextInput
+      label={label}
+      type="datetime-local"
+      disabled={disabled}
+      onChange={({ target }) => onChange({ [name]: new Date(target.value).getTime() || undefined })}
+    />
+  );
+  return (
+    <details>
+      <summary>Select letters, or send copies to a topic</summary>
+      <SimpleGrid cols={2} mt="sm">
+        {text("Topic", "topic")}
+        {number("Partition", "partition")}
+        {number("First offset", "first_offset")}
+        {number("Last offset", "last_offset")}
+        {time("Letters since", "since_ms")}
+        {time("Letters before", "until_ms")}
+        {text("Key", "key")}
+        {text("Send copies to topic", "to_topic")}
+      </SimpleGrid>
+    </details>
   );
 }
 
@@ -181,20 +240,29 @@ function columnsFor(deadLetterTopic: string): Column<Row>[] {
   ];
 }
 
-function Preview({ total }: { total: Replay }) {
+function Preview({ total, toTopic }: { total: Replay; toTopic?: string | null }) {
   const { sent, skipped, dead_letter_topic: topic, missing_records: missing } = total;
   const rows = [...sent, ...skipped];
   const foreign = count(skipped.filter((row) => row.cause === "other_topic"));
   return (
     <>
-      {rows.length === 0 && <div>{topic} has no letters of this group that are still to be replayed.</div>}
+      {rows.length === 0 && (
+        <div>
+          {topic} has no{total.unselected > 0 && " such"} letters of this group that are still to be replayed.
+        </div>
+      )}
       {rows.length > 0 && (
         <DataTable label="Dead letters" columns={columnsFor(topic)} rows={rows} pageSize={10} />
       )}
-      {sent.length > 0 && (
-        <Notice tone="warn" title="Every group of these topics will see the records again">
-          The replay sends {plural(count(sent), "letter")} from {topic}. Later ones are left for the next
-          replay. Ordered groups get each record after the newer ones of its key. This cannot be undone.
+      {sent.length > 0 && !toTopic && (
+        <div>
+          This group alone will get {plural(count(sent), "record")} again. Later letters of {topic} are left
+          for the next replay.
+        </div>
+      )}
+      {sent.length > 0 && toTopic && (
+        <Notice tone="warn" title={`Every group of ${toTopic} will see the copies`}>
+          The replay appends {plural(count(sent), "record")} from {topic}. This cannot be undone.
         </Notice>
       )}
       {foreign > 0 && (

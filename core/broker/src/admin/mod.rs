@@ -34,6 +34,7 @@ mod preview;
 pub(crate) mod promotion;
 pub(crate) mod quotas;
 pub(crate) mod raft_status;
+pub(crate) mod redelivery;
 mod ring;
 pub(crate) mod segments;
 pub(crate) mod settings;

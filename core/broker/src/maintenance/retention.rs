@@ -312,7 +312,8 @@ impl Retention {
         let segments: Vec<(SegmentId, &Segment)> = vnode.segments_of(range).take(WINDOW).collect();
         let sizes = segments.iter().map(|(_, segment)| segment.sealed_bytes());
         let later_bytes = sizes.fold(vnode.range_totals(range).1, u64::saturating_sub);
-        let row = vnode.range(range).filter(|_| bounds.depends_on_groups());
+        let is_moving_back = ctx.positions.redelivering.contains_key(&range.topic);
+        let row = vnode.range(range).filter(|_| bounds.depends_on_groups() && !is_moving_back);
         let read = row.and_then(|row| consumed_by_all(vnode, range, row)).unwrap_or(Offset::ZERO);
         // A segment that is dated in the future is at least as old as the next one that is not, and as the
         // first sweep that saw it.

@@ -7,7 +7,7 @@ use metadata::vnode::{Live, RunState, Runs};
 use peer::message::group::{Committed, GroupKey, ShareOutcomes};
 use types::collections::{SortedMap, SortedSet};
 use types::cursor::SpanPosition;
-use types::{GroupName, Instant, ResetEpoch, WallTime};
+use types::{GroupName, Instant, ResetEpoch, TopicId, WallTime};
 
 use super::catalog::Catalog;
 
@@ -16,6 +16,8 @@ pub(crate) struct Positions {
     pub(crate) fetched: SortedMap<GroupKey, Answer>,
     /// For the share groups whose locks this node holds. `share_groups` updates it every second while they fetch.
     pub(crate) in_flight: SortedMap<GroupKey, InFlight>,
+    /// Counts the redeliveries that this node is proposing. Retention must not go by their groups' positions meanwhile.
+    pub(crate) redelivering: SortedMap<TopicId, u32>,
 }
 
 /// The records of a share group that are locked or backing off. They count as lag, but no member could fetch them.
@@ -47,6 +49,12 @@ pub(crate) struct Answer {
 }
 
 impl Positions {
+    pub(crate) fn on_redelivery_ended(&mut self, topic: TopicId) {
+        if let Some(count) = self.redelivering.remove(&topic).filter(|count| *count > 1) {
+            self.redelivering.insert(topic, count - 1);
+        }
+    }
+
     /// Empty if the group has never committed, and `None` if this node does not know or the topic is absent.
     pub(crate) fn committed<'a>(&'a self, meta: &'a Catalog, key: &GroupKey) -> Option<&'a [SpanPosition]> {
         let topic = meta.resolve(key.topic).ok()?;

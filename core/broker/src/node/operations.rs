@@ -207,6 +207,11 @@ pub(super) fn dispatch(node: &mut Node, id: RequestId, session: &Session, reques
             node.groups.find_next(deps!(node, groups), id, session, key, task);
             PENDING
         }
+        R::Redeliver(letters) => {
+            let key = group_key(resolve_topic(&ctx.meta, &letters.topic)?, &letters.group)?;
+            let reader = session.clone();
+            admin.serve_in_share(id, session, move |job| admin::redelivery::serve(job, reader, key, *letters))
+        }
 
         // Transactions.
         R::ListTransactions { topic, id: wanted } => {

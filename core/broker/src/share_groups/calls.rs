@@ -27,6 +27,7 @@ pub(super) const SERVED_MAX: usize = 16_384;
 
 pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
     match kind {
+        super::redelivery::Reopen::KIND => serve::<super::redelivery::Reopen>(&job, body).await,
         Acquire::KIND => serve::<Acquire>(&job, body).await,
         Settle::KIND => serve::<Settle>(&job, body).await,
         EndSession::KIND => serve::<EndSession>(&job, body).await,

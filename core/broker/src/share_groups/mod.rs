@@ -25,6 +25,7 @@ mod locks;
 pub(crate) mod ordered;
 mod queue;
 mod queues;
+pub(crate) mod redelivery;
 mod sessions;
 pub(crate) mod skip;
 

@@ -77,6 +77,8 @@ pub(super) struct Entry {
     locked: u64,
     /// Whether a proposal to pass expired offsets is in flight.
     is_passing_expired: bool,
+    /// The group's count of redeliveries, when the keys were read.
+    redeliveries: u64,
 }
 
 /// Outcomes whose offsets stay locked until [`commit`] ends.
@@ -168,6 +170,11 @@ impl Queues {
             .unwrap_or_else(|| Entry::new(live.reset_epoch(), ctx.rt.random() as u32));
         if let Some(user) = user {
             entry.user = user.clone();
+        }
+        let redeliveries = live.share_redeliveries(&key.group);
+        if entry.redeliveries != redeliveries {
+            entry.redeliveries = redeliveries;
+            entry.ordered.read_keys_again();
         }
         entry.stored = live.share_unfinished(&key.group);
         let room = topic.room(&entry, live.share_unfinished_total());
@@ -361,6 +368,7 @@ impl Entry {
             stored: 0,
             locked: 0,
             is_passing_expired: false,
+            redeliveries: 0,
         }
     }
 

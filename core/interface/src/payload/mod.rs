@@ -33,7 +33,9 @@ use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, Producer
 use wire::request::Routing;
 
 pub use compact::{Aborted, Deleted, KeyMap, Rewriter, Rules, Source, work_bytes};
-pub use dead_letter::{Built, DeadLetterBatch, DeadRecords, Holes, Incomplete, LetterLimits, Omission};
+pub use dead_letter::{
+    Built, DeadLetterBatch, DeadRecords, FoundRecord, Holes, Incomplete, LetterLimits, Omission,
+};
 pub use import::ImportedFrames;
 pub use import::{imported_header, is_imported};
 pub use kafka_batch::KafkaBatch;

@@ -171,6 +171,8 @@ pub enum Command {
     LockRecords(super::LockRecords) = 242,
     /// Ends locks and records their outcomes: all of them, or none if one of the locks has ended before.
     EndLocks(super::EndLocks) = 243,
+    /// Makes finished records available again to one share group: all of them, or none if one has an obstacle.
+    Redeliver(super::Redeliver) = 247,
     /// Raises the epoch of a coordinator topic, which it creates if necessary.
     OpenCoordinator(super::OpenCoordinator) = 110,
     /// Creates, changes or deletes a Kafka group in a coordinator topic.
@@ -264,7 +266,9 @@ impl Command {
             | Self::LockRecords(_)
             | Self::EndLocks(_)
             | Self::ReleaseAssignments(_) => Version::RELEASE_0_6,
-            Self::ChangeLosses { .. } | Self::CommitStarts { .. } => Version::RELEASE_0_7,
+            Self::ChangeLosses { .. } | Self::CommitStarts { .. } | Self::Redeliver(_) => {
+                Version::RELEASE_0_7
+            }
             _ => Version::FIRST,
         }
     }

@@ -28,6 +28,12 @@ impl Origin {
 }
 
 impl Topic {
+    /// Whether it was imported from the topic with this id. The importer's name for that ends with it, as a UUID.
+    #[must_use]
+    pub fn is_copy_of(&self, id: types::TopicId) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.source.replace('-', "").ends_with(&id.to_string()))
+    }
+
     /// Whether only the importer may append. Retention waits too, because the topic follows its source's starts.
     /// An undelete resumes the import, so this also holds for a deleted topic.
     #[must_use]

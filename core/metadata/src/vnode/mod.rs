@@ -70,6 +70,7 @@ mod range;
 mod range_removal;
 mod read;
 mod recovery;
+mod redelivery;
 mod refusal;
 mod release;
 mod remote;
@@ -141,6 +142,7 @@ pub use producer_pages::{PageEnd, ProducerPage};
 pub use producers::{AdvanceProducers, ForgetProducers, ProducerRow, ProducerRows, ProducerSnapshot};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
+pub use redelivery::{Obstacle, Redeliver, Redelivery};
 pub use refusal::Refusal;
 pub use release::ReleaseAssignments;
 pub use remote::{AttachRemote, Remote, RemoteChange, Span, TierTotals, UploadName};
@@ -472,6 +474,7 @@ impl Vnode {
             Command::StoreOutcomes(outcomes) => self.store_outcomes(&outcomes),
             Command::LockRecords(request) => self.lock_records(&request),
             Command::EndLocks(request) => self.end_locks(&request),
+            Command::Redeliver(request) => self.redeliver(&request),
             Command::SetShareStarts(set) => self.set_share_starts(&set),
             Command::OpenCoordinator(open) => self.open_coordinator(open),
             Command::StoreGroup(store) => self.store_group(store),

@@ -168,7 +168,8 @@ impl GroupPositions {
         let share = self.share.as_ref().map_or(0, |share| key + share.encoded_bytes());
         let marks = if self.marks.is_empty() { 0 } else { key + self.marks.encoded_bytes() };
         let extension = self.extension().map_or(0, |extension| key + extension.encoded_bytes());
-        key + Self::BYTES_MIN + positions + kafka + floor + share + marks + extension
+        let redelivered = self.redelivered().map_or(0, |redelivered| key + redelivered.encoded_bytes());
+        key + Self::BYTES_MIN + positions + kafka + floor + share + marks + extension + redelivered
     }
 
     fn offset_bytes(&self) -> usize {

@@ -186,6 +186,17 @@ impl Runs {
         }
     }
 
+    /// Leaves `offset` without a run, if it is finished.
+    pub(super) fn reopen(&mut self, offset: u64) {
+        let Some(&run) = self.at(offset).filter(|run| run.state == RunState::Finished) else { return };
+        self.remove(run);
+        for rest in [Run { end: offset, ..run }, Run { start: offset + 1, ..run }] {
+            if rest.start < rest.end {
+                self.insert(rest);
+            }
+        }
+    }
+
     /// `run` must be one of the runs.
     pub(super) fn remove(&mut self, run: Run) {
         self.by_end.remove(&run.end);

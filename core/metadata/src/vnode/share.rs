@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - A row keeps its kind until it is deleted. Each kind refuses the commands of the other.
-//! - Whatever else moves a position drops the runs of its span. That can repeat a record, but never skips one.
+//! - Apart from a [redelivery](super::redelivery), whatever else moves a position drops the runs of its span. That
+//!   can repeat a record, but never skips one.
 //! - A share group's row never expires.
 
 use types::codec::Codec;
@@ -167,6 +168,7 @@ impl Vnode {
         self.count_expired_in(topic, group, &progress.spans(), outcomes.at, |vnode| {
             vnode.tables.store_progress(topic, group, progress, outcomes.at)
         })?;
+        self.tables.unmark_dead(outcomes);
         Ok(died)
     }
 
@@ -211,7 +213,7 @@ impl Export {
 
 /// The new progress of some partitions, by the start of their spans.
 #[derive(Default)]
-struct Progress {
+pub(super) struct Progress {
     runs: SortedMap<u64, SpanRuns>,
     positions: SortedMap<u64, SpanPosition>,
     /// The offsets that it makes dead.
@@ -219,12 +221,12 @@ struct Progress {
 }
 
 impl Progress {
-    fn set(&mut self, chain: Chain<'_>, runs: SpanRuns) {
+    pub(super) fn set(&mut self, chain: Chain<'_>, runs: SpanRuns) {
         self.positions.insert(chain.span().start(), chain.position_at(runs.start));
         self.runs.insert(chain.span().start(), runs);
     }
 
-    fn spans(&self) -> Vec<KeySpan> {
+    pub(super) fn spans(&self) -> Vec<KeySpan> {
         self.runs.values().map(|runs| runs.span).collect()
     }
 
@@ -329,7 +331,7 @@ impl Tables {
     }
 
     /// Creates the row if there is none. `progress` must not be empty then.
-    fn store_progress(
+    pub(super) fn store_progress(
         &mut self,
         topic: TopicId,
         group: &GroupName,

@@ -14,6 +14,7 @@ use types::KeySpan;
 use types::codec::{self, Codec, Reader, Writer};
 use types::collections::SortedMap;
 
+use super::redelivery::Redelivered;
 use super::runs::{Run, RunState, Runs};
 use super::share_locks::ShareLocks;
 
@@ -47,6 +48,15 @@ impl SpanRuns {
             after.start = first.end;
         }
         after
+    }
+
+    /// Makes a finished offset one that was never delivered.
+    pub(super) fn reopen(&mut self, offset: u64) {
+        if offset < self.start {
+            self.runs.record(offset, Run { start: offset, end: self.start, state: RunState::Finished });
+            self.start = offset;
+        }
+        self.runs.reopen(offset);
     }
 
     fn totals(&self) -> RunTotals {
@@ -103,6 +113,8 @@ pub(super) struct ShareRuns {
     totals: RunTotals,
     /// It is stored in a section of its own.
     pub(super) extension: Extension,
+    /// So is this.
+    pub(super) redelivered: Redelivered,
 }
 
 /// What machine version 6 has added to the row of a share group.
@@ -135,6 +147,7 @@ impl ShareRuns {
             + self.spans.len() * SPAN_BYTES
             + self.totals.runs * RUN_BYTES
             + self.extension.locks.bytes()
+            + self.redelivered.bytes()
     }
 
     /// Like `encoded_len`, without visiting the runs.

@@ -2,7 +2,7 @@
 //!
 //! The positions of a share group are in the ordinary table, whose layout is unchanged. A row is a share group's if
 //! this section lists it. A state without share groups has no such section, so machine version 4 reads it.
-//! What version 6 has added is in a further section, in the same way.
+//! What versions 6 and 7 have added is in further sections, in the same way.
 
 use bytes::BytesMut;
 use imbl::{OrdMap, OrdSet};
@@ -11,6 +11,7 @@ use types::collections::SortedMap;
 use types::{GroupName, TopicId};
 
 use super::position::{GroupPositions, Positions};
+use super::redelivery::Redelivered;
 use super::share_runs::{Extension, RunTotals, ShareRuns};
 use super::tables::Tables;
 use crate::sections::{Error, Sections, put_section};
@@ -21,6 +22,8 @@ pub(super) struct ShareIndex {
     groups: usize,
     /// Those of `groups` whose [`Extension`] is not empty.
     extended: usize,
+    /// Those whose [`Redelivered`] is not empty.
+    redelivered: usize,
     /// Only topics that have runs.
     totals: OrdMap<TopicId, RunTotals>,
     with_dead_records: OrdSet<(TopicId, GroupName)>,
@@ -35,6 +38,10 @@ impl ShareIndex {
         self.extended > 0
     }
 
+    pub(super) fn has_redeliveries(&self) -> bool {
+        self.redelivered > 0
+    }
+
     pub(super) fn totals_of(&self, topic: TopicId) -> RunTotals {
         self.totals.get(&topic).copied().unwrap_or_default()
     }
@@ -47,6 +54,7 @@ impl ShareIndex {
         let Some(own) = row.share.as_deref().map(ShareRuns::totals) else { return };
         self.groups += 1;
         self.extended += usize::from(row.extension().is_some());
+        self.redelivered += usize::from(row.redelivered().is_some());
         if own.runs > 0 {
             self.totals.entry(topic).or_default().add(own);
         }
@@ -59,6 +67,7 @@ impl ShareIndex {
         let Some(own) = row.share.as_deref().map(ShareRuns::totals) else { return };
         self.groups -= 1;
         self.extended -= usize::from(row.extension().is_some());
+        self.redelivered -= usize::from(row.redelivered().is_some());
         if let Some(totals) = self.totals.get_mut(&topic) {
             totals.subtract(own);
             if totals.runs == 0 {
@@ -76,11 +85,28 @@ impl GroupPositions {
     pub(super) fn extension(&self) -> Option<&Extension> {
         Some(&self.share.as_ref()?.extension).filter(|extension| !extension.is_empty())
     }
+
+    /// `None` if there is nothing to store.
+    pub(super) fn redelivered(&self) -> Option<&Redelivered> {
+        Some(&self.share.as_ref()?.redelivered).filter(|redelivered| !redelivered.is_empty())
+    }
 }
 
 impl Positions {
     pub(super) const SHARE_SECTION: u16 = 23;
     pub(super) const SHARE_EXTENSION_SECTION: u16 = 27;
+    pub(super) const REDELIVERY_SECTION: u16 = 28;
+
+    pub(super) fn put_redelivery_section(&self, out: &mut BytesMut) {
+        if !self.shares().has_redeliveries() {
+            return;
+        }
+        let rows = self.iter().filter_map(|(topic, group, row)| {
+            let redelivered = row.redelivered()?;
+            Some(((topic, group.clone()), redelivered))
+        });
+        put_section(out, Self::REDELIVERY_SECTION, |out| out.put_rows(self.shares().redelivered, rows));
+    }
 
     pub(super) fn put_share_extension_section(&self, out: &mut BytesMut) {
         if !self.shares().has_extensions() {
@@ -129,6 +155,24 @@ impl Tables {
                 return Err(Error::Inconsistent("a row of locks is empty or has no share group"));
             }
             self.update_extension(topic, &group, |stored| *stored = extension);
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_redelivery_section(&mut self, sections: &Sections) -> Result<(), Error> {
+        if sections.get(Positions::REDELIVERY_SECTION).is_none() {
+            return Ok(());
+        }
+        let rows: SortedMap<(TopicId, GroupName), Redelivered> =
+            sections.read(Positions::REDELIVERY_SECTION)?;
+        if rows.is_empty() {
+            return Err(Error::Inconsistent("a section has no rows"));
+        }
+        for ((topic, group), redelivered) in rows {
+            if redelivered.is_empty() || self.share_runs(topic, &group).is_none() {
+                return Err(Error::Inconsistent("a row of redeliveries is empty or has no share group"));
+            }
+            self.update_redelivered(topic, &group, |stored| *stored = redelivered);
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ macro_rules! tables {
                     Positions::SHARE_SECTION,
                     Positions::MARK_SECTION,
                     Positions::SHARE_EXTENSION_SECTION,
+                    Positions::REDELIVERY_SECTION,
                 ];
                 [$(<$table>::SECTION),*].contains(&number) || of_groups.contains(&number)
             }
@@ -58,7 +59,8 @@ macro_rules! tables {
                     put_table(out, &self.$name);
                 })*
                 self.positions.put_share_extension_section(out);
-                $(if <$table>::SECTION > Positions::SHARE_EXTENSION_SECTION {
+                self.positions.put_redelivery_section(out);
+                $(if <$table>::SECTION > Positions::REDELIVERY_SECTION {
                     put_table(out, &self.$name);
                 })*
             }
@@ -70,6 +72,7 @@ macro_rules! tables {
                 tables.positions.read_floor_section(sections)?;
                 tables.read_share_section(sections)?;
                 tables.read_share_extension_section(sections)?;
+                tables.read_redelivery_section(sections)?;
                 tables.positions.read_mark_section(sections)?;
                 Ok(tables)
             }
@@ -85,6 +88,9 @@ macro_rules! tables {
                 $(if !self.$name.is_empty() {
                     version = version.max(<$table>::SINCE);
                 })*
+                if self.positions.shares().has_redeliveries() {
+                    version = version.max(Version::RELEASE_0_7);
+                }
                 if !self.positions.shares().is_empty() {
                     version = version.max(Version::SHARE_GROUPS);
                 }

@@ -141,6 +141,8 @@ pub enum Payload {
     KafkaGroup(Option<Box<KafkaGroup>>),
     /// `None` unless the topic has a share group of this name.
     ShareGroup(Option<Box<ShareGroup>>),
+    /// What has become of the first letters of a `redeliver`.
+    Redelivered(Vec<crate::redelivery::Verdict>),
     /// A consumer group's lag per range.
     GroupLag(GroupLag),
     GroupProgress(Box<GroupProgress>),

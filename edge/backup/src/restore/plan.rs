@@ -3,6 +3,7 @@
 use archive::restore::{self, Row};
 use bytes::Bytes;
 use metadata::cluster::PolicyName;
+use metadata::machine::Version;
 use metadata::vnode::{Export, ProducerPage, Remote, Settings, TransactionKey};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
@@ -139,6 +140,8 @@ pub(super) struct Plan {
     pub(super) accepted: Vec<LostOffsets>,
     /// Whether the topic is trashed in the backup, and the operator has asked for it by name.
     undeletes: bool,
+    /// Whether the dead letters of the original will count for the restored topic.
+    inherits_letters: bool,
 }
 
 impl Plan {
@@ -156,6 +159,8 @@ impl Plan {
         let settings = row.settings.clone();
         let undeletes = row.is_trashed() && is_named;
         let name = if undeletes { row.name.to_string() } else { row.label(original.topic().0) };
+        let inherits_letters =
+            original.has_dead_letters() && cluster.machine_version().await? >= Version::RELEASE_0_7;
         Ok(Self {
             name,
             original,
@@ -167,6 +172,7 @@ impl Plan {
             commits: None,
             accepted: Vec::new(),
             undeletes,
+            inherits_letters,
         })
     }
 
@@ -219,6 +225,9 @@ impl Plan {
         let now = crate::wall_time(std::time::SystemTime::now());
         export.set_settings(self.settings.clone());
         export.accept_losses(&self.accepted);
+        if self.inherits_letters {
+            export.inherit_dead_letters(original.topic().0);
+        }
         export.restart_trash_period(now);
         if self.undeletes {
             export.undelete(now).map_err(|_| invalid())?;

@@ -50,10 +50,10 @@ pub(crate) enum Command {
     /// A skip drops no other record, and works while native members run. Repeating it changes nothing. In a share
     /// group, it lists the records that have failed, and rejects one as a worker would, while the workers run.
     Skip(super::group_skip::Args),
-    /// Send a share group's dead letters back to their topics, where every group sees them again
+    /// Give a share group the records of its dead letters again; no other group sees them
     ///
-    /// It counts the letters, asks, and stops at the end that it counted to. The next replay continues there. It
-    /// needs `consume` on the dead-letter topic and `produce` on each target.
+    /// It counts the letters, asks, and stops at the end that it counted to. A record is sent once for each of its
+    /// deaths. The command fails if one is gone. It needs `consume` on the group's topics and its dead-letter topic.
     Replay(super::group_replay::Args),
     /// Remove a blocked member, so that its partitions or ranges move to the others
     ///

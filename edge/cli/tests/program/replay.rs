@@ -2,11 +2,18 @@
 
 use std::net::TcpStream;
 use std::ops::Range;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use client::{Header, Record};
+use kafka::batch::{Codec, Producer};
+use kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic};
-use kafka::messages::{GroupId, ShareFetchRequest, ShareGroupHeartbeatRequest, TopicName};
+use kafka::messages::{
+    DeleteRecordsRequest, EndTxnRequest, GroupId, InitProducerIdRequest, ProduceRequest, ShareFetchRequest,
+    ShareGroupHeartbeatRequest, TopicName, TransactionalId,
+};
 use serde_json::{Value, json};
 use wire::request::Fetch;
 
@@ -17,9 +24,10 @@ use crate::process::{Broker, Fixture, node, wait_for};
 use crate::security::authentication::kafka_port::{Client, connect, with_kafka};
 
 const REPLAY: &str = "/api/v1/consumer-groups/g/replay";
+const ACCEPT: i8 = 1;
 const REJECT: i8 = 3;
 
-/// A broker on which the share groups `g` and `h` copy their dead records to `dlq`.
+/// A broker on which the share groups `g` and `h` have the dead-letter topic `dlq`.
 struct Scene {
     broker: Broker,
     fixture: Fixture,
@@ -36,8 +44,7 @@ impl Scene {
         ok(&fixture, &format!("topic create dlq {dead_letter_options}"));
         ok(&fixture, "config set --topic dlq errors.deadletterqueue.group.enable=true");
         for group in ["g", "h"] {
-            let configs = "share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq \
-                           errors.deadletterqueue.copy.record.enable=true";
+            let configs = "share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq";
             ok(&fixture, &format!("config set --group {group} {configs}"));
         }
         Self { broker, fixture, api, kafka_port }
@@ -71,7 +78,7 @@ impl Scene {
             .with_max_wait_ms(50)
             .with_min_bytes(1)
             .with_max_bytes(1 << 20)
-            .with_max_records(100);
+            .with_max_records(2000);
         for topic in assigned {
             let partitions =
                 topic.partitions.iter().map(|number| FetchPartition::default().with_partition_index(*number));
@@ -82,27 +89,109 @@ impl Scene {
         (worker, fetch)
     }
 
-    /// Rejects all that the group gets of `topic`, until `dlq` has `total` records.
-    fn reject(&self, group: &'static str, topic: &'static str, total: usize) {
+    /// Acknowledges all that the group gets of `topic`, which must be at least `count` jobs. Returns their values.
+    fn work(
+        &self,
+        group: &'static str,
+        topic: &'static str,
+        acknowledgement: i8,
+        count: usize,
+    ) -> Vec<String> {
         let (mut worker, mut fetch) = self.subscribe(group, &[topic]);
-        wait_for("the dead letters", || {
+        let mut jobs = Vec::new();
+        wait_for("the jobs", || {
             let response = worker.call(fetch.clone()).unwrap();
             assert_eq!(response.error_code, 0, "{response:?}");
             fetch.share_session_epoch += 1;
+            let before = jobs.len();
             for asked in &mut fetch.topics[0].partitions {
                 asked.acknowledgement_batches.clear();
                 let answers = response.responses.iter().flat_map(|topic| &topic.partitions);
                 for answer in answers.filter(|answer| answer.partition_index == asked.partition_index) {
+                    assert_eq!(answer.acknowledge_error_code, 0, "{answer:?}");
+                    let fetched =
+                        kafka::client::fetched(answer.records.as_deref().unwrap_or_default()).unwrap();
                     for acquired in &answer.acquired_records {
+                        assert_eq!(acquired.delivery_count, 1, "{acquired:?}");
+                        let offsets = acquired.first_offset..=acquired.last_offset;
+                        for job in fetched.records.iter().filter(|job| offsets.contains(&job.offset)) {
+                            jobs.push(
+                                String::from_utf8_lossy(job.value.as_deref().unwrap_or_default())
+                                    .into_owned(),
+                            );
+                        }
                         let batch = AcknowledgementBatch::default()
                             .with_first_offset(acquired.first_offset)
                             .with_last_offset(acquired.last_offset)
-                            .with_acknowledge_types(vec![REJECT]);
+                            .with_acknowledge_types(vec![acknowledgement]);
                         asked.acknowledgement_batches.push(batch);
                     }
                 }
             }
-            self.read("dlq").len() == total
+            jobs.len() >= count && jobs.len() == before
+        });
+        jobs
+    }
+
+    /// Rejects `count` jobs, and waits for their letters.
+    fn reject(&self, group: &'static str, topic: &'static str, count: usize) {
+        let total = self.read("dlq").len() + count;
+        assert_eq!(self.work(group, topic, REJECT, count).len(), count);
+        wait_for("the dead letters", || self.read("dlq").len() == total);
+    }
+
+    /// The group `g` must get these jobs of the topic `jobs`, in any order, and no others.
+    #[track_caller]
+    fn expect_jobs(&self, expected: &[&str]) {
+        let mut jobs = self.work("g", "jobs", ACCEPT, expected.len());
+        jobs.sort_unstable();
+        assert_eq!(jobs, expected);
+    }
+
+    /// Appends a record to partition 0 of `jobs`, in a transaction that stays open without `is_commit`.
+    fn transact(&self, id: &'static str, value: &str, is_commit: Option<bool>) {
+        let mut client = connect(self.kafka_port);
+        let id = TransactionalId(id.into());
+        let init = InitProducerIdRequest::default()
+            .with_transactional_id(Some(id.clone()))
+            .with_transaction_timeout_ms(600_000);
+        let mut producer = Producer { id: 0, epoch: 0, base_sequence: 0 };
+        wait_for("a producer id", || {
+            let issued = client.call_in(5, init.clone()).unwrap();
+            producer.id = issued.producer_id.0;
+            producer.epoch = issued.producer_epoch;
+            issued.error_code == 0
+        });
+        let records = [kafka::batch::Record::new(now_ms().cast_signed(), None, Some(value.as_bytes()))];
+        let batch = kafka::client::batch(&records, Codec::None, Some(producer));
+        let partition = PartitionProduceData::default().with_records(Some(batch));
+        let topic = TopicProduceData::default()
+            .with_name(TopicName("jobs".into()))
+            .with_partition_data(vec![partition]);
+        let produce = ProduceRequest::default()
+            .with_transactional_id(Some(id.clone()))
+            .with_acks(-1)
+            .with_topic_data(vec![topic]);
+        wait_for("the append", || {
+            client.call_in(12, produce.clone()).unwrap().responses[0].partition_responses[0].error_code == 0
+        });
+        let Some(is_commit) = is_commit else { return };
+        let end = EndTxnRequest::default()
+            .with_transactional_id(id)
+            .with_producer_id(producer.id.into())
+            .with_producer_epoch(producer.epoch)
+            .with_committed(is_commit);
+        wait_for("the transaction's end", || client.call_in(5, end.clone()).unwrap().error_code == 0);
+    }
+
+    /// Deletes the records of `jobs` below `offset` of partition 0.
+    fn trim(&self, offset: i64) {
+        let mut topic = DeleteRecordsTopic::default().with_name(TopicName("jobs".into()));
+        topic.partitions.push(DeleteRecordsPartition::default().with_offset(offset));
+        let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
+        let mut client = connect(self.kafka_port);
+        wait_for("the deletion", || {
+            client.call(request.clone()).unwrap().topics[0].partitions[0].error_code == 0
         });
     }
 
@@ -156,17 +245,27 @@ fn record(key: Option<&str>, value: &str, headers: &[(&str, &str)]) -> Record {
     Record { key: key.map(bytes), value: bytes(value), timestamp: 0, headers: headers.collect() }
 }
 
-/// What anyone can write who may produce to the dead-letter topic.
-fn letter(topic: &str, partition: &str, key: &str, value: &str) -> Record {
+/// Records whose keys are their values.
+fn jobs(values: &[&str]) -> Vec<Record> {
+    values.iter().map(|value| record(Some(value), value, &[])).collect()
+}
+
+fn now_ms() -> u64 {
+    u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap()
+}
+
+/// What release 0.6 writes, and what anyone can write who may produce to the dead-letter topic.
+fn letter(topic: &str, offset: u32) -> Record {
+    let offset = offset.to_string();
     let headers = [
         ("__dlq.errors.topic", topic),
-        ("__dlq.errors.partition", partition),
-        ("__dlq.errors.offset", "0"),
+        ("__dlq.errors.partition", "0"),
+        ("__dlq.errors.offset", &offset),
         ("__dlq.errors.group", "g"),
         ("__dlq.errors.delivery.count", "1"),
         ("__dlq.errors.message", "Offset rejected by client."),
     ];
-    record(Some(key), value, &headers)
+    Record { timestamp: now_ms(), ..record(Some(&offset), "copy", &headers) }
 }
 
 /// The rows of a report, as `topic cause letters`.
@@ -185,200 +284,229 @@ fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn real_dead_letters_return_once_to_their_partitions() {
+fn only_the_group_gets_its_jobs_again_and_once_for_each_death() {
     let scene = Scene::start(Fixture::new(), "--partitions 1");
     let fixture = &scene.fixture;
     ok(fixture, "topic create jobs --partitions 3");
-    ok(fixture, "topic create payments --partitions 1");
-    let jobs = [
-        record(Some("k"), "first", &[("trace", "1"), ("trace", "2")]),
-        Record::tombstone("k", 0),
-        record(None, "", &[]).into_tombstone(),
-        record(None, "", &[]),
-        // Its producer tries to redirect it.
-        letter("payments", "0", "k", "last"),
-    ];
-    scene.produce("jobs", Some(2), &jobs);
+    scene.produce("jobs", Some(2), &jobs(&["a", "b", "c", "d", "e"]));
     scene.reject("g", "jobs", 5);
-    ok(fixture, "config set --group h errors.deadletterqueue.copy.record.enable=false");
-    scene.reject("h", "jobs", 10);
-    scene.produce("dlq", None, &[letter("payments", "0", "k", "forged"), record(None, "stray", &[])]);
+    scene.reject("h", "jobs", 5);
+    // A failover can write a letter twice.
+    let first = Record { timestamp: now_ms(), ..scene.read("dlq").remove(0).1 };
+    scene.produce("dlq", None, &[first, letter("payments", 0), record(None, "stray", &[])]);
 
     let preview = json(fixture, "group replay g --dry-run");
     assert_eq!(rows(&preview), ["jobs sent 5", "payments other_topic 1"]);
     assert_eq!(preview["other_records"], 6);
-    refused(&scene.fixture, "group replay g", &["requires --yes", "Every group of those topics will see"]);
-    assert_eq!(scene.read("jobs").len(), 5);
+    refused(fixture, "group replay g", &["requires --yes", "to this group alone"]);
 
-    refused(&scene.fixture, "group replay g", &["Ordered groups among them get each record after its key's"]);
-    assert_has(&ok(fixture, "group replay g --yes"), &["jobs\t5\tsent", "sent 5 and skipped 1"]);
-    let twice = Vec::from_iter(jobs.iter().chain(&jobs).map(|job| (2, job.clone())));
-    assert_eq!(scene.read("jobs"), twice);
+    assert_eq!(rows(&json(fixture, "group replay g --key b --yes"))[0], "jobs sent 1");
+    assert_eq!(rows(&json(fixture, "group replay g --partition 2 --offset 1-2 --yes")), ["jobs sent 1"]);
+    assert_has(&ok(fixture, "group replay g --until 1h --yes"), &["no new dead letters"]);
+    scene.expect_jobs(&["b", "c"]);
+
+    assert_has(&ok(fixture, "group replay g --since 1h --yes"), &["jobs\t3\tsent", "sent 3 and skipped 1"]);
+    scene.reject("g", "jobs", 3);
+    // As if a replay had ended before it stored its position.
+    ok(fixture, "group reset dlq g.dlq-replay --to-time 2h --yes");
+    assert_eq!(rows(&json(fixture, "group replay g --yes"))[0], "jobs sent 3");
+    scene.expect_jobs(&["a", "d", "e"]);
     assert_has(&ok(fixture, "group replay g --yes"), &["no new dead letters"]);
-    // The other group has its own progress, and no copies.
-    assert_eq!(rows(&json(fixture, "group replay h --yes")), ["jobs not_copied 5"]);
-    assert_eq!(scene.read("jobs"), twice);
-    assert_eq!(scene.read("payments"), []);
+    assert_eq!(scene.values("jobs").len(), 5);
+    assert_eq!(scene.work("h", "jobs", ACCEPT, 0), [""; 0]);
 
     ok(fixture, "group create jobs plain");
-    refused(&scene.fixture, "group replay plain", &["wrong_group_kind", "not a share group"]);
-    refused(&scene.fixture, "group replay absent", &["no_such_group"]);
+    refused(fixture, "group replay plain", &["wrong_group_kind", "not a share group"]);
+    refused(fixture, "group replay absent", &["no_such_group"]);
     ok(fixture, "config unset --group h errors.deadletterqueue.topic.name --yes");
-    refused(&scene.fixture, "group replay h", &["has no dead-letter topic"]);
+    refused(fixture, "group replay h", &["has no dead-letter topic"]);
 }
 
 #[test]
-fn replay_has_its_callers_permissions_and_passes_nothing_that_can_be_cured() {
+fn replay_needs_only_the_right_to_consume_and_passes_nothing_that_can_be_cured() {
     let scene = Scene::start(Fixture::new(), "--partitions 1");
     let fixture = &scene.fixture;
-    for topic in ["a", "b", "sealed"] {
+    for topic in ["jobs", "other", "secret"] {
         ok(fixture, &format!("topic create {topic} --partitions 1"));
+        scene.produce(topic, None, &jobs(&["a"]));
     }
-    ok(fixture, "config set --topic b cleanup.policy=compact --yes");
-    scene.subscribe("g", &["a", "b", "sealed"]);
-    let letters = [letter("a", "0", "k", "1"), letter("b", "0", "k", "2"), letter("a", "0", "k", "3")];
-    scene.produce("dlq", None, &letters);
+    scene.reject("g", "other", 1);
+    scene.reject("g", "jobs", 1);
+    scene.produce("dlq", None, &[letter("secret", 0), letter("absent", 0)]);
 
     let ann = scene.admin().new_user("ann", &[], None);
     let preview = || ann.post(REPLAY, json!({ "dry_run": true }));
     assert_has(&preview().body, &["insufficient_permissions", "may not consume the dead-letter topic dlq"]);
     ok(fixture, "acl grant ann consume dlq");
-    ok(fixture, "acl grant ann produce a");
-    ok(fixture, "acl grant ann consume b");
+    // She sees no topic of the group, so she must not pass all its letters.
+    assert_has(&preview().body, &["no_such_group"]);
+    ok(fixture, "acl grant ann consume jobs");
+    ok(fixture, "acl grant ann produce other");
     let counted = preview().ok();
-    assert_eq!(rows(&counted), ["a sent 2", "b permission_denied 1"]);
-    let mut as_ann = fixture.cli("group replay g --yes --force --user ann");
-    let denied = crate::shell::outcome(as_ann.env("MALACHI_PASS", "test-password")).unwrap_err();
-    assert_has(&denied, &["permission_denied", "cannot go to topic b"]);
-    assert_eq!(scene.read("a"), []);
+    let forged = ["absent other_topic 1", "secret other_topic 1"];
+    assert_eq!(rows(&counted), [["jobs sent 1", "other permission_denied 1"], forged].concat());
+    let warned = fixture.cli("group replay g --dry-run").output().unwrap();
+    assert_has(&String::from_utf8(warned.stderr).unwrap(), &["absent, secret.", "will pass them"]);
 
-    // Each attempt continues exactly where the one before has stopped.
-    let send = |force: bool| ann.post(REPLAY, json!({ "end": counted["end"], "force": force }));
+    let send = || {
+        let mut body = json!({ "end": counted["end"] });
+        loop {
+            let response = ann.post(REPLAY, body.clone());
+            if response.status != 200 {
+                return Err(response.error());
+            }
+            body["after"] = response.ok()["next"].clone();
+            if body["after"].is_null() {
+                return Ok(());
+            }
+        }
+    };
     assert_eq!(ann.post(REPLAY, json!({})).status, 400);
-    assert_eq!(send(true).error(), "403 errors.auth.insufficient_permissions");
-    ok(fixture, "acl grant ann produce b");
-    assert_eq!(send(false).error(), "409 errors.group.force_required");
-    refused(&scene.fixture, "group replay g --yes --skip-blocked", &["b is compacted", "--force"]);
-    assert_eq!(scene.values("a"), ["1"]);
-    scene.produce("dlq", None, &[letter("a", "0", "k", "after the preview")]);
-    assert_eq!(rows(&send(true).ok()), ["a sent 1", "b sent 1"]);
-    assert_eq!(scene.values("a"), ["1", "3"]);
-    assert_eq!(scene.values("b"), ["2"]);
-
-    ok(fixture, "topic seal sealed --yes");
-    scene.produce("dlq", None, &[letter("a", "1", "k", "5"), letter("sealed", "0", "k", "6")]);
-    refused(&scene.fixture, "group replay g --yes", &["no_such_partition", "--skip-blocked"]);
-    let report = json(fixture, "group replay g --yes --skip-blocked");
-    assert_eq!(rows(&report), ["a sent 1", "a no_such_partition 1", "sealed read_only 1"]);
-    assert_eq!(scene.values("a"), ["1", "3", "after the preview"]);
+    assert!(send().is_err());
+    scene.expect_jobs(&["a"]);
+    let copies = ann.post(REPLAY, json!({ "dry_run": true, "to_topic": "jobs" }));
+    assert_has(&copies.body, &["may not produce to topic jobs"]);
+    ok(fixture, "acl grant ann consume other");
+    assert_eq!(send(), Ok(()));
+    assert_eq!(scene.work("g", "other", ACCEPT, 1), ["a"]);
+    scene.expect_jobs(&[]);
 }
 
 #[test]
-fn letters_of_other_topics_are_announced_block_nothing_and_can_be_sent_later() {
+fn removed_records_fail_the_replay_and_their_copies_can_go_to_a_topic() {
     let scene = Scene::start(Fixture::new(), "--partitions 1");
     let fixture = &scene.fixture;
-    for topic in ["a", "gone", "secret"] {
-        ok(fixture, &format!("topic create {topic} --partitions 1"));
+    ok(fixture, "topic create jobs --partitions 1");
+    ok(fixture, "topic create retry --partitions 2");
+    scene.produce("jobs", None, &jobs(&["bare"]));
+    scene.reject("g", "jobs", 1);
+    ok(fixture, "config set --group g errors.deadletterqueue.copy.record.enable=true");
+    scene.produce("jobs", None, &[record(Some("k"), "gone", &[("trace", "1")]), record(None, "kept", &[])]);
+    scene.reject("g", "jobs", 2);
+    scene.trim(2);
+
+    refused(fixture, "group replay g --dry-run", &["no_such_record"]);
+    refused(fixture, "group replay g --yes", &["retention or compaction", "--to-topic"]);
+    scene.expect_jobs(&["kept"]);
+    for _ in 0..2 {
+        refused(fixture, "group replay g --yes --to-topic retry", &["has no copy"]);
+        let copies = Vec::from_iter(scene.read("retry").into_iter().map(|(_, copy)| copy));
+        assert_eq!(
+            copies,
+            [record(Some("k"), "gone", &[("trace", "1"), ("malachi-dlq-replayed", "jobs/0/1")])]
+        );
     }
-    scene.subscribe("g", &["a", "gone"]);
-    ok(fixture, "topic delete gone --yes");
-    scene.produce(
-        "dlq",
-        None,
-        &["absent", "gone", "secret", "a"].map(|topic| letter(topic, "0", "k", topic)),
-    );
-    let expected = ["a sent 1", "absent other_topic 1", "gone other_topic 1", "secret other_topic 1"];
-
-    let ann = scene.admin().new_user("ann", &[], None);
-    ok(fixture, "acl grant ann consume dlq");
-    // She sees no topic of the group, so she must not pass all its letters.
-    assert_has(&ann.post(REPLAY, json!({ "dry_run": true })).body, &["no_such_group"]);
-    ok(fixture, "acl grant ann produce a");
-    assert_eq!(rows(&ann.post(REPLAY, json!({ "dry_run": true })).ok()), expected);
-    assert_eq!(rows(&json(fixture, "group replay g --dry-run")), expected);
-
-    let warnings = |command: &str| {
-        let output = fixture.cli(command).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
-    let finding = ["3 letter(s) name topics", "absent, gone, secret."];
-    let before = warnings("group replay g --dry-run");
-    assert_has(&before, &finding);
-    assert_has(&before, &["will pass them"]);
-    let after = warnings("group replay g --yes");
-    assert_has(&after, &finding);
-    assert_has(&after, &["has passed them", "malachi group reset dlq g.dlq-replay --to-time"]);
-    assert_eq!(scene.values("a"), ["a"]);
-
-    ok(fixture, "topic undelete gone");
-    ok(fixture, "group reset dlq g.dlq-replay --to-time 2h --yes");
-    ok(fixture, "group replay g --yes");
-    assert_eq!(scene.values("gone"), ["gone"]);
-    assert_eq!(scene.read("secret"), []);
+    assert_eq!(rows(&json(fixture, "group replay g --yes --skip-blocked")), ["jobs removed 1"]);
+    assert_has(&ok(fixture, "group replay g --yes"), &["no new dead letters"]);
+    scene.expect_jobs(&[]);
 }
 
 #[test]
-fn replay_waits_for_a_rate_limit_and_sends_each_letter_once() {
-    const PARTITIONS: u32 = 16;
-    let limited =
-        Fixture::new().with("MALACHI_RATE_LIMIT_ENABLED", "true").with("MALACHI_PUBLISH_RATE_LIMIT", "5");
-    let scene = Scene::start(limited, "--partitions 1");
-    ok(&scene.fixture, &format!("topic create jobs --partitions {PARTITIONS}"));
-    scene.subscribe("g", &["jobs"]);
-    // Two letters for each partition, and then two more.
-    let numbered = |number: u32| letter("jobs", &(number % PARTITIONS).to_string(), "k", &number.to_string());
-    scene.produce("dlq", None, &Vec::from_iter((0..32).map(numbered)));
-    let ann = scene.admin().new_user("ann", &[], None);
-    ok(&scene.fixture, "acl grant ann consume dlq");
-    ok(&scene.fixture, "acl grant ann produce jobs");
-    let end = ann.post(REPLAY, json!({ "dry_run": true })).ok()["end"].clone();
-    wait_for("the last step", || ann.post(REPLAY, json!({ "end": end })).ok()["next"].is_null());
-    scene.produce("dlq", None, &Vec::from_iter((32..64).map(numbered)));
-    assert_eq!(rows(&json(&scene.fixture, "group replay g --yes")), ["jobs sent 32"]);
+fn record_of_a_transaction_is_copied_only_if_that_has_committed() {
+    let scene = Scene::start(Fixture::new(), "--partitions 1");
+    let fixture = &scene.fixture;
+    ok(fixture, "topic create jobs --partitions 1");
+    ok(fixture, "topic create retry --partitions 1");
+    ok(fixture, "config set --group g errors.deadletterqueue.copy.record.enable=true");
+    scene.transact("x", "aborted", Some(false));
+    scene.reject("g", "jobs", 1);
+    scene.transact("y", "committed", Some(true));
+    scene.transact("z", "open", None);
+    scene.reject("g", "jobs", 2);
 
-    let mut expected = Vec::from_iter(0..64);
-    expected.sort_by_key(|number| number % PARTITIONS);
-    assert_eq!(scene.values("jobs"), Vec::from_iter(expected.iter().map(u32::to_string)));
-    assert_has(&ok(&scene.fixture, "group replay g --yes"), &["no new dead letters"]);
+    wait_for("the copy", || {
+        refused(fixture, "group replay g --yes --to-topic retry", &["transaction that has not committed"]);
+        !scene.values("retry").is_empty()
+    });
+    assert_eq!(scene.values("retry"), ["committed"]);
+    // The group reads uncommitted records, so it gets them as it did before.
+    assert_eq!(rows(&json(fixture, "group replay g --yes")), ["jobs sent 2"]);
+    scene.reject("g", "jobs", 2);
+    assert!(!scene.values("jobs").iter().any(|value| value != "committed"));
+
+    ok(fixture, "topic delete jobs --yes");
+    refused(fixture, "group replay g --yes --to-topic retry", &["transaction that has not committed"]);
+    assert_eq!(scene.values("retry"), ["committed"]);
 }
 
 #[test]
-fn ordered_group_needs_force_and_a_large_record_a_larger_frame() {
-    let mut scene = Scene::start(Fixture::new(), "--partitions 1");
-    ok(&scene.fixture, "topic create jobs --partitions 1");
-    ok(&scene.fixture, "config set --group g malachi.key.order=true");
-    scene.subscribe("g", &["jobs"]);
-    scene.produce("dlq", None, &[letter("jobs", "0", "k", "small")]);
-    refused(&scene.fixture, "group replay g --yes", &["keeps each key in order", "--force"]);
+fn ordered_group_needs_force_and_gets_its_jobs_across_a_split() {
+    let scene = Scene::start(Fixture::new(), "--partitions 1");
+    let fixture = &scene.fixture;
+    ok(fixture, "topic create jobs --ranges 1");
+    ok(fixture, "config set --group g malachi.key.order=true");
+    let values = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    scene.produce("jobs", None, &jobs(&values));
+    scene.reject("g", "jobs", values.len());
+    scene.produce("jobs", None, &[record(Some("a"), "newer", &[])]);
+    scene.expect_jobs(&["newer"]);
+
+    refused(fixture, "group replay g --yes", &["keeps each key in order", "--force"]);
     let admin = scene.admin();
     let end = admin.post(REPLAY, json!({ "dry_run": true })).ok()["end"].clone();
     assert_eq!(admin.post(REPLAY, json!({ "end": end })).error(), "409 errors.group.force_required");
-    assert_eq!(rows(&json(&scene.fixture, "group replay g --yes --force")), ["jobs sent 1"]);
-
-    scene.produce("dlq", None, &[letter("jobs", "0", "k", &"x".repeat(100_000))]);
-    scene.broker.kill();
-    scene.fixture = scene.fixture.with("MALACHI_MAX_FRAME_SIZE", "64KiB");
-    scene.broker = scene.fixture.start();
-    refused(&scene.fixture, "group replay g --yes --force", &["frame_too_large", "MALACHI_MAX_FRAME_SIZE"]);
+    assert_eq!(rows(&json(fixture, "group replay g --yes --force --key a")), ["jobs sent 1"]);
+    scene.expect_jobs(&["a"]);
+    ok(fixture, "range split jobs 0 --yes");
+    assert_eq!(rows(&json(fixture, "group replay g --yes --force")), ["jobs sent 7"]);
+    scene.expect_jobs(&values[1..]);
 }
 
 #[test]
-fn long_replay_resumes_after_a_restart_and_keeps_each_keys_order_through_splits() {
-    const KEYS: u32 = 50;
-    const LETTERS: u32 = 45_000;
+fn letters_count_for_a_restored_topic_but_not_for_a_recreated_one() {
+    let scene = Scene::start(Fixture::new(), "--partitions 1");
+    let fixture = &scene.fixture;
+    ok(fixture, "topic create jobs --partitions 1");
+    scene.produce("jobs", None, &jobs(&["a", "b", "c"]));
+    scene.reject("g", "jobs", 3);
+    ok(fixture, "group replay g --key a --yes");
+    scene.expect_jobs(&["a"]);
+    ok(fixture, "group replay g --key b --yes");
+    let backup = tempfile::tempdir().unwrap();
+    ok(fixture, &format!("backup create {}", backup.path().display()));
+
+    ok(fixture, "topic delete jobs --yes");
+    ok(fixture, &format!("restore {} --topic jobs", backup.path().display()));
+    assert_eq!(rows(&json(fixture, "group replay g --offset 0-2 --yes")), ["jobs sent 1"]);
+    scene.reject("g", "jobs", 2);
+
+    scene.produce("dlq", None, &[Record { timestamp: 1, ..letter("jobs", 0) }]);
+    ok(fixture, "topic delete jobs --yes");
+    ok(fixture, "topic create jobs --partitions 1");
+    scene.produce("jobs", None, &jobs(&["x", "y", "z"]));
+    scene.expect_jobs(&["x", "y", "z"]);
+    refused(fixture, "group replay g --yes", &["earlier topic of this name"]);
+    assert_eq!(rows(&json(fixture, "group replay g --yes --skip-blocked")), ["jobs earlier_topic 3"]);
+    scene.expect_jobs(&[]);
+}
+
+#[test]
+fn replay_waits_for_the_upgrade() {
+    let scene = Scene::start(Fixture::new().with("MALACHI_RA_MACHINE_VERSION", "6"), "--partitions 1");
+    ok(&scene.fixture, "topic create jobs --partitions 1");
+    scene.produce("jobs", None, &jobs(&["a"]));
+    scene.reject("g", "jobs", 1);
+    assert!(scene.read("dlq")[0].1.headers.iter().all(|header| header.name != "malachi-dlq-topic-id"));
+    refused(&scene.fixture, "group replay g --yes", &["upgrade_pending", "malachi upgrade finalize"]);
+}
+
+#[test]
+fn long_replay_goes_on_as_room_appears_and_after_a_restart() {
+    // The room of a topic's only user is 131,072.
+    const LETTERS: u32 = 133_000;
     let mut scene = Scene::start(Fixture::new(), "--ranges 1");
-    ok(&scene.fixture, "topic create jobs");
+    ok(&scene.fixture, "topic create jobs --partitions 1");
+    ok(&scene.fixture, "config set --group g share.auto.offset.reset=latest");
+    scene.produce("jobs", None, &Vec::from_iter((0..=LETTERS).map(|it| record(None, &it.to_string(), &[]))));
     scene.subscribe("g", &["jobs"]);
-    let add = |numbers: Range<u32>| {
-        let numbered = |number: u32| letter("jobs", "7", &(number % KEYS).to_string(), &number.to_string());
-        scene.produce("dlq", None, &Vec::from_iter(numbers.map(numbered)));
+    let add = |offsets: Range<u32>| {
+        scene.produce("dlq", None, &Vec::from_iter(offsets.map(|it| letter("jobs", it))))
     };
-    add(0..10_000);
+    add(0..LETTERS - 2000);
     ok(&scene.fixture, "range split dlq 0 --yes");
-    add(10_000..35_000);
+    add(LETTERS - 2000..LETTERS - 1000);
     ok(&scene.fixture, "range merge dlq 1 2");
-    add(35_000..LETTERS);
+    add(LETTERS - 1000..LETTERS);
 
     let admin = scene.admin();
     let first = admin.post(REPLAY, json!({ "dry_run": true })).ok();
@@ -390,25 +518,28 @@ fn long_replay_resumes_after_a_restart_and_keeps_each_keys_order_through_splits(
     rival.request(2, &wire::Request::Fetch(join));
     rival.reply();
     assert_eq!(send().error(), "409 errors.group.group_active");
-    assert_eq!(scene.read("jobs"), []);
     drop(rival);
     let mut sent = 0;
-    wait_for("the rival to be gone", || {
-        let response = send();
-        if response.status != 409 {
-            sent = response.ok()["sent"][0]["letters"].as_u64().unwrap();
-        }
-        sent > 0
-    });
+    while sent < 131_072 {
+        wait_for("further letters", || {
+            let response = send();
+            let letters = (response.status != 409).then(|| response.ok()["sent"][0]["letters"].as_u64());
+            sent += letters.flatten().unwrap_or(0);
+            letters.flatten().is_some()
+        });
+    }
+    assert_eq!((sent, &send().ok()["waiting"]), (131_072, &Value::Bool(true)));
 
     scene.broker.kill();
     scene.broker = scene.fixture.start();
-    let rest = u64::from(LETTERS) - sent;
-    assert_eq!(rows(&json(&scene.fixture, "group replay g --yes")), [format!("jobs sent {rest}")]);
-    let mut numbers = Vec::from_iter(scene.values("jobs").iter().map(|value| value.parse::<u32>().unwrap()));
-    let mut expected = Vec::from_iter(0..LETTERS);
-    // A stable sort keeps the order within each key.
-    numbers.sort_by_key(|number| number % KEYS);
-    expected.sort_by_key(|number| number % KEYS);
-    assert!(numbers == expected, "{} records are not each key's letters once and in order", numbers.len());
+    let values = std::thread::scope(|scope| {
+        let mut replay = scene.fixture.cli("group replay g --yes");
+        let status = scope.spawn(move || replay.output().unwrap().status);
+        let values = scene.work("g", "jobs", ACCEPT, LETTERS as usize);
+        assert!(status.join().unwrap().success());
+        values
+    });
+    let mut numbers = Vec::from_iter(values.iter().map(|value| value.parse::<u32>().unwrap()));
+    numbers.sort_unstable();
+    assert!(numbers.iter().copied().eq(0..LETTERS), "{} jobs are not each letter's once", numbers.len());
 }

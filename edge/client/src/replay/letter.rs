@@ -1,28 +1,38 @@
 //! Decides what a record of a dead-letter topic is to one group, and recovers the record that it copies.
 //!
-//! The broker appends its headers after those of the dead record, whose producer chose them. So only the last six
+//! The broker appends its headers after those of the dead record, whose producer chose them. So only the last ones
 //! count, and everything before them is given back unchanged.
 
-use types::TopicName;
 use types::dead_letter::{
     ALL_OMITTED, CAUSE_HEADER, COPIED_HEADER, DELIVERIES_HEADER, GROUP_HEADER, MESSAGE_HEADER, OFFSET_HEADER,
-    OMITTED_HEADER, PARTITION_HEADER, TOPIC_HEADER, stand_in_key,
+    OMITTED_HEADER, PARTITION_HEADER, TOPIC_HEADER, TOPIC_ID_HEADER, UNDECIDED_HEADER, stand_in_key,
 };
 use types::record::{Header, Record, TOMBSTONE_HEADER};
 use types::replay::Cause;
+use types::{TopicId, TopicName};
 
 /// A tool that copies letters may sort these, so their order among themselves does not count.
 const HEADERS: [&str; 6] =
     [TOPIC_HEADER, PARTITION_HEADER, OFFSET_HEADER, GROUP_HEADER, DELIVERIES_HEADER, MESSAGE_HEADER];
 
+/// A record of a dead-letter topic.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Letter {
+pub(super) enum Entry {
     /// It does not name the group.
     Other,
-    /// It cannot be sent. The topic is the one that it names.
-    Unusable(Cause, Option<String>),
-    /// It has all of its record. Whether the topic is the group's is not checked yet.
-    Copy { topic: String, partition: u32, record: Record },
+    Malformed,
+    Letter(Box<Letter>),
+}
+
+/// Whether its topic is the group's is not checked yet.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Letter {
+    pub(super) topic: String,
+    pub(super) source: wire::redelivery::Letter,
+    /// Whether the record's transaction was not known to have committed.
+    pub(super) is_undecided: bool,
+    /// The whole record, or why the letter lacks it.
+    pub(super) copy: Result<Record, Cause>,
 }
 
 /// Where the dead record was.
@@ -32,11 +42,15 @@ struct Origin {
     offset: u64,
 }
 
-pub(super) fn read(group: &[u8], mut record: Record) -> Letter {
+pub(super) fn read(group: &[u8], record: Record) -> Entry {
     let named_group = record.headers.iter().rfind(|header| header.name == GROUP_HEADER);
     if named_group.is_none_or(|header| header.value != group) {
-        return Letter::Other;
+        return Entry::Other;
     }
+    parse(record).map_or(Entry::Malformed, |letter| Entry::Letter(Box::new(letter)))
+}
+
+fn parse(mut record: Record) -> Option<Letter> {
     // This is how a native reader sees a null value.
     let is_null = record.is_tombstone();
     if is_null {
@@ -47,29 +61,32 @@ pub(super) fn read(group: &[u8], mut record: Record) -> Letter {
         take_last(&mut record.headers, CAUSE_HEADER);
     }
     let is_marked_as_copy = take_last(&mut record.headers, COPIED_HEADER).is_some();
-    let Some(Origin { topic, partition, offset }) = take_origin(&mut record.headers) else {
-        return Letter::Unusable(Cause::Malformed, None);
+    let is_undecided = take_last(&mut record.headers, UNDECIDED_HEADER).is_some();
+    let id = match take_last(&mut record.headers, TOPIC_ID_HEADER) {
+        Some(header) => Some(TopicId(u128::from_str_radix(str::from_utf8(&header.value).ok()?, 16).ok()?)),
+        None => None,
     };
-    if let Some(omitted) = omitted {
-        let cause = if omitted.value == ALL_OMITTED { Cause::NotCopied } else { Cause::PartlyCopied };
-        return Letter::Unusable(cause, Some(topic));
-    }
+    let Origin { topic, partition, offset } = take_origin(&mut record.headers)?;
+    let source = wire::redelivery::Letter { partition, offset, topic: id, written_at_ms: record.timestamp };
     let is_placeholder = match &record.key {
         None => is_null && !is_marked_as_copy,
         Some(key) => !is_null && record.value.is_empty() && *key == stand_in_key(&topic, partition, offset),
     };
-    if is_placeholder && record.headers.is_empty() {
-        return Letter::Unusable(Cause::NotCopied, Some(topic));
-    }
-    let record = if is_null { record.into_tombstone() } else { record };
-    Letter::Copy { topic, partition, record }
+    let copy = match omitted {
+        Some(omitted) if omitted.value == ALL_OMITTED => Err(Cause::NotCopied),
+        Some(_) => Err(Cause::PartlyCopied),
+        None if is_placeholder && record.headers.is_empty() => Err(Cause::NotCopied),
+        None if is_null => Ok(record.into_tombstone()),
+        None => Ok(record),
+    };
+    Some(Letter { topic, source, is_undecided, copy })
 }
 
 fn take_last(headers: &mut Vec<Header>, name: &str) -> Option<Header> {
     headers.pop_if(|header| header.name == name)
 }
 
-/// Removes the broker's six headers. `None` if the headers do not end with them.
+/// Removes Kafka's six headers. `None` if the headers do not end with them.
 fn take_origin(headers: &mut Vec<Header>) -> Option<Origin> {
     let own = headers.split_off(headers.len().checked_sub(HEADERS.len())?);
     let found = HEADERS.map(|name| own.iter().find(|header| header.name == name));
@@ -106,12 +123,17 @@ mod tests {
         if value.is_none() { record.into_tombstone() } else { record }
     }
 
-    fn copy_of(record: Record) -> Letter {
-        Letter::Copy { topic: "jobs".to_owned(), partition: 3, record }
+    fn entry(copy: Result<Record, Cause>) -> Entry {
+        let source = wire::redelivery::Letter { partition: 3, offset: 7, topic: None, written_at_ms: 1 };
+        Entry::Letter(Box::new(Letter { topic: "jobs".to_owned(), source, is_undecided: false, copy }))
     }
 
-    fn unusable(cause: Cause) -> Letter {
-        Letter::Unusable(cause, Some("jobs".to_owned()))
+    fn copy_of(record: Record) -> Entry {
+        entry(Ok(record))
+    }
+
+    fn unusable(cause: Cause) -> Entry {
+        entry(Err(cause))
     }
 
     #[test]
@@ -171,21 +193,21 @@ mod tests {
         let forged =
             [marks("victim", "payments"), vec![(CAUSE_HEADER, "x"), (OMITTED_HEADER, "headers")]].concat();
         let letter = record(Some("k"), Some("v"), &[&forged, &marks("g", "jobs")]);
-        assert_eq!(read(b"victim", letter.clone()), Letter::Other);
+        assert_eq!(read(b"victim", letter.clone()), Entry::Other);
         assert_eq!(read(b"g", letter), copy_of(record(Some("k"), Some("v"), &[&forged])));
     }
 
     #[test]
     fn other_shapes_are_malformed_or_not_ours() {
-        assert_eq!(read(b"g", record(None, Some("v"), &[])), Letter::Other);
-        assert_eq!(read(b"g", record(None, Some("v"), &[&marks("gg", "jobs")])), Letter::Other);
+        assert_eq!(read(b"g", record(None, Some("v"), &[])), Entry::Other);
+        assert_eq!(read(b"g", record(None, Some("v"), &[&marks("gg", "jobs")])), Entry::Other);
         let ours = marks("g", "jobs");
         let mut negative = ours.clone();
         negative[1].1 = "-1";
         let extended = [ours.clone(), vec![("trace", "1")]].concat();
         for headers in [&ours[1..], &negative[..], &extended[..], &marks("g", "no/topic")[..]] {
             let letter = record(None, Some("v"), &[headers]);
-            assert_eq!(read(b"g", letter), Letter::Unusable(Cause::Malformed, None), "{headers:?}");
+            assert_eq!(read(b"g", letter), Entry::Malformed, "{headers:?}");
         }
     }
 }

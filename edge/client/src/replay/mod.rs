@@ -1,35 +1,46 @@
-//! Sends a share group's dead letters back to their topics. The CLI and the HTTP API share this.
+//! Gives a share group the records of its dead letters again, or appends their copies to a topic. The CLI and the HTTP
+//! API share this.
 //!
 //! A replay consists of ordinary requests, so it has exactly its caller's permissions. It is divided into steps that
 //! each take about a second, unless the broker makes them wait. A preview only counts, and fixes the end at which the
 //! replay then stops.
 //!
-//! The progress is the position of a consumer group on the dead-letter topic, one for each share group. A step that
-//! sends is a member of that group, which is how two replays notice each other.
+//! A replay begins at the position of a consumer group on the dead-letter topic, one for each share group. A step that
+//! sends is a member of that group, which is how two replays notice each other. The share group itself remembers the
+//! records that were sent last, so a letter may be read twice.
 //!
 //! Invariants:
-//! - The position passes a letter only once it is stored in its topic, or is counted as skipped.
-//! - It passes a letter whose cause [blocks](Cause::blocks) only with [`Consent::skip_blocked`].
-//! - At most one batch is sent and not committed, so an interruption repeats no more than that.
+//! - The position passes a letter only once it is sent, or is counted as skipped. It passes none that is not selected.
+//! - It passes a letter whose cause [blocks](Cause::blocks) only with [`Consent::skip_blocked`]. The later letters are
+//!   sent all the same.
+//! - An interruption repeats no redelivery, and at most one batch of copies.
 
 mod letter;
 mod progress;
 mod resend;
+mod send;
 mod target;
 mod walk;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde_json::Value;
 use types::cursor::Cursor;
+use types::dead_letter::REPLAYS_REMEMBERED;
 use types::replay::{Cause, ORDER_WARNING, Report};
 use types::settings::{DEAD_LETTER_TOPIC, KEY_ORDER, is_true};
 use wire::request::ConfigScope;
 use wire::scan::Layout;
 use wire::{Payload, Reason, Request, Str};
 
+use self::letter::Letter;
 use self::progress::Progress;
 pub use self::resend::Timer;
-use self::walk::Walk;
+use self::send::Sender;
+use self::target::Target;
+use self::walk::{Hold, Walk};
 use crate::topic_setup::Requester;
 
 /// A group's kind is the same on all its topics, unless a name was reused. So a few of them decide.
@@ -40,16 +51,50 @@ const TOPICS_CHECKED_MAX: usize = 16;
 pub struct Replay<'a> {
     /// The share group.
     pub group: &'a [u8],
+    /// Which of its letters.
+    pub selection: &'a Selection,
+    /// Appends the letters' copies to this topic, instead of having their records delivered again.
+    pub to_topic: Option<&'a str>,
     /// `None` for a preview.
     pub consent: Option<Consent>,
     /// The broker's limit on a request.
     pub frame_bytes_max: usize,
 }
 
+/// The letters that meet all of these conditions. The default selects every letter.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// The topic of the record.
+    pub topic: Option<String>,
+    /// The partition in which the record died.
+    pub partition: Option<u32>,
+    /// The record's offset there.
+    pub offsets: Option<RangeInclusive<u64>>,
+    /// The record's key. The letter need not have it.
+    pub key: Option<Bytes>,
+    /// The earliest time of the letter, in milliseconds since 1970.
+    pub since_ms: Option<u64>,
+    /// The letter is older than this.
+    pub until_ms: Option<u64>,
+}
+
+impl Selection {
+    /// The broker checks the key of a record that the letter has no copy of.
+    fn includes(&self, letter: &Letter) -> bool {
+        let source = letter.source;
+        self.topic.as_ref().is_none_or(|topic| *topic == letter.topic)
+            && self.partition.is_none_or(|partition| partition == source.partition)
+            && self.offsets.as_ref().is_none_or(|offsets| offsets.contains(&source.offset))
+            && self.since_ms.is_none_or(|since| since <= source.written_at_ms)
+            && self.until_ms.is_none_or(|until| source.written_at_ms < until)
+            && (self.key.is_none() || letter.copy.as_ref().ok().is_none_or(|copy| copy.key == self.key))
+    }
+}
+
 /// What the caller accepts beyond an ordinary replay.
 #[derive(Clone, Copy, Debug)]
 pub struct Consent {
-    /// That records follow newer ones of their keys, in an ordered group or a compacted topic.
+    /// That records follow newer ones of their keys, in an ordered group or as copies in a compacted topic.
     pub force: bool,
     /// That the letters which cannot be sent now are passed for good.
     pub skip_blocked: bool,
@@ -71,13 +116,13 @@ pub enum ReplayError<E> {
     /// The replay lacks [`Consent::force`].
     #[error("{0}")]
     NeedsForce(String),
-    /// A letter cannot be sent now, and the replay lacks [`Consent::skip_blocked`].
+    /// Letters cannot be sent now, and the replay lacks [`Consent::skip_blocked`]. A step fails with this at the end.
     #[error("{1}")]
     Blocked(Reason, String),
-    /// A request failed between two batches, so another step repeats nothing.
+    /// A request failed, and another step repeats nothing.
     #[error("{0}")]
     Failed(E),
-    /// A request failed before a batch with this many letters was committed. Another step sends them again.
+    /// A request failed before a batch with this many copies was confirmed. Another step sends them again.
     #[error("{1}")]
     Unconfirmed(u64, E),
 }
@@ -93,38 +138,45 @@ type Outcome<T, B> = Result<T, ReplayError<<B as Requester>::Error>>;
 impl Replay<'_> {
     /// Runs one step and adds its counts to `report`. Repeat it until the report has no `next`.
     ///
-    /// A preview starts with an empty report. A replay that sends starts with one that has only the preview's `end`,
-    /// and always continues at the stored position.
+    /// A preview starts with an empty report. A replay that sends starts with one that has only the preview's `end`.
     pub async fn step<B: Requester + Timer>(self, broker: &mut B, report: &mut Report) -> Outcome<(), B> {
         self.read_config(broker, report).await?;
         let progress = Progress::new(self.group, &report.dead_letter_topic);
         report.progress_group = progress.group.clone();
         let ends = Ends::find(broker, report).await?;
-        let Some(consent) = self.consent else {
-            let position = match &report.next {
-                Some(token) => ends.decode::<B>(token)?,
-                None => progress.read(broker, report).await?,
-            };
-            return Walk::new(self, broker, report, &progress, position).run(&ends).await;
-        };
+        let Some(consent) = self.consent else { return self.walk(broker, report, &progress, &ends).await };
         if report.is_ordered && !consent.force {
             return Err(ReplayError::NeedsForce(ORDER_WARNING.to_owned()));
         }
-        let result = self.send_alone(broker, report, &progress, &ends).await;
+        let result = self.walk(broker, report, &progress, &ends).await;
         progress.leave(broker).await;
         result
     }
 
-    async fn send_alone<B: Requester + Timer>(
+    async fn walk<B: Requester + Timer>(
         self,
         broker: &mut B,
         report: &mut Report,
         progress: &Progress,
         ends: &Ends,
     ) -> Outcome<(), B> {
-        progress.join_alone(broker).await?;
-        let position = progress.read(broker, report).await?;
-        Walk::new(self, broker, report, progress, position).run(ends).await
+        let target = match self.to_topic {
+            Some(name) => Some(Target::find(broker, name, self.consent).await?),
+            None => None,
+        };
+        if self.consent.is_some() {
+            progress.join_alone(broker).await?;
+        }
+        let next = report.next.clone();
+        let (hold, position) = match next.as_deref().map(Hold::read) {
+            Some((hold, token)) if self.consent.is_none() || hold != Hold::None => {
+                (hold, ends.decode::<B>(token)?)
+            }
+            // A position that will be committed must not come from the caller.
+            Some(_) | None => (Hold::None, progress.read(broker, report).await?),
+        };
+        let sender = Sender { replay: self, broker, progress, target, topics: BTreeMap::new() };
+        Walk::new(sender, report, position, hold).run(ends).await
     }
 
     /// Fills in the dead-letter topic and the order. The first step also checks the group's kind.
@@ -167,16 +219,22 @@ impl Replay<'_> {
 }
 
 impl Consent {
-    /// Fails if a replay with this consent would stop before the end of the `preview`.
+    /// Fails if a replay with this consent must not begin.
     pub fn check<E>(self, preview: &Report) -> Result<(), ReplayError<E>> {
-        let first_blocked = preview.skipped.iter().find(|((cause, _), _)| cause.blocks());
-        if let Some(((cause, topic), skipped)) = first_blocked.filter(|_| !self.skip_blocked) {
-            return Err(blocked(*cause, topic.as_deref(), &skipped.first_id));
+        // The next replay would read these letters again, and the group would not remember them all.
+        if preview.sent_count() + preview.repeated > REPLAYS_REMEMBERED as u64 {
+            self.check_complete::<E>(preview)?;
         }
         match preview.force_warning() {
             Some(warning) if !self.force && preview.sent_count() > 0 => Err(ReplayError::NeedsForce(warning)),
             _ => Ok(()),
         }
+    }
+
+    /// Fails as a replay with this consent would at its end, if it leaves blocked letters.
+    pub fn check_complete<E>(self, preview: &Report) -> Result<(), ReplayError<E>> {
+        let has_blocked = preview.skipped.keys().any(|(cause, _)| cause.blocks());
+        if has_blocked && !self.skip_blocked { Err(blocked(preview)) } else { Ok(()) }
     }
 }
 
@@ -289,18 +347,25 @@ fn no_topics<E>(group: &[u8]) -> ReplayError<E> {
     )
 }
 
-fn blocked<E>(cause: Cause, topic: Option<&str>, id: &str) -> ReplayError<E> {
+/// Names one of the report's blocked letters. It has none if it counts only the last step.
+fn blocked<E>(report: &Report) -> ReplayError<E> {
+    let Some(((cause, topic), skipped)) = report.skipped.iter().find(|((cause, _), _)| cause.blocks()) else {
+        let message = "Some dead letters cannot be replayed. A preview lists them.".to_owned();
+        return ReplayError::Blocked(Reason::NoSuchRecord, message);
+    };
     let reason = match cause {
         Cause::PermissionDenied => Reason::PermissionDenied,
-        Cause::NoSuchTopic => Reason::NoSuchTopic,
-        Cause::NoSuchPartition => Reason::NoSuchPartition,
-        Cause::ReadOnly => Reason::Unroutable,
+        Cause::NoSuchTopic | Cause::OtherTopic | Cause::EarlierTopic => Reason::NoSuchTopic,
         Cause::KeyRequired => Reason::KeyRequired,
         Cause::TooLarge => Reason::FrameTooLarge,
-        Cause::NotCopied | Cause::PartlyCopied | Cause::Malformed | Cause::OtherTopic => Reason::InvalidBatch,
+        Cause::Removed | Cause::Uncommitted | Cause::NotCopied | Cause::PartlyCopied | Cause::Malformed => {
+            Reason::NoSuchRecord
+        }
     };
-    let target = topic.map_or("its topic".to_owned(), |topic| format!("topic {topic}"));
-    ReplayError::Blocked(reason, format!("Dead letter {id} cannot go to {target}. {}", cause.description()))
+    let source = topic.as_ref().map_or(String::new(), |topic| format!(" of topic {topic}"));
+    let message =
+        format!("Dead letter {}{source} cannot be replayed. {}", skipped.first_id, cause.description());
+    ReplayError::Blocked(reason, message)
 }
 
 fn refused<E>(reason: Reason, message: String, next_step: &'static str) -> ReplayError<E> {

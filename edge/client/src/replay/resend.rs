@@ -27,8 +27,8 @@ pub(super) fn may_resend_produce<B: Requester>(error: &B::Error) -> bool {
     transient_reason::<B>(error).is_some_and(|reason| reason.effect() == Effect::None)
 }
 
-/// Whether the refusal will pass. A commit does no harm if it takes effect twice.
-pub(super) fn may_resend_commit<B: Requester>(error: &B::Error) -> bool {
+/// Whether the refusal will pass. A commit or a redelivery does no harm if it takes effect twice.
+pub(super) fn may_resend_idempotent<B: Requester>(error: &B::Error) -> bool {
     transient_reason::<B>(error).is_some()
 }
 
@@ -74,7 +74,7 @@ mod tests {
             (Reason::PermissionDenied, false, false),
         ] {
             assert_eq!(may_resend_produce::<Refusing>(&reason), produce, "{reason}");
-            assert_eq!(may_resend_commit::<Refusing>(&reason), commit, "{reason}");
+            assert_eq!(may_resend_idempotent::<Refusing>(&reason), commit, "{reason}");
         }
     }
 

@@ -1,103 +1,84 @@
 //! One step's pass over the dead-letter topic.
 //!
 //! It reads one range at a time in ascending order. A range has a higher number than its parents, so each key's
-//! letters keep their order through splits and merges. One request is in flight, so they keep it in the target too.
+//! letters keep their order through splits and merges. One request is in flight, so they are sent in that order too.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use types::cursor::{Cursor, SpanPosition};
-use types::record::Record;
-use types::replay::{Cause, Report, compaction_warning};
+use types::replay::{Cause, Report};
 use types::{KeySpan, Offset, RangeSeq, RecordId, limits};
-use wire::request::ProduceBatch;
+use wire::redelivery::LETTERS_MAX;
 use wire::scan::FetchSpan;
 use wire::{Reason, Request};
 
-use super::letter::{self, Letter};
-use super::progress::{Progress, open_page};
-use super::resend::{Timer, may_resend_commit, may_resend_produce, pause_after};
-use super::target::Target;
-use super::{Ends, Outcome, Replay, ReplayError, blocked, string, unexpected};
-use crate::Batch;
-use crate::producer::Encoding;
+use super::letter::{self, Entry};
+use super::progress::open_page;
+use super::resend::{Timer, may_resend_idempotent};
+use super::send::{Fate, Sender};
+use super::{Ends, Outcome, ReplayError, blocked, string, unexpected};
 use crate::topic_setup::Requester;
 
 /// A step ends at the first letter after either limit.
 const STEP_TIME: Duration = Duration::from_secs(1);
 const STEP_RECORDS_MAX: u64 = 20_000;
-/// The broker also limits a page to 4 MiB.
-const PAGE_RECORDS_MAX: u32 = 4096;
-/// A batch is what one commit confirms. It takes one request for each destination.
-const BATCH_LETTERS_MAX: u64 = 1000;
-const BATCH_DESTINATIONS_MAX: usize = 32;
-/// Unless its only record is larger.
-const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// How long a step waits after the broker has taken no letter.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Why the stored position stays behind the walk: a letter that a later replay must find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Hold {
+    None,
+    Unselected,
+    Blocked,
+}
+
+impl Hold {
+    /// It precedes the cursor in a report's `next`.
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::None => "",
+            Self::Unselected => "~",
+            Self::Blocked => "!",
+        }
+    }
+
+    /// Splits a report's `next`.
+    pub(super) fn read(token: &str) -> (Self, &str) {
+        let strip = |hold: Self| Some((hold, token.strip_prefix(hold.prefix())?));
+        strip(Self::Unselected).or(strip(Self::Blocked)).unwrap_or((Self::None, token))
+    }
+}
 
 pub(super) struct Walk<'a, B> {
-    replay: Replay<'a>,
-    broker: &'a mut B,
+    sender: Sender<'a, B>,
     report: &'a mut Report,
-    progress: &'a Progress,
-    /// All letters before it are confirmed.
+    /// All letters before it are settled.
     position: Cursor,
-    targets: BTreeMap<String, Result<Target, Cause>>,
-    batch: Unsent,
+    hold: Hold,
     started_at: Instant,
     records_read: u64,
 }
 
-/// The records of the letters that follow the position.
-#[derive(Default)]
-struct Unsent {
-    records: BTreeMap<Destination, Part>,
-    letters: u64,
-    bytes: usize,
-}
-
-/// The records of one produce request.
-struct Part {
-    /// The offset of their first letter.
-    first: Offset,
-    records: Batch,
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Destination {
-    topic: String,
-    partition: Option<u32>,
-    is_compacted: bool,
-}
-
 impl<'a, B: Requester + Timer> Walk<'a, B> {
-    pub(super) fn new(
-        replay: Replay<'a>,
-        broker: &'a mut B,
-        report: &'a mut Report,
-        progress: &'a Progress,
-        position: Cursor,
-    ) -> Self {
-        Self {
-            replay,
-            broker,
-            report,
-            progress,
-            position,
-            targets: BTreeMap::new(),
-            batch: Unsent::default(),
-            started_at: Instant::now(),
-            records_read: 0,
-        }
+    pub(super) fn new(sender: Sender<'a, B>, report: &'a mut Report, position: Cursor, hold: Hold) -> Self {
+        Self { sender, report, position, hold, started_at: Instant::now(), records_read: 0 }
     }
 
     pub(super) async fn run(mut self, ends: &Ends) -> Outcome<(), B> {
         let reached_end = self.read_ranges(ends).await;
         self.report.next = match reached_end {
             Ok(true) => None,
-            Ok(false) | Err(_) => Some(String::from_utf8_lossy(&encode::<B>(&self.position)?).into_owned()),
+            Ok(false) | Err(_) => {
+                let cursor = encode::<B>(&self.position)?;
+                Some(format!("{}{}", self.hold.prefix(), String::from_utf8_lossy(&cursor)))
+            }
         };
-        reached_end.map(drop)
+        if reached_end? && self.hold == Hold::Blocked && self.sender.replay.consent.is_some() {
+            return Err(blocked(self.report));
+        }
+        Ok(())
     }
 
     /// Returns whether it has reached the end.
@@ -125,184 +106,128 @@ impl<'a, B: Requester + Timer> Walk<'a, B> {
             || (self.records_read > 0 && self.started_at.elapsed() >= STEP_TIME)
     }
 
-    /// Handles the letters of one page, or as many as the step has time for. Returns the offset after them.
+    /// Settles the letters of one page, or as many as the step has time for. Returns the offset after them.
     async fn read_page(&mut self, from: SpanPosition, until: Offset) -> Outcome<Offset, B> {
         let fetch = FetchSpan {
-            topic: string(&self.progress.topic),
+            topic: string(&self.sender.progress.topic),
             cursor: Cursor::new(self.position.topic, vec![from]).encode(),
             until: Some(until),
-            max: PAGE_RECORDS_MAX,
+            max: LETTERS_MAX as u32,
             wait_ms: 0,
         };
-        let page = open_page::<B>(self.broker.send(Request::FetchSpan(fetch)).await?, self.report)?;
+        let page = open_page::<B>(self.sender.broker.send(Request::FetchSpan(fetch)).await?, self.report)?;
         let cursor = Cursor::decode(&page.next_cursor).map_err(|_| unexpected::<B>())?;
-        let mut reached = match cursor.positions[..] {
+        let page_end = match cursor.positions[..] {
             [at] if at.range == from.range && at.next > from.next => at.next,
             // This node is behind the one that issued the end.
             _ => return Err(B::refusal(Reason::Unavailable).into()),
         };
+        let replay = self.sender.replay;
         let records = page.decode_records().map_err(|_| unexpected::<B>())?;
-        let ids: Vec<RecordId> = page.ids().collect();
-        if records.is_empty() {
+        let entries = records.into_iter().map(|record| letter::read(replay.group, record));
+        let entries: Vec<(RecordId, Entry)> = page.ids().zip(entries).collect();
+        let mut rest = &entries[..];
+        loop {
+            let settled = self.settle(from, rest).await?;
+            self.report.is_waiting = settled == 0 && !rest.is_empty();
             // A long run of holes takes time too.
-            self.records_read += 1;
+            self.records_read += settled.max(1) as u64;
+            rest = &rest[settled..];
+            let next = rest.first().map_or(page_end, |(id, _)| id.offset);
+            self.advance(SpanPosition { next, ..from }).await?;
+            if self.report.is_waiting {
+                B::sleep(PAUSE).await;
+            }
+            if rest.is_empty() || self.is_over() {
+                return Ok(next);
+            }
         }
-        for (record, id) in records.into_iter().zip(ids) {
-            if self.is_over() {
-                reached = id.offset;
+    }
+
+    /// Settles and counts the first `entries`, whose selected letters name one topic. Returns how many.
+    async fn settle(&mut self, range: SpanPosition, entries: &[(RecordId, Entry)]) -> Outcome<usize, B> {
+        let replay = self.sender.replay;
+        let mut letters: Vec<&letter::Letter> = Vec::new();
+        for (_, entry) in entries {
+            let Entry::Letter(letter) = entry else { continue };
+            if !replay.selection.includes(letter) {
+                continue;
+            }
+            if letters.len() == LETTERS_MAX
+                || letters.first().is_some_and(|first| first.topic != letter.topic)
+            {
                 break;
             }
-            let before = SpanPosition { next: id.offset, ..from };
-            match self.select(record, id).await {
-                Ok(Some((destination, record))) => self.add(destination, &record, before).await?,
-                Ok(None) => {}
-                Err(error) => {
-                    self.confirm(before).await?;
-                    return Err(error);
+            letters.push(letter);
+        }
+        let fates = match letters.first() {
+            Some(first) => self.sender.settle(&first.topic, &letters).await?,
+            None => Vec::new(),
+        };
+        let mut fates = fates.into_iter();
+        for (index, (id, entry)) in entries.iter().enumerate() {
+            let (fate, topic) = match entry {
+                Entry::Other => {
+                    self.report.other_records += 1;
+                    continue;
+                }
+                Entry::Malformed => (Fate::Skipped(Cause::Malformed), None),
+                Entry::Letter(letter) if replay.selection.includes(letter) => {
+                    let Some(fate) = fates.next() else { return Ok(index) };
+                    (fate, Some(letter.topic.as_str()))
+                }
+                Entry::Letter(_) => (Fate::Unselected, None),
+            };
+            let hold = self.count(fate, topic, *id);
+            if hold > self.hold {
+                self.advance(SpanPosition { next: id.offset, ..range }).await?;
+                self.hold = hold;
+            }
+        }
+        Ok(entries.len())
+    }
+
+    /// Returns whether the stored position may pass the letter.
+    fn count(&mut self, fate: Fate, topic: Option<&str>, id: RecordId) -> Hold {
+        match fate {
+            Fate::Sent => {
+                let target = self.sender.target;
+                let name = target.map(|target| target.name).or(topic).unwrap_or_default();
+                let sent = self.report.sent.entry(name.to_owned()).or_default();
+                sent.letters += 1;
+                sent.is_compacted = target.is_some_and(|target| target.is_compacted);
+            }
+            Fate::Repeated => self.report.repeated += 1,
+            Fate::Unselected => {
+                self.report.unselected += 1;
+                return Hold::Unselected;
+            }
+            Fate::Skipped(cause) => {
+                self.report.count_skipped(cause, topic.map(str::to_owned), || id.to_string());
+                if cause.blocks() && !self.sender.replay.consent.is_some_and(|consent| consent.skip_blocked) {
+                    return Hold::Blocked;
                 }
             }
-            self.records_read += 1;
         }
-        self.confirm(SpanPosition { next: reached, ..from }).await?;
-        Ok(reached)
+        Hold::None
     }
 
-    /// Returns what to send for a letter, or counts why there is nothing. After an error, it must not be passed.
-    async fn select(&mut self, record: Record, id: RecordId) -> Outcome<Option<(Destination, Record)>, B> {
-        let (topic, partition, record) = match letter::read(self.replay.group, record) {
-            Letter::Copy { topic, partition, record } => (topic, partition, record),
-            Letter::Unusable(cause, topic) => return self.skip(cause, topic, id).map(|()| None),
-            Letter::Other => {
-                self.report.other_records += 1;
-                return Ok(None);
-            }
-        };
-        let target = match self.target(&topic).await? {
-            Ok(target) => target,
-            Err(cause) => return self.skip(cause, Some(topic), id).map(|()| None),
-        };
-        let partition = match target.place(partition, &record, self.request_bytes_max()) {
-            Ok(partition) => partition,
-            Err(cause) => return self.skip(cause, Some(topic), id).map(|()| None),
-        };
-        if target.is_compacted && self.replay.consent.is_some_and(|consent| !consent.force) {
-            return Err(ReplayError::NeedsForce(compaction_warning(&topic)));
-        }
-        // The letter does not have the record's timestamp.
-        let timestamp = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let destination = Destination { topic, partition, is_compacted: target.is_compacted };
-        Ok(Some((destination, Record { timestamp, ..record })))
-    }
-
-    fn skip(&mut self, cause: Cause, topic: Option<String>, id: RecordId) -> Outcome<(), B> {
-        if cause.blocks() && self.replay.consent.is_some_and(|consent| !consent.skip_blocked) {
-            return Err(blocked(cause, topic.as_deref(), &id.to_string()));
-        }
-        self.report.count_skipped(cause, topic, || id.to_string());
-        Ok(())
-    }
-
-    async fn target(&mut self, topic: &str) -> Outcome<Result<Target, Cause>, B> {
-        if let Some(known) = self.targets.get(topic) {
-            return Ok(*known);
-        }
-        let found = Target::find(self.broker, topic, self.replay.group).await?;
-        self.targets.insert(topic.to_owned(), found);
-        Ok(found)
-    }
-
-    /// The bytes of records that fit one produce request.
-    fn request_bytes_max(&self) -> usize {
-        self.replay
-            .frame_bytes_max
-            .saturating_sub(Encoding::OVERHEAD_BYTES_MAX + limits::TOPIC_NAME_BYTES_MAX)
-    }
-
-    /// Adds the record of the letter at `position` to the batch, after confirming a full one.
-    async fn add(
-        &mut self,
-        destination: Destination,
-        record: &Record,
-        position: SpanPosition,
-    ) -> Outcome<(), B> {
-        let batch = &self.batch;
-        let bytes = record.encoded_len();
-        let is_full = batch.letters >= BATCH_LETTERS_MAX
-            || batch.bytes + bytes > BATCH_BYTES_MAX.min(self.request_bytes_max())
-            || (batch.records.len() >= BATCH_DESTINATIONS_MAX && !batch.records.contains_key(&destination));
-        if is_full {
-            self.confirm(position).await?;
-        }
-        self.batch.letters += 1;
-        self.batch.bytes += bytes;
-        let empty = Part { first: position.next, records: Batch::default() };
-        self.batch.records.entry(destination).or_insert(empty).records.push(record);
-        Ok(())
-    }
-
-    /// Sends the batch and commits `to`, the position after its letters. A preview only counts them.
-    async fn confirm(&mut self, to: SpanPosition) -> Outcome<(), B> {
+    /// Moves the position, and commits it unless this is a preview or a letter holds it back.
+    async fn advance(&mut self, to: SpanPosition) -> Outcome<(), B> {
         if offset_in(&self.position, to.range, to.span) == Some(to.next) {
             return Ok(());
         }
-        let Unsent { records, letters, .. } = std::mem::take(&mut self.batch);
-        let mut parts = Vec::from_iter(records);
-        parts.sort_by_key(|(_, part)| part.first);
-        for (destination, part) in parts {
-            let count = u64::from(part.records.count());
-            if self.replay.consent.is_some() {
-                let request = produce_request(&destination, part.records);
-                if let Err(error) = self.send_patiently(request, may_resend_produce::<B>).await {
-                    if may_resend_produce::<B>(&error) {
-                        // All earlier letters are stored. Passing them lets each rerun get further.
-                        drop(self.advance(SpanPosition { next: part.first, ..to }).await);
-                    }
-                    return Err(ReplayError::Unconfirmed(letters, error));
-                }
-            }
-            let sent = self.report.sent.entry(destination.topic).or_default();
-            sent.letters += count;
-            sent.is_compacted |= destination.is_compacted;
-        }
-        self.advance(to).await.map_err(|error| ReplayError::Unconfirmed(letters, error))
-    }
-
-    /// Moves the position, and commits it unless this is a preview.
-    async fn advance(&mut self, to: SpanPosition) -> Result<(), B::Error> {
         let mut position = self.position.clone();
         position.set(to);
-        if self.replay.consent.is_some() {
-            let request = self.progress.commit_request(encode::<B>(&position)?);
-            self.send_patiently(request, may_resend_commit::<B>).await?;
+        if self.sender.replay.consent.is_some() && self.hold == Hold::None {
+            let request = self.sender.progress.commit_request(encode::<B>(&position)?);
+            self.sender
+                .send_patiently(request, may_resend_idempotent::<B>)
+                .await
+                .map_err(ReplayError::Failed)?;
         }
         self.position = position;
         Ok(())
-    }
-
-    /// Repeats a request while `may_resend` holds for its error, up to a time limit.
-    async fn send_patiently(
-        &mut self,
-        request: Request,
-        may_resend: fn(&B::Error) -> bool,
-    ) -> Result<(), B::Error> {
-        let started_at = Instant::now();
-        loop {
-            let Err(error) = self.broker.send(request.clone()).await else { return Ok(()) };
-            let pause = match pause_after(started_at.elapsed()) {
-                Some(pause) if may_resend(&error) => pause,
-                _ => return Err(error),
-            };
-            self.progress.stay(self.broker).await;
-            B::sleep(pause).await;
-        }
-    }
-}
-
-fn produce_request(destination: &Destination, records: Batch) -> Request {
-    let batch = ProduceBatch::from_produce(records.into_produce(string(&destination.topic)));
-    match destination.partition {
-        Some(partition) => Request::ProducePartition { partition, batch },
-        None => Request::ProduceBatch(batch),
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use broker::Scan;
-use client::replay::{Consent, Replay, ReplayError, Timer};
+use client::replay::{Consent, Replay, ReplayError, Selection, Timer};
 use client::topic_setup::Requester;
 use serde::Deserialize;
 use types::replay::Report;
@@ -28,21 +28,38 @@ struct ReplayDeadLetters {
     dry_run: bool,
     /// The `end` of the preview. Only the first request of a preview has none.
     end: Option<String>,
-    /// The `next` of the previous response. Only a preview needs it: a replay continues at its stored position.
+    /// The `next` of the previous response.
     after: Option<String>,
-    /// Send although the group is ordered or a topic is compacted.
+    /// Send although the group is ordered, or `to_topic` is compacted.
     #[serde(default)]
     force: bool,
-    /// Pass the letters that cannot be sent now, for good. Otherwise the replay fails at the first one.
+    /// Pass the letters that cannot be sent now, for good. Otherwise the replay sends the others, and its last request
+    /// fails.
     #[serde(default)]
     skip_blocked: bool,
+    /// Append the letters' copies to this topic, where every group sees them. A record of a transaction is left out,
+    /// unless that is known to have committed.
+    to_topic: Option<String>,
+    /// Only the records of this topic.
+    topic: Option<String>,
+    /// Only the records that died in this partition.
+    partition: Option<u32>,
+    /// Only the records at or after this offset.
+    first_offset: Option<u64>,
+    /// Only the records at or before this offset.
+    last_offset: Option<u64>,
+    /// Only the records with this key.
+    key: Option<String>,
+    /// Only the letters that were written at or after this time, in milliseconds since 1970.
+    since_ms: Option<u64>,
+    /// Only the letters that were written before this time.
+    until_ms: Option<u64>,
 }
 
-/// Send a share group's dead letters back to their topics
+/// Give a share group the records of its dead letters again
 ///
 /// One request works for about a second, and counts only its own letters. Repeat it until `next` is null. Needs the
-/// rights to consume the dead-letter topic and to produce to each target. Every group of those topics receives the
-/// records again.
+/// rights to use the group, and to consume its topics and its dead-letter topic. No other group receives the records.
 #[utoipa::path(
     post, path = "/api/v1/consumer-groups/{group}/replay", tag = "groups",
     params(("group" = String, Path, description = "The group's name, or its `id` from a list of groups.")),
@@ -67,10 +84,20 @@ async fn run_step(
     group: String,
     body: ReplayDeadLetters,
 ) -> Result<views::replay::Replay, ApiError> {
-    let ReplayDeadLetters { dry_run, end, after, force, skip_blocked } = body;
+    let ReplayDeadLetters { dry_run, end, after, force, skip_blocked, to_topic, .. } = body;
+    let selection = Selection {
+        topic: body.topic,
+        partition: body.partition,
+        offsets: Some(body.first_offset.unwrap_or(0)..=body.last_offset.unwrap_or(u64::MAX)),
+        key: body.key.map(Into::into),
+        since_ms: body.since_ms,
+        until_ms: body.until_ms,
+    };
     let group = name_of(&group);
     let replay = Replay {
         group: &group,
+        selection: &selection,
+        to_topic: to_topic.as_deref(),
         consent: (!dry_run).then_some(Consent { force, skip_blocked }),
         frame_bytes_max: caller.shared.config.connections.frame_bytes_max,
     };
@@ -91,7 +118,7 @@ fn explain(error: ReplayError<ApiError>) -> ApiError {
             ApiError::new(StatusCode::CONFLICT, "group", "force_required", message)
         }
         ReplayError::Blocked(reason, message) => ApiError::from(reason).with_message(format!(
-            "{message} The replay has stopped before it. Remove the cause, or set `skip_blocked`."
+            "{message} The other letters are sent. Set `to_topic` to send copies, or `skip_blocked` to give them up."
         )),
         ReplayError::Failed(error) => error,
         ReplayError::Unconfirmed(letters, error) => {
@@ -102,7 +129,7 @@ fn explain(error: ReplayError<ApiError>) -> ApiError {
     }
 }
 
-/// A caller that produces to several topics, and so must look up the routes and the codec for each request.
+/// A caller that looks up the routes and the codec for each produce request.
 struct Producing(Caller);
 
 impl Timer for Producing {

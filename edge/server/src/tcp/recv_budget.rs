@@ -167,6 +167,7 @@ impl RecvBudget {
                 | wire::Request::GroupProgress { .. }
                 | wire::Request::NextRecords { .. }
                 | wire::Request::SkipRecord { .. }
+                | wire::Request::Redeliver(_)
                 | wire::Request::DescribeGroup { .. },
             ) => self.user.node.request_bytes / limits::LAG_QUERIES_MAX,
             _ => return self.pending.is_none(),

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use metadata::machine::Version;
 use metadata::vnode::{DeadCause, Live, PartitionOutcomes, Run, RunState, StoreOutcomes};
 use peer::message::group::GroupKey;
-use types::{GroupName, KeySpan, ResetEpoch, TopicName};
+use types::{GroupName, KeySpan, ResetEpoch, TopicId, TopicName};
 
 use super::target::Target;
 use super::{BACKOFF, Cause, in_flight, log};
@@ -40,6 +41,10 @@ pub(super) struct Work {
     pub(super) partition: u32,
     pub(super) target: Option<DeadLetterTarget>,
     source: TopicName,
+    /// See [`DeadRecords::topic_id`].
+    source_id: Option<TopicId>,
+    /// Another leader may have finished the runs, and then redelivered them.
+    leadership: queues::Leadership,
     /// The group's isolation level. An aborted record is dead if its locks have timed out before any node read it.
     is_committed: bool,
     /// The vnode refuses to finish the runs if the span or the group's epoch has changed since.
@@ -70,7 +75,13 @@ fn holes_in(topic: Live<'_>, is_committed: bool) -> Holes {
 
 impl Work {
     /// `None` if the partition has no dead record.
-    pub(super) fn of(meta: &Catalog, topic: Live<'_>, key: &GroupKey, partition: u32) -> Option<Self> {
+    pub(super) fn of(
+        meta: &Catalog,
+        topic: Live<'_>,
+        key: &GroupKey,
+        partition: u32,
+        leadership: queues::Leadership,
+    ) -> Option<Self> {
         let chain = topic.chain(partition)?;
         let runs: Vec<Run> = dead_runs(topic, &key.group, partition).take(RUNS_MAX).copied().collect();
         let config = meta.share_config(&key.group);
@@ -79,6 +90,8 @@ impl Work {
             partition,
             target: config.dead_letters,
             source: topic.name.clone(),
+            source_id: (meta.cluster().version() >= Version::RELEASE_0_7).then_some(topic.id()),
+            leadership,
             is_committed: config.is_committed,
             span: chain.span(),
             reset_epoch: topic.reset_epoch(),
@@ -88,11 +101,11 @@ impl Work {
         })
     }
 
-    fn start(&self) -> u64 {
+    pub(super) fn start(&self) -> u64 {
         self.runs[0].start
     }
 
-    fn end(&self) -> u64 {
+    pub(super) fn end(&self) -> u64 {
         self.runs[self.runs.len() - 1].end
     }
 
@@ -206,6 +219,8 @@ async fn copy(
         read(job, work, session_of(job, work, configured).await).await?;
     let dead = DeadRecords {
         topic: work.source.clone(),
+        topic_id: work.source_id,
+        is_committed: work.is_committed,
         partition: work.partition,
         group: work.key.group.clone(),
         runs: work.runs_below(end).collect(),
@@ -332,14 +347,16 @@ async fn finish(job: &Job, work: &Work, end: u64) -> Result<(), Cause> {
     };
     let mut failures = 0;
     loop {
+        let key = work.key.clone();
+        if job.with(move |ctx| queues::check(ctx, &key)).await != Ok(work.leadership) {
+            return Err(Cause::Unconfirmed);
+        }
         match queues::store(job, outcomes.clone()).await {
             Ok(_) => return Ok(()),
             Err(ProposalError::Refused(_)) => return Err(Cause::Unconfirmed),
             Err(ProposalError::Lost(_)) => job.back_off(failures, BACKOFF.max).await,
         }
         failures = failures.saturating_add(1);
-        let key = work.key.clone();
-        job.with(move |ctx| queues::check(ctx, &key)).await.map_err(|_| Cause::Unconfirmed)?;
     }
 }
 

@@ -15,6 +15,7 @@ mod in_flight;
 mod target;
 
 use std::mem::{Discriminant, discriminant};
+use std::ops::Range;
 use std::time::Duration;
 
 use metadata::vnode::Run;
@@ -54,6 +55,8 @@ pub(super) struct DeadLetters {
 #[derive(Debug, Default)]
 struct Progress {
     is_running: bool,
+    /// The offsets of the attempt that is running, in whichever partition.
+    at: Range<u64>,
     next_partition: u32,
     /// The partitions whose last attempt has failed.
     failures: SortedMap<u32, Failure>,
@@ -166,6 +169,11 @@ impl DeadLetters {
         failures.max_by_key(|failure| failure.count).map(|failure| failure.cause.to_string())
     }
 
+    /// Whether an attempt may yet finish this offset, even if that has happened already.
+    pub(super) fn is_at(&self, key: &GroupKey, offset: u64) -> bool {
+        self.groups.get(key).is_some_and(|progress| progress.at.contains(&offset))
+    }
+
     /// Adds the counters of dead letters.
     pub(super) fn stats(&self, others: ShareStats) -> ShareStats {
         ShareStats {
@@ -179,8 +187,9 @@ impl DeadLetters {
     /// After `None`, the job must end. Its timer is then set if records are left.
     fn next_work(&mut self, ctx: &mut Context, key: &GroupKey) -> Option<Work> {
         let progress = self.groups.get_mut(key)?;
-        let retry_at = if queues::check(ctx, key).is_ok() {
-            if let Some(work) = progress.find_work(ctx, key) {
+        let retry_at = if let Ok(leadership) = queues::check(ctx, key) {
+            if let Some(work) = progress.find_work(ctx, key, leadership) {
+                progress.at = work.start()..work.end();
                 return Some(work);
             }
             progress.log_recovery(ctx, key);
@@ -200,6 +209,7 @@ impl DeadLetters {
 
     fn on_attempt_ended(&mut self, ctx: &mut Context, work: &Work, result: Result<(), Cause>) {
         let Some(progress) = self.groups.get_mut(&work.key) else { return };
+        progress.at = 0..0;
         let earlier = progress.failures.remove(&work.partition).map_or(0, |failure| failure.count);
         let Err(cause) = result else { return progress.log_recovery(ctx, &work.key) };
         let count = earlier.saturating_add(1);
@@ -215,7 +225,7 @@ impl DeadLetters {
 
 impl Progress {
     /// Takes the next partition that has dead records and is not backing off.
-    fn find_work(&mut self, ctx: &Context, key: &GroupKey) -> Option<Work> {
+    fn find_work(&mut self, ctx: &Context, key: &GroupKey, leadership: queues::Leadership) -> Option<Work> {
         let topic = ctx.meta.resolve(key.topic).ok()?;
         let count = topic.partition_count() as u32;
         self.failures.retain(|partition, _| *partition < count);
@@ -225,7 +235,7 @@ impl Progress {
                 self.failures.remove(&partition);
             } else if self.failures.get(&partition).is_none_or(|failure| failure.retry_at <= ctx.rt.now) {
                 self.next_partition = partition + 1;
-                return Work::of(&ctx.meta, topic, key, partition);
+                return Work::of(&ctx.meta, topic, key, partition, leadership);
             }
         }
         None

@@ -261,6 +261,15 @@ impl OrderedQueue {
         backoffs.chain(self.deadlines.first()).chain(delay).min()
     }
 
+    /// Offsets that the look-ahead has passed are unfinished again.
+    pub(in crate::share_groups) fn read_keys_again(&mut self) {
+        for partition in self.partitions.values_mut() {
+            partition.reading = None;
+            partition.lookahead.forget_keys();
+        }
+        self.has_news = true;
+    }
+
     /// The nodes to wake.
     pub(super) fn take_wakeups(&mut self) -> SortedSet<NodeId> {
         if std::mem::take(&mut self.has_news) { std::mem::take(&mut self.sleepers) } else { SortedSet::new() }

@@ -166,6 +166,7 @@ fn of_wire(request: &R) -> Needs<'_> {
         R::SkipRecord { topic, group, .. } | R::EvictMember { topic, group, .. } => {
             to_change_group(Access::MoveGroup(bytes(group)), topic)
         }
+        R::Redeliver(request) => as_consumer(&request.topic, &request.group).leader().fresh(Metadata::Topic),
         R::DeleteGroup { topic, group, .. } => to_change_group(Access::DeleteGroup(bytes(group)), topic),
 
         // Transactions. Their coordinator also checks who owns the id.

@@ -187,6 +187,7 @@ fn letter<'a>(
     let partition = dead.partition.to_string();
     let offset = death.offset.to_string();
     let deliveries = death.deliveries.to_string();
+    let topic_id = dead.topic_id.map(|id| id.to_string());
     let message = match death.cause {
         DeadCause::Rejected => "Offset rejected by client.",
         DeadCause::DeliveryLimit => "Offset delivery count exceeded the threshold.",
@@ -203,6 +204,12 @@ fn letter<'a>(
         (dead_letter::DELIVERIES_HEADER, deliveries.as_bytes()),
         (dead_letter::MESSAGE_HEADER, message.as_bytes()),
     ];
+    if let Some(id) = &topic_id {
+        headers.push((dead_letter::TOPIC_ID_HEADER, id.as_bytes()));
+        if death.is_undecided {
+            headers.push((dead_letter::UNDECIDED_HEADER, b"true".as_slice()));
+        }
+    }
     if let Some(Omitted { parts, cause }) = omitted {
         headers.push((dead_letter::CAUSE_HEADER, cause.name().as_bytes()));
         headers.push((dead_letter::OMITTED_HEADER, parts.as_bytes()));

@@ -1,7 +1,8 @@
 //! Turns the records that a share group has given up on into dead letters, with the headers of Kafka's KIP-1191.
 //!
 //! A dead letter has the current time. Its key and value are null, unless it copies those of its record. The
-//! record's headers then precede the six new ones, so that the last header of each name is ours.
+//! record's headers then precede the six new ones, so that the last header of each name is ours. The topic's id
+//! follows, and a header that marks a record whose transaction may abort.
 //!
 //! A letter that should copy its record, but lacks a part of it, ends with two more headers: see [`Omission`]. They
 //! count only in that place, because a letter that is replayed and dies again has them among its record's headers.
@@ -9,6 +10,7 @@
 
 mod draft;
 mod limits;
+mod search;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -19,10 +21,11 @@ use bytes::Bytes;
 use kafka::batch::{self, Record};
 use metadata::vnode::{DeadCause, Run, RunState};
 use storage::format::batch::Batch;
-use types::{GroupName, Offset, TopicName, WallTime};
+use types::{GroupName, Offset, TopicId, TopicName, WallTime};
 
 use self::draft::Draft;
 pub use self::limits::LetterLimits;
+pub use self::search::FoundRecord;
 use super::kafka_read::{Stored, kafka_header};
 use super::{Frames, KafkaBatch, MalformedBatch, Projection};
 
@@ -30,6 +33,10 @@ use super::{Frames, KafkaBatch, MalformedBatch, Projection};
 #[derive(Clone, Debug)]
 pub struct DeadRecords {
     pub topic: TopicName,
+    /// `None` until the upgrade to 0.7 is finalized, because the replay of 0.6 knows no further headers.
+    pub topic_id: Option<TopicId>,
+    /// Whether the frames have only committed records.
+    pub is_committed: bool,
     pub partition: u32,
     pub group: GroupName,
     /// Sorted and disjoint. Only those that are `Dead` count.
@@ -106,6 +113,8 @@ struct Death {
     offset: u64,
     deliveries: u16,
     cause: DeadCause,
+    /// Whether it is part of a transaction that may abort.
+    is_undecided: bool,
 }
 
 impl DeadRecords {
@@ -136,6 +145,8 @@ impl DeadRecords {
     ) -> Result<(), MalformedBatch> {
         // The records of other partitions are visited too, because they show that their offsets are no holes.
         let all_keys = Projection { selected: projection.stored, ..projection };
+        let is_undecided =
+            !self.is_committed && kafka_header(frame).is_some_and(|header| header.transactional);
         let mut converted_headers = Vec::new();
         all_keys.walk(frame, |offset, stored| {
             let death = offset.and_then(|offset| self.deaths_in(offset..offset + 1).next());
@@ -147,7 +158,7 @@ impl DeadRecords {
                 }
             };
             if projection.selects(Offset(death.offset - projection.base), record.key) {
-                return draft.add(death, record);
+                return draft.add(Death { is_undecided, ..death }, record);
             }
             draft.pass(death.offset);
             Ok(())
@@ -160,7 +171,9 @@ impl DeadRecords {
         let runs = self.runs[first..].iter().take_while(move |run| run.start < end);
         runs.flat_map(move |run| {
             (run.start.max(start)..run.end.min(end)).map_while(move |offset| match run.state {
-                RunState::Dead { deliveries, cause } => Some(Death { offset, deliveries, cause }),
+                RunState::Dead { deliveries, cause } => {
+                    Some(Death { offset, deliveries, cause, is_undecided: false })
+                }
                 RunState::Finished | RunState::Available { .. } => None,
             })
         })

@@ -66,6 +66,8 @@ fn omissions(batch: &KafkaBatch) -> Vec<String> {
 fn rejected(offsets: Range<u64>) -> DeadRecords {
     DeadRecords {
         topic: TopicName::new(b"jobs").unwrap(),
+        topic_id: None,
+        is_committed: false,
         partition: 3,
         group: GroupName::new(b"workers").unwrap(),
         runs: vec![run(offsets, 1, DeadCause::Rejected)],

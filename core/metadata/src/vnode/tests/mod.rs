@@ -22,6 +22,7 @@ mod overlay;
 mod prepared;
 mod range_removal;
 mod ranges;
+mod redelivery;
 mod remote;
 mod resets;
 mod share;

@@ -209,6 +209,7 @@ impl Model {
             | Command::StoreOutcomes(_)
             | Command::LockRecords(_)
             | Command::EndLocks(_)
+            | Command::Redeliver(_)
             | Command::SetShareStarts(_)
             | Command::PoliciesChanged => return Err(Refusal::UnknownCommand),
             Command::Upgrade { .. } => Reply::Upgraded(Version::FIRST),

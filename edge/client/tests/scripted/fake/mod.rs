@@ -353,6 +353,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::EvictMember { .. }
         | Request::GroupProgress { .. }
         | Request::DescribeShareGroup { .. }
+        | Request::Redeliver(_)
         | Request::ListTransactions { .. }
         | Request::AbortTransaction { .. }
         | Request::DescribeWithheld { .. }

@@ -21,7 +21,7 @@ const STOPPED: &[(Denied, &str)] = &[
     (Topic(Write), "new_producer"),
     (Topic(Read), "fetch fetch_batches fetch_compressed fetch_span fetch_record seek_time seek_record"),
     (Topic(Read), "describe_layout subscribe open_stream commit create_group reset_group skip_record"),
-    (Topic(Read), "fetch_offset reset_partition"),
+    (Topic(Read), "fetch_offset reset_partition redeliver"),
     (Topic(Alter), "auto_assign"),
     (
         Topic(Alter),
@@ -35,7 +35,7 @@ const STOPPED: &[(Denied, &str)] = &[
     (Topic(DescribeConfigs), "describe_setup describe_config get_policy preview_retention"),
     (Topic(AlterConfigs), "alter_topic configure bind_topic_policy accept_loss accept_gaps"),
     (Group(Read), "fetch subscribe open_stream commit leave_group"),
-    (Group(Read), "create_group reset_group reset_partition skip_record evict_member"),
+    (Group(Read), "create_group reset_group reset_partition skip_record evict_member redeliver"),
     (Group(Describe), "describe_group describe_kafka_group group_lag group_progress next_records explain"),
     (Group(Describe), "describe_share_group"),
     (Topic(Describe), "list_group_states list_transactions describe_withheld"),

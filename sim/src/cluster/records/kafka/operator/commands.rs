@@ -254,6 +254,16 @@ pub(super) fn role(key: ApiKey) -> Role {
         Key::DescribeShareGroup => {
             harmless(|_, to| Wire::DescribeShareGroup { topic: to.name(), group: text(GROUP) })
         }
+        Key::Redeliver => harmless(|_, to| {
+            Wire::Redeliver(Box::new(wire::redelivery::Redeliver {
+                topic: to.name(),
+                group: text(GROUP),
+                purpose: wire::redelivery::Purpose::Deliver,
+                dry_run: true,
+                key: None,
+                letters: Vec::new(),
+            }))
+        }),
         Key::GroupLag => {
             harmless(|_, to| Wire::GroupLag { topic: to.name(), group: text(GROUP), from_range: 0, max: 0 })
         }
