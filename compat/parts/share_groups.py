@@ -24,6 +24,12 @@ CONFIGS = {
     "errors.deadletterqueue.topic.name": DEAD_LETTERS,
     "errors.deadletterqueue.copy.record.enable": "true",
 }
+# An ordered group's dead letters carry their records by default.
+LEDGER_CONFIGS = {
+    "malachi.key.order": "true",
+    "share.auto.offset.reset": "earliest",
+    "errors.deadletterqueue.topic.name": DEAD_LETTERS,
+}
 PROGRESS_SECONDS = 180
 
 
@@ -179,6 +185,7 @@ def run_example(_installed: Path, logs: Path) -> None:
         command = [python, "-B", ROOT / "examples/queues/jobs.py", nodes.bootstrap]
         ok, output = attempt(command, logs / "example.log", PROGRESS_SECONDS)
     require(ok and output.count("has crashed") == 3, f"the example failed: see {logs}")
+    require(re.search(r"later.png, \d+ ms after", output), f"the scheduled job was early: see {logs}")
 
 
 def ledger_outcomes(ledger: Service) -> list[str]:
@@ -199,7 +206,7 @@ def run_ledger(_installed: Path, logs: Path) -> None:
         bootstrap = nodes.bootstrap
         cluster.create_topic(bootstrap, "payments", 1)
         cluster.create_topic(bootstrap, DEAD_LETTERS, 1, {"errors.deadletterqueue.group.enable": "true"})
-        cluster.configure_group(bootstrap, "ledger", CONFIGS | {"malachi.key.order": "true"})
+        cluster.configure_group(bootstrap, "ledger", LEDGER_CONFIGS)
         kcat.write(bootstrap, "payments", jobs)
         faults = ["--fail-once", "ann:deposit", "--reject", "bob:refund"]
         outcomes = run_workers([*script, "-b", bootstrap, *faults], logs / "ledger.log", deliveries=7)

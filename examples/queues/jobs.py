@@ -25,12 +25,15 @@ from confluent_kafka.admin import (
 BOOTSTRAP = sys.argv[1]
 BROKER = {"bootstrap.servers": BOOTSTRAP}
 IMAGES = [f"photo-{number}.png" if number != 7 else "huge.png" for number in range(1, 25)]
+SCHEDULED_IMAGE = "later.png"
+DUE_MS = int(time.time() * 1000) + 10_000
 WORKERS = [f"worker-{number}" for number in range(1, 5)]
 GROUP_CONFIGS = {
     "share.auto.offset.reset": "earliest",
     "share.delivery.count.limit": "3",
     "errors.deadletterqueue.topic.name": "dlq.images",
     "errors.deadletterqueue.copy.record.enable": "true",
+    "malachi.delivery.time.header": "run-at",
 }
 TIMEOUT_SECONDS = 120
 
@@ -51,10 +54,13 @@ def create_queue() -> None:
 
 def submit_jobs() -> None:
     producer = Producer(BROKER)
+    producer.produce("images", SCHEDULED_IMAGE, headers={"run-at": str(DUE_MS)})
     for image in IMAGES:
         producer.produce("images", image)
     producer.flush()
-    print(f"Queued {len(IMAGES)} jobs in one partition, for {len(WORKERS)} workers.")
+    print(
+        f"Scheduled {SCHEDULED_IMAGE}, and queued {len(IMAGES)} jobs behind it, for {len(WORKERS)} workers."
+    )
 
 
 def start_worker(name: str) -> subprocess.Popen:
@@ -73,8 +79,11 @@ def show(record: Message) -> str:
     if record.error():
         raise KafkaException(record.error())
     if record.topic() == "resized":
-        print(f"{record.value().decode()} has resized {record.key().decode()}")
-        return record.key().decode()
+        image = record.key().decode()
+        _, done_ms = record.timestamp()
+        remark = f", {done_ms - DUE_MS} ms after it was due" if image == SCHEDULED_IMAGE else ""
+        print(f"{record.value().decode()} has resized {image}{remark}")
+        return image
     print(f"{record.value().decode()} has a dead letter:")
     for name, value in record.headers():
         print(f"    {name}: {value.decode()}")
@@ -82,7 +91,7 @@ def show(record: Message) -> str:
 
 
 def supervise(workers: dict[str, subprocess.Popen]) -> None:
-    pending = set(IMAGES)
+    pending = {SCHEDULED_IMAGE, *IMAGES}
     deadline = time.monotonic() + TIMEOUT_SECONDS
     with contextlib.closing(Consumer(BROKER | {"group.id": "supervisor"})) as outcomes:
         outcomes.assign([TopicPartition("resized", 0, 0), TopicPartition("dlq.images", 0, 0)])

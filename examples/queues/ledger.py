@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs four workers of the share group `ledger` on the topic `payments`, until Ctrl-C. A job takes a second.
 
-Nothing here keeps the order: the group's config `malachi.key.order=true` does.
+Nothing here keeps the order, pauses before a retry or waits for a job's time: the group does.
 """
 
 # confluent-kafka is not installed where the types are checked.

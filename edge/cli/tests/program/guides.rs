@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use crate::kafka_clients::install;
 use crate::process::ports::{self, Block};
@@ -136,8 +137,11 @@ fn readme_keeps_keys_in_order_through_a_kill_in_a_queue_and_in_an_elastic_topic(
     let script = replace(&script, "python3 -m venv .venv && .venv/bin/pip install -q confluent-kafka", "");
     let script = replace(&script, ".venv/bin/python ", &format!("{} -B \"$REPOSITORY\"/", python()));
     model.env("REPOSITORY", REPOSITORY);
-    let output =
-        Shell::start(&model, &replace(&script, KAFKA_ADDRESS, &kafka)).wait_for_output("ann:close    accept");
+    let scheduled_at = Instant::now();
+    let mut ledger = Shell::start(&model, &replace(&script, KAFKA_ADDRESS, &kafka));
+    ledger.wait_for_output("bob:interest accept");
+    assert!(scheduled_at.elapsed() >= Duration::from_secs(10), "the scheduled job has run early");
+    let output = ledger.wait_for_output("ann:close    accept");
     let (before_close, _) = output.split_once("ann:close").unwrap();
     assert!(
         before_close.contains("ann:deposit  release") && before_close.contains("ann:deposit  accept"),
