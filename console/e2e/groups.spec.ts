@@ -137,6 +137,7 @@ test("an ordered group is marked in the list, and shows the records that block i
     dead_letter_topic: null,
     at_lock_limit: false,
     dead_letter_failure: null,
+    delay: { delayed_records: 12, next_due_ms: 60_000, holds_back_records: true },
     key_order: {
       records_waiting_for_key: 104,
       ready_records: 2,
@@ -168,6 +169,8 @@ test("an ordered group is marked in the list, and shows the records that block i
   };
   const json = { ...(await cluster.api("GET", `/topics/${topic}/groups/bookers`)), share };
   await page.route(`**/api/v1/topics/${topic}/groups/bookers`, (route) => route.fulfill({ json }));
+  // This record stands for one that has failed.
+  await produce(cluster, topic, 1);
   const list = await cluster.api<Schema<"SortedPage_GroupSummary">>("GET", `/topics/${topic}/groups`);
   expect(list.items.map(({ type }) => type)).toEqual(["consumer", "consumer"]);
   list.items[1]!.type = "ordered_share";
@@ -179,7 +182,9 @@ test("an ordered group is marked in the list, and shows the records that block i
   await expectAccessible(page);
   await page.getByRole("link", { name: "bookers" }).click();
   await expect(page.getByText("Ordered share group")).toBeVisible();
-  await expect(page.getByText("Dead records in total").locator("..")).toContainText(/total6.*discarded/);
+  await expect(page.getByText("Dead records in total").locator("..")).toContainText(/total6.*holds its key/);
+  await expect(page.getByText("Waiting for their time").locator("..")).toContainText(/12.*not counted as lag/);
+  await expect(page.getByText("Too many records wait for their time")).toBeVisible();
   await expect(page.getByText("Waiting for their key").locator("..")).toContainText(
     /104.*look-ahead is full/,
   );
@@ -189,6 +194,8 @@ test("an ordered group is marked in the list, and shows the records that block i
     /offset 7Backing off, stuck.*3100$/,
     /offset 8Heldworker-2.*14$/,
   ]);
+  const failed = page.getByRole("table", { name: "Records that have failed" });
+  await expect(failed.getByRole("button", { name: "Skip record" })).toBeEnabled();
   await expectAccessible(page);
   await capture(page, "ordered");
   await cluster.api("DELETE", `/topics/${topic}`);

@@ -340,6 +340,7 @@ fn message() -> impl Strategy<Value = Message> {
                     members: members(variant),
                     commit_rate: (variant == 1).then_some(b),
                     profiles: vec![group::Profile::default(); usize::from(variant / 2)],
+                    delayed: (variant == 1).then_some((0, b)).into_iter().collect(),
                 },
             }),
             Kind::Positions => Message::Positions(key(a, &short)),

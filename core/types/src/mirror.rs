@@ -3,12 +3,22 @@
 //! The importer reports times on the clock of the mirror's cluster, and not ages. A report that is delayed or never
 //! sent can therefore only make the mirror seem older than it is.
 
+use std::ops::Range;
+
+use crate::collections::SortedMap;
 use crate::{Codec, WallTime};
 
 /// Length of [`Stop::detail`].
 pub const DETAIL_BYTES_MAX: usize = 1024;
 /// A mirror above this age needs attention. The shipped alert has the same limit.
 pub const BEHIND_AFTER_MS: u64 = 300_000;
+
+/// A tagged field of Kafka's DescribeShareGroupOffsets, far above those that Kafka assigns. An importer sets it on a
+/// group. Malachi then sets it on each topic, with the encoded [`FinishedRuns`]. Kafka ignores it.
+pub const FINISHED_RUNS_TAG: i32 = 0x4d41;
+
+/// The offsets that a share group has finished above its start, by partition. Each list is sorted and disjoint.
+pub type FinishedRuns = SortedMap<u32, Vec<Range<u64>>>;
 
 /// What importers have reported about one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]

@@ -87,6 +87,8 @@ pub const MEMBER_PROGRESS: u64 = 1 << 55;
 /// The errors `object_store_unavailable` and `object_unreadable`, which only the client advertises. Other clients
 /// get `unavailable` and `storage` instead.
 pub const OBJECT_STORE: u64 = 1 << 56;
+/// A share group's [delayed records](crate::response::DelayedRecords). Only the client advertises it.
+pub const DELAYED_RECORDS: u64 = 1 << 57;
 /// The [records that a reset skips and repeats](crate::response::ResetEffect), in its response. Only the client
 /// advertises it.
 pub const RESET_EFFECT: u64 = 1 << 58;

@@ -74,6 +74,14 @@ pub enum Step {
         #[codec(len = ..=limits::ACTIVE_RANGES_PER_TOPIC_MAX)]
         starts: Vec<Offset>,
     } = 10,
+    /// Like `SetShareStarts`, and then has the group finish these offsets. Fails with `upgrade_pending` below machine
+    /// version 7.
+    SetShareProgress {
+        group: Bytes,
+        #[codec(len = ..=limits::ACTIVE_RANGES_PER_TOPIC_MAX)]
+        starts: Vec<Offset>,
+        finished: types::mirror::FinishedRuns,
+    } = 192,
     /// Like `configure` for a group, while the topic is being imported.
     ConfigureGroup { group: Bytes, settings: SettingChanges } = 11,
 }

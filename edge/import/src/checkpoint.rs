@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::Reason;
 use tokio::time::Instant;
-use types::mirror::Report;
+use types::mirror::{FinishedRuns, Report};
 use types::settings::Changes;
 
 use crate::attach::{Stored, describe};
@@ -160,7 +160,8 @@ impl Importer<'_> {
                 continue;
             }
             self.groups.borrow_mut().remove(&(read.group.clone(), topic.name.clone()));
-            let uncommitted = GroupOffsets { offsets: Vec::new(), ..read.clone() };
+            let uncommitted =
+                GroupOffsets { offsets: Vec::new(), finished: FinishedRuns::new(), ..read.clone() };
             self.store_group(topic, &uncommitted).await.or_else(|error| self.tolerate(error))?;
         }
         Ok(())

@@ -18,10 +18,11 @@ use kafka::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest,
 };
 use types::collections::SharedSort;
+use types::mirror::FinishedRuns;
 
 use crate::attach::describe_mirror;
 use crate::entries::Status;
-use crate::share_groups::{ShareSettings, is_share_group};
+use crate::share_groups::{ShareSettings, finished_within, is_share_group};
 use crate::source::check;
 use crate::topic::Topic;
 use crate::{Error, Importer, Mode, Result, cannot, concurrently};
@@ -38,6 +39,8 @@ pub(crate) struct GroupOffsets {
     pub(crate) topic: Rc<str>,
     /// Sorted by partition.
     pub(crate) offsets: Vec<ImportedOffset>,
+    /// What a share group has finished above its `offsets`.
+    pub(crate) finished: FinishedRuns,
     /// Set for a share group, whose `offsets` are its start offsets.
     pub(crate) share_settings: Option<Rc<ShareSettings>>,
 }
@@ -123,7 +126,13 @@ impl Importer<'_> {
                 return Err(active(&subject, &topic));
             }
             if !offsets.is_empty() {
-                all.push(GroupOffsets { group: name.to_owned(), topic, offsets, share_settings: None });
+                all.push(GroupOffsets {
+                    group: name.to_owned(),
+                    topic,
+                    offsets,
+                    finished: FinishedRuns::new(),
+                    share_settings: None,
+                });
             }
         }
         for topic in assigned.into_iter().flatten() {
@@ -132,6 +141,7 @@ impl Importer<'_> {
                     group: name.to_owned(),
                     topic,
                     offsets: Vec::new(),
+                    finished: FinishedRuns::new(),
                     share_settings: None,
                 });
             }
@@ -155,7 +165,8 @@ impl Importer<'_> {
             }
         }
         let key = (read.group.clone(), topic.name.clone());
-        let sent = Sent { commits: hash(is_share, &offsets), starts: hash(is_share, &starts) };
+        let finished = finished_within(topic, &read.finished);
+        let sent = Sent { commits: hash((is_share, &finished), &offsets), starts: hash(is_share, &starts) };
         let last_sent = self.groups.borrow().get(&key).copied();
         // A consumer that assigns its own partitions is no member, and shows only by its commits.
         if is_final && last_sent.is_some_and(|last| last.commits != sent.commits) {
@@ -166,9 +177,8 @@ impl Importer<'_> {
             offsets.shared_sort_by_key(|it| it.partition);
             let target = topic.at(&self.checkpoint_client);
             let result = if is_share {
-                target
-                    .set_share_starts(&read.group, &Vec::from_iter(offsets.iter().map(|it| it.offset)))
-                    .await
+                let starts = Vec::from_iter(offsets.iter().map(|it| it.offset));
+                Box::pin(self.store_share_progress(&target, &read.group, &starts, finished)).await
             } else {
                 target.set_offsets(&read.group, offsets).await
             };
@@ -321,9 +331,9 @@ impl Importer<'_> {
     }
 }
 
-fn hash(is_share: bool, offsets: &[ImportedOffset]) -> u64 {
+fn hash(context: impl Hash, offsets: &[ImportedOffset]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    is_share.hash(&mut hasher);
+    context.hash(&mut hasher);
     for ImportedOffset { partition, offset, metadata } in offsets {
         (partition, offset, metadata).hash(&mut hasher);
     }

@@ -1,11 +1,13 @@
 //! Reads the start offsets and the settings of share groups. A checkpoint stores the starts like committed offsets.
 //!
-//! Kafka's protocol does not show what a group has finished above its start, or how often a record was delivered. So
-//! the copy repeats those records, and counts their deliveries anew.
+//! Kafka's protocol does not show what a group has finished above its start, so a copy of Kafka repeats those records.
+//! Malachi adds them in a tagged field, because one job that waits for a week holds its start. Deliveries are counted
+//! anew.
 
 use std::rc::Rc;
 
-use client::{ImportedOffset, Reason};
+use bytes::Bytes;
+use client::{ImportedOffset, Reason, TopicImport};
 use kafka::ErrorCode;
 use kafka::messages::DescribeShareGroupOffsetsRequest;
 use kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -14,7 +16,9 @@ use kafka::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponsePartition, DescribeShareGroupOffsetsResponseTopic,
 };
 use kafka::messages::list_groups_response::ListedGroup;
+use types::Codec;
 use types::collections::SharedSort;
+use types::mirror::{FINISHED_RUNS_TAG, FinishedRuns};
 use types::settings::{self, Changes, Scope};
 
 use crate::groups::{GroupOffsets, active};
@@ -26,8 +30,13 @@ use crate::{Error, Importer, Mode, Result, cannot};
 const GROUP_CONFIG: i8 = 8;
 /// These decide when a record is given up, so the source's broker defaults are copied too, if they differ from ours.
 const INHERITED: [&str; 2] = [settings::SHARE_DELIVERY_LIMIT, settings::SHARE_LOCK_MS];
-/// Without one of these, a group could skip, discard or reorder a record that it would not in the source.
-const ESSENTIAL: [&str; 6] = [
+/// Release 0.5 or 0.6 does not know these names, and so has no such setting to remove.
+const NEWER: [&str; 3] = [settings::KEY_ORDER, settings::DELIVERY_DELAY_MS, settings::DELIVERY_TIME_HEADER];
+/// Without one of these, a group could skip, discard or reorder a record that it would not in the source, or get it
+/// early.
+const ESSENTIAL: [&str; 8] = [
+    settings::DELIVERY_DELAY_MS,
+    settings::DELIVERY_TIME_HEADER,
     settings::KEY_ORDER,
     settings::SHARE_OFFSET_RESET,
     settings::SHARE_ISOLATION,
@@ -106,7 +115,14 @@ impl Importer<'_> {
             }
             let offsets = valid_starts(subject, &described.partitions)?;
             let name = group.group_id.as_str().to_owned();
-            all.push(GroupOffsets { group: name, topic, offsets, share_settings: Some(Rc::default()) });
+            let finished = finished_runs(subject, &described)?;
+            all.push(GroupOffsets {
+                group: name,
+                topic,
+                offsets,
+                finished,
+                share_settings: Some(Rc::default()),
+            });
         }
         Ok(all)
     }
@@ -119,13 +135,38 @@ impl Importer<'_> {
     ) -> Result<Vec<DescribeShareGroupOffsetsResponseTopic>> {
         let asked = DescribeShareGroupOffsetsRequestGroup::default()
             .with_group_id(group.group_id.clone())
-            .with_topics(None);
+            .with_topics(None)
+            .with_unknown_tagged_field(FINISHED_RUNS_TAG, Bytes::new());
         let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
         let found = self.source.call(broker, |_| request).await?.groups.pop().unwrap_or_default();
         if found.error_code != ErrorCode::GroupIdNotFound.code() {
             check(found.error_code, &subject)?;
         }
         Ok(found.topics)
+    }
+
+    /// Sends a group's start offsets to the target, and its `finished` runs if the target can take them.
+    pub(crate) async fn store_share_progress(
+        &self,
+        target: &TopicImport,
+        group: &str,
+        starts: &[u64],
+        finished: FinishedRuns,
+    ) -> std::result::Result<(), client::Error> {
+        if !finished.is_empty() {
+            match target.set_share_progress(group, starts, finished).await {
+                Err(error)
+                    if matches!(error.reason(), Some(Reason::UpgradePending | Reason::MalformedRequest)) =>
+                {
+                    self.warn(format!(
+                        "share group {group:?} repeats here what it has finished above its start offsets, until this \
+                         cluster has a finalized upgrade to release 0.7"
+                    ));
+                }
+                result => return result,
+            }
+        }
+        target.set_share_starts(group, starts).await
     }
 
     /// Sends the settings to the target. After [`Error::GroupSettings`], the caller should still store the starts:
@@ -143,8 +184,8 @@ impl Importer<'_> {
         };
         let Some(problem) = problem else { return Ok(()) };
         Err(Error::GroupSettings(format!(
-            "share group {group:?} lacks its settings here, and could discard records or reorder them: \
-             {problem} (remove that cause, or leave the group out with --exclude-groups)"
+            "share group {group:?} lacks its settings here, and could discard records, reorder them or \
+             get them early: {problem} (remove that cause, or leave the group out with --exclude-groups)"
         )))
     }
 
@@ -185,8 +226,8 @@ impl Importer<'_> {
         let mut essential = Ok(());
         for (name, value) in changes {
             match target.configure_group(group, Changes::from([(name.clone(), value.clone())])).await {
-                // Release 0.5 does not know the name, and a group that stays ordered does no harm.
-                Err(error) if is_refusal(&error) && name == settings::KEY_ORDER && value.is_none() => {}
+                // A group that stays ordered does no harm either.
+                Err(error) if is_refusal(&error) && NEWER.contains(&name.as_str()) && value.is_none() => {}
                 Err(error) if is_refusal(&error) => {
                     self.warn(format!("this cluster refuses the {name} of share group {group:?}"));
                     if ESSENTIAL.contains(&name.as_str()) {
@@ -202,6 +243,29 @@ impl Importer<'_> {
 
 fn is_refusal(error: &client::Error) -> bool {
     error.reason().is_some_and(|reason| REFUSALS.contains(&reason))
+}
+
+/// Empty unless the source is Malachi.
+fn finished_runs(subject: &str, topic: &DescribeShareGroupOffsetsResponseTopic) -> Result<FinishedRuns> {
+    let Some(field) = topic.unknown_tagged_fields.get(&FINISHED_RUNS_TAG) else {
+        return Ok(FinishedRuns::new());
+    };
+    FinishedRuns::from_bytes(field.clone())
+        .map_err(|error| Error::Source(format!("the finished records of {subject} cannot be read: {error}")))
+}
+
+/// The part of `finished` that the copy has. The offsets after its end may go to other records, if the source is lost.
+pub(crate) fn finished_within(topic: &Topic, finished: &FinishedRuns) -> FinishedRuns {
+    let mut within = FinishedRuns::new();
+    for (&number, runs) in finished {
+        let end = topic.partitions.get(number as usize).map_or(0, |partition| partition.copied.get());
+        let copied = runs.iter().filter(|run| run.start < end);
+        let runs = Vec::from_iter(copied.map(|run| run.start..run.end.min(end)));
+        if !runs.is_empty() {
+            within.insert(number, runs);
+        }
+    }
+    within
 }
 
 fn valid_starts(

@@ -306,7 +306,9 @@ impl Change {
                 change(Kind::TopicCreated).with("partitions", starts.len())
             }
             Step::Trim { .. } => change(Kind::RecordsDeleted),
-            Step::SetOffsets { group, .. } | Step::SetShareStarts { group, .. } => {
+            Step::SetOffsets { group, .. }
+            | Step::SetShareStarts { group, .. }
+            | Step::SetShareProgress { group, .. } => {
                 change(Kind::GroupReset).with("group", to_bounded_string(group))
             }
             Step::ConfigureGroup { group, settings } => Self::new(Kind::ClusterConfigured, b"")

@@ -80,7 +80,8 @@ impl NextRecords {
     pub fn new(group: &Group, found: response::NextRecords, limit: usize) -> Self {
         let lags: BTreeMap<_, _> = group.ranges.iter().map(|range| (range.range, range.lag)).collect();
         let mut members = BTreeMap::new();
-        for member in &group.members {
+        // Any member of a share group may get the record.
+        for member in group.members.iter().filter(|_| group.share.is_none()) {
             members.extend(member.assignment.iter().flatten().map(|range| (range, &member.member)));
         }
         let blocking = |record: response::NextRecord| BlockingRecord {

@@ -4,7 +4,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use wire::response::{self, Blocker, DeadLetterTopic};
 
-/// What a share group is doing with its unfinished records, which are all part of its lag, and with its dead ones.
+/// What a share group is doing with its unfinished records, and with its dead ones.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ShareGroup {
     /// Records that members hold.
@@ -40,6 +40,21 @@ pub struct ShareGroup {
     /// Absent unless the group has `malachi.key.order`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_order: Option<KeyOrder>,
+    /// Absent unless the group has `malachi.delivery.delay.ms` or `malachi.delivery.time.header`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<Delay>,
+}
+
+/// The records that wait for their time. They count as lag until a member has fetched and the broker has seen them.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Delay {
+    /// Including those that wait for such a record of their key. They are no part of the lag.
+    pub delayed_records: u64,
+    /// Time until the first of them is due; null if none waits.
+    #[schema(required)]
+    pub next_due_ms: Option<u64>,
+    /// Whether they fill the look-ahead, so that later records wait even if they are due.
+    pub holds_back_records: bool,
 }
 
 /// What an ordered group knows of its look-ahead: the unfinished records whose keys it has read.
@@ -135,6 +150,11 @@ impl From<response::ShareGroup> for ShareGroup {
             oldest_lock: group.oldest_lock.map(RecordLock::from),
             dead_letter_failure: group.dead_letter_failure,
             key_order: group.details.and_then(|details| details.key_order).map(KeyOrder::from),
+            delay: group.delayed.map(|delayed| Delay {
+                delayed_records: delayed.waiting,
+                next_due_ms: delayed.next_due_ms,
+                holds_back_records: delayed.is_holding_back,
+            }),
         }
     }
 }

@@ -26,7 +26,7 @@ import { LagCharts } from "./LagCharts";
 import { formatLag, headroom, headroomHint, lagColumns, timeLag } from "./lag";
 import { NextRecords } from "./NextRecords";
 import { ReplayDeadLetters } from "./ReplayDeadLetters";
-import { ShareStats } from "./ShareStats";
+import { DelayStats, ShareStats } from "./ShareStats";
 import { GroupState, TopicTable } from "./tables";
 import { growthAdvice, unitOf, type Unit } from "./units";
 
@@ -246,13 +246,18 @@ export function GroupPage() {
       )}
       {group && (
         <Stats>
-          <Stat label="Lag in records" value={formatLag(group)} hint="stored, but not committed" />
+          <Stat
+            label="Lag in records"
+            value={formatLag(group)}
+            hint={group.share?.delay ? "due, but not finished" : "stored, but not committed"}
+          />
           <Stat label="Lag in time" value={formatDuration(timeLag(group))} hint="age of the oldest of them" />
           <Stat label="Commit rate" value={formatRate(group.committed_records_per_s)} hint="records" />
           <Stat label="Time until data loss" {...headroom(group)} hint={headroomHint(group)} />
         </Stats>
       )}
       {group?.share && <ShareStats share={group.share} />}
+      {group?.share?.delay && <DelayStats delay={group.share.delay} />}
       {group?.share?.key_order && <KeyOrder topic={topic} order={group.share.key_order} />}
       {group && !group.kafka && group.idle_members > 0 && (
         <Notice
@@ -279,6 +284,9 @@ export function GroupPage() {
       {group && <LagTable group={group} />}
       {!query.isPending && !group?.share && (
         <NextRecords key={topic} path={path} unit={unit} disabledReason={button.disabledReason} />
+      )}
+      {group?.share && group.share.redeliveries + group.share.dead_records_waiting > 0 && (
+        <NextRecords key={topic} path={path} unit={unit} isShare />
       )}
       {group && <LagCharts path={path} />}
       <Panel

@@ -45,15 +45,22 @@ function contentColumn(header: string, field: "key" | "value", max: number): Col
   };
 }
 
+const MEMBER_COLUMN: Column<NextRecord> = { header: "Member", cell: ({ row }) => row.original.member ?? "–" };
+
 interface Props {
   path: GroupPath;
   unit: "partition" | "range";
   /** Why no record can be skipped now. */
   disabledReason?: string | false;
+  isShare?: boolean;
 }
 
-/** The first uncommitted record of the ranges with the largest lag. */
-export function NextRecords({ path, unit, disabledReason }: Props) {
+/** The first uncommitted record of the ranges with the largest lag, or the records that have failed in a share group. */
+export function NextRecords({ path, unit, disabledReason, isShare = false }: Props) {
+  const title = isShare ? "Records that have failed" : "Next uncommitted records";
+  const scope = isShare
+    ? "A skip gives one up, as a worker’s reject does"
+    : `One for each lagging ${unit}, largest lag first`;
   const [skipping, setSkipping] = useState<NextRecord>();
   const query = useQuery({
     queryKey: ["next-records", path],
@@ -73,7 +80,7 @@ export function NextRecords({ path, unit, disabledReason }: Props) {
     },
     numberColumn(humanize(unit), (record) => record.range, String),
     vital(numberColumn("Lag", (record) => record.lag)),
-    { header: "Member", cell: ({ row }) => row.original.member ?? "–" },
+    ...(isShare ? [] : [MEMBER_COLUMN]),
     { header: "Appended", cell: ({ row }) => formatTime(row.original.append_time) },
     contentColumn("Key", "key", 16),
     contentColumn("Value", "value", 28),
@@ -96,11 +103,11 @@ export function NextRecords({ path, unit, disabledReason }: Props) {
   return (
     <>
       <Panel
-        title="Next uncommitted records"
+        title={title}
         description={
           query.data?.more
             ? `Only the ${unit}s with the largest lag. “malachi group skip” lists all.`
-            : `One for each lagging ${unit}, largest lag first`
+            : scope
         }
         flush
         query={query}
@@ -116,13 +123,13 @@ export function NextRecords({ path, unit, disabledReason }: Props) {
               )}
               {records.length + unknown.length === 0 && (
                 <Text size="sm" c="dimmed">
-                  The group has committed every record that it can read.
+                  {isShare ? "No record can be skipped." : "The group has committed every record that it can read."}
                 </Text>
               )}
             </div>
             {records.length > 0 && (
               <DataTable
-                label="Next uncommitted records"
+                label={title}
                 columns={columns}
                 rows={records}
                 rowId={({ id }) => id}
@@ -131,12 +138,19 @@ export function NextRecords({ path, unit, disabledReason }: Props) {
           </>
         )}
       </Panel>
-      {skipping && <SkipRecord path={path} record={skipping} onClose={() => setSkipping(undefined)} />}
+      {skipping && <SkipRecord path={path} record={skipping} isShare={isShare} onClose={() => setSkipping(undefined)} />}
     </>
   );
 }
 
-function SkipRecord({ path, record, onClose }: { path: GroupPath; record: NextRecord; onClose: () => void }) {
+interface SkipProps {
+  path: GroupPath;
+  record: NextRecord;
+  isShare: boolean;
+  onClose: () => void;
+}
+
+function SkipRecord({ path, record, isShare, onClose }: SkipProps) {
   const { id, preview, missing_before: missing } = record;
   const skip = useMutation({
     mutationFn: () =>
@@ -155,8 +169,10 @@ function SkipRecord({ path, record, onClose }: { path: GroupPath; record: NextRe
       onConfirm={skip.mutate}
       onClose={onClose}
     >
-      The group will not process this record. It stays in the topic, and no other record is skipped. The
-      member that reads it starts again from its last commit.
+      The group will not process this record. It stays in the topic, and no other record is skipped.{" "}
+      {isShare
+        ? "It goes to the dead-letter topic, if the group has one."
+        : "The member that reads it starts again from its last commit."}
       <Facts
         items={[
           ["Appended", formatTime(record.append_time)],

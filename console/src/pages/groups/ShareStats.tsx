@@ -6,6 +6,7 @@ import { topicPath } from "@/lib/url";
 function DeadLetterTopic({ share }: { share: Schema<"ShareGroup"> }) {
   const { discards_dead_records: discards, dead_letter_topic: topic } = share;
   if (discards === null) return "counted once the upgrade is finalized";
+  if (discards && share.key_order) return "no dead-letter topic, so a failing record holds its key";
   if (discards) return "no dead-letter topic is set, so new ones are discarded";
   if (!topic) return "you may not see the dead-letter topic’s name";
   return (
@@ -53,6 +54,27 @@ export function ShareStats({ share }: { share: Schema<"ShareGroup"> }) {
       {failure && (
         <Notice tone="warn" title={`${plural(waiting, "dead record")} cannot be written`}>
           {sentence(failure)}
+        </Notice>
+      )}
+    </>
+  );
+}
+
+/** The records that wait for their time, which are no part of the lag. */
+export function DelayStats({ delay }: { delay: Schema<"Delay"> }) {
+  return (
+    <>
+      <Stats>
+        <Stat
+          label="Waiting for their time"
+          value={formatCount(delay.delayed_records)}
+          hint="not counted as lag"
+        />
+        <Stat label="Next one due in" value={formatDuration(delay.next_due_ms)} />
+      </Stats>
+      {delay.holds_back_records && (
+        <Notice tone="warn" title="Too many records wait for their time">
+          They fill the look-ahead, so later records wait even if they are due.
         </Notice>
       )}
     </>

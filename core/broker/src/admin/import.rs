@@ -7,7 +7,7 @@ use metadata::machine::Version;
 use metadata::vnode::{Attribution, Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
-use types::mirror::{DETAIL_BYTES_MAX, Report};
+use types::mirror::{DETAIL_BYTES_MAX, FinishedRuns, Report};
 use types::name::is_printable;
 use types::settings::{OFF, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES};
 use types::{Codec, Offset, TopicId};
@@ -114,13 +114,17 @@ impl Admin {
                 Err(Reason::UpgradePending)
             }
             Op::Step(Step::SetShareStarts { group, starts }) => {
-                let (topic, partitions) = found?;
-                if starts.is_empty() || starts.len() > partitions {
-                    return Err(Reason::NoSuchRange);
-                }
-                let key = GroupKey { topic, group: group_name(&group).map_err(|_| Reason::InvalidGroup)? };
-                let imported = ImportedStarts { topic: name, key, starts, user: session.user.clone() };
-                self.serve(id, move |job| imported.store(job))
+                let imported = ImportedStarts::new(name, found?, &group, starts, session)?;
+                self.serve(id, move |job| imported.store(job, FinishedRuns::new()))
+            }
+            Op::Step(Step::SetShareProgress { .. })
+                if ctx.meta.cluster().version() < Version::RELEASE_0_7 =>
+            {
+                Err(Reason::UpgradePending)
+            }
+            Op::Step(Step::SetShareProgress { group, starts, finished }) => {
+                let imported = ImportedStarts::new(name, found?, &group, starts, session)?;
+                self.serve(id, move |job| imported.store(job, finished))
             }
             Op::Step(Step::ConfigureGroup { group, settings }) => {
                 found?;

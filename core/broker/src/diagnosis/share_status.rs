@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use metadata::machine::Version;
+use types::WallTime;
 use wire::response::{
-    BlockedKey, Blocker, DeadLetterTopic, KeyOrder, RecordLock, ShareDetails, ShareGroup, UnreadableRecord,
+    BlockedKey, Blocker, DeadLetterTopic, DelayedRecords, KeyOrder, RecordLock, ShareDetails, ShareGroup,
+    UnreadableRecord,
 };
 use wire::{Payload, Reason};
 
@@ -18,7 +20,7 @@ use crate::groups::GroupKey;
 use crate::metadata::Catalog;
 use crate::share_groups::calls::{Inspect, InspectReply, OldestLock, PartitionStatus, QueueStatus, Refusal};
 use crate::share_groups::ordered::calls::{
-    self as ordered, Details, DetailsReply, InspectDetails, OrderStatus,
+    self as ordered, DelayStatus, Details, DetailsReply, InspectDetails, OrderStatus,
 };
 
 pub(crate) async fn report(job: Job, session: Session, key: GroupKey) -> Outcome {
@@ -70,7 +72,11 @@ async fn ask_leader(job: &Job, key: GroupKey) -> Option<Result<ShareGroup, Refus
     let name = key.group.clone();
     let config = job.with(move |ctx| ctx.meta.share_config(&name)).await;
     Some(match job.call_leader(vnode, InspectDetails { key }, NODE_TIMEOUT).await? {
-        (_, DetailsReply::Status(details)) => Ok(sum_up_details(*details, &config)),
+        (_, DetailsReply::Status(details)) => {
+            let now = job.with(|ctx| ctx.rt.wall).await;
+            let delayed = details.delay.map(|delay| delayed_records(delay, now));
+            Ok(ShareGroup { delayed, ..sum_up_details(*details, &config) })
+        }
         (_, DetailsReply::Refused(refusal)) => Err(refusal),
     })
 }
@@ -124,8 +130,20 @@ fn sum_up_details(Details { status, dead_total, order, .. }: Details, config: &S
     ShareGroup { details: Some(ShareDetails { dead_total, dead_letter_topic, key_order }), ..group }
 }
 
+fn delayed_records(delay: DelayStatus, now: WallTime) -> DelayedRecords {
+    DelayedRecords {
+        waiting: delay.waiting,
+        next_due_ms: delay.next_due.map(|due| due.0.saturating_sub(now.0)),
+        is_holding_back: delay.is_holding_back,
+        unreadable: delay.unreadable.map(unreadable),
+    }
+}
+
+fn unreadable(ordered::Unreadable { partition, offset }: ordered::Unreadable) -> UnreadableRecord {
+    UnreadableRecord { partition, offset }
+}
+
 fn key_order(order: OrderStatus, lock_duration: Duration) -> KeyOrder {
-    let unreadable = |ordered::Unreadable { partition, offset }| UnreadableRecord { partition, offset };
     KeyOrder {
         waiting: order.waiting,
         ready: order.ready,

@@ -14,6 +14,7 @@ use metadata::vnode::{Command, GroupBasis, Live, Refusal};
 use peer::Message;
 use peer::message::group;
 use peer::message::group::{GroupKey, MembersReply};
+use types::collections::SortedMap;
 use types::cursor::{Cursor, SpanPosition};
 use types::{Generation, GroupName, TopicId};
 use wire::request::ResetGroup;
@@ -24,7 +25,7 @@ use super::admission::check_group_names;
 use super::bounds_check::Held;
 use super::commit::{Error, Origin, new_commit};
 use super::kafka::{add_members, query_kafka_group};
-use super::lag::{ShareBasis, estimate_lag, reset_effect};
+use super::lag::{Reported, ShareBasis, estimate_lag, reset_effect};
 use super::members::positions_of;
 use super::position_queries::Resume;
 use super::skip::Task;
@@ -226,11 +227,17 @@ impl Groups {
         result: CallResult,
     ) -> Result<(), Reason> {
         let (key, operation, kafka) = self.operations.remove(&id).expect("a call has one outcome");
-        let (generation, members, commit_rate, profiles) = match result {
+        let (generation, members, commit_rate, profiles, delayed) = match result {
             Ok((
                 _,
-                Message::MembersReply(MembersReply::Members { generation, members, commit_rate, profiles }),
-            )) => (generation, members, commit_rate, profiles),
+                Message::MembersReply(MembersReply::Members {
+                    generation,
+                    members,
+                    commit_rate,
+                    profiles,
+                    delayed,
+                }),
+            )) => (generation, members, commit_rate, profiles, delayed),
             // A lag query can do without the coordinator.
             _ if matches!(operation, GroupOperation::Lag { .. }) => Default::default(),
             Ok(_) | Err(CallError::Unknown) => return Err(Reason::Unavailable),
@@ -260,7 +267,8 @@ impl Groups {
             }
             GroupOperation::Lag { from_range, page_size } => {
                 let requester = LagRequester::Client { id, from_range, page_size };
-                self.lags.measure_lag(deps, &self.members.coordinator, key, requester, commit_rate)?;
+                let reported = Reported { commit_rate, delayed };
+                self.lags.measure_lag(deps, &self.members.coordinator, key, requester, Some(reported))?;
             }
             _ if creates && exists => return Err(Reason::AlreadyExists),
             _ if !creates && !exists => return Err(Reason::NoSuchGroup),
@@ -284,6 +292,7 @@ impl Groups {
             }
             GroupOperation::Describe => {
                 let mut info = info(deps.ctx, deps.writer, deps.reader, topic, &key, (generation, members));
+                info.lag = info.lag.saturating_sub(delayed.values().copied().fold(0, u64::saturating_add));
                 info.clients = profiles.iter().map(super::profile::describe).collect();
                 kafka.into_iter().for_each(|group| add_members(&mut info, *group));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
@@ -334,7 +343,13 @@ impl Groups {
         let (generation, members) = self.members.coordinator.describe(ctx.rt.now, key);
         let profiles = self.members.coordinator.profiles(key);
         let commit_rate = self.lags.commit_rate_of(key);
-        MembersReply::Members { generation, members, commit_rate, profiles }
+        MembersReply::Members {
+            generation,
+            members,
+            commit_rate,
+            profiles,
+            delayed: ctx.positions.delayed(key),
+        }
     }
 }
 
@@ -457,7 +472,7 @@ fn info(
         ranges: member.ranges,
         idle_ms: member.idle_ms,
     });
-    let share = ShareBasis::of(ctx, key);
+    let share = ShareBasis::of(ctx, key, SortedMap::new());
     let (lag, lag_exact) = estimate_lag(ctx, writer, reader, topic, positions_of(ctx, key), share.as_ref());
     GroupInfo { generation: generation.0, members: members.collect(), lag, lag_exact, clients: Vec::new() }
 }

@@ -81,6 +81,12 @@ impl Positions {
         }
     }
 
+    /// The number of a share group's records that wait for their time, by the start of their partition's span. Only the
+    /// leader of the vnode knows them.
+    pub(crate) fn delayed(&self, key: &GroupKey) -> SortedMap<u64, u64> {
+        self.in_flight.get(key).map(|it| it.delayed.clone()).unwrap_or_default()
+    }
+
     /// The epoch of the state that [`committed`](Self::committed) positions come from.
     pub(crate) fn committed_epoch(&self, meta: &Catalog, key: &GroupKey) -> ResetEpoch {
         match meta.holds_positions(key.topic) {

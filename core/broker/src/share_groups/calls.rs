@@ -9,6 +9,7 @@ use peer::message::group::GroupKey;
 use types::NodeId;
 use types::codec::Codec;
 
+use super::beyond_start::InspectBeyondStart;
 use super::ordered::calls::{
     AcquireDelayed, AcquireInOrder, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake, Withdraw,
 };
@@ -41,6 +42,7 @@ pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         Wake::KIND => serve::<Wake>(&job, body).await,
         InspectDetails::KIND => serve::<InspectDetails>(&job, body).await,
         ListSkippable::KIND => serve::<ListSkippable>(&job, body).await,
+        InspectBeyondStart::KIND => serve::<InspectBeyondStart>(&job, body).await,
         GiveUp::KIND => serve::<GiveUp>(&job, body).await,
         _ => None,
     }

@@ -19,6 +19,7 @@
 //!
 //! A member learns of a topic only once the group has a row there, or `latest` would skip what is produced in between.
 
+pub(crate) mod beyond_start;
 pub(crate) mod calls;
 mod dead_letters;
 mod locks;

@@ -83,6 +83,10 @@ impl<H: Host> Connection<H> {
             }
             Reply::Ok(Payload::ShareGroup(Some(group))) if !self.has_feature(features::SHARE_DETAILS) => {
                 group.details = None;
+                group.delayed = None;
+            }
+            Reply::Ok(Payload::ShareGroup(Some(group))) if !self.has_feature(features::DELAYED_RECORDS) => {
+                group.delayed = None;
             }
             Reply::Ok(Payload::GroupReset { effect, .. }) if !self.has_feature(features::RESET_EFFECT) => {
                 *effect = None;

@@ -239,6 +239,10 @@ pub enum MembersReply {
         /// One for each member, in the same order.
         #[codec(len = ..=limits::MEMBERS_PER_GROUP_MAX)]
         profiles: Vec<Profile>,
+        /// The number of a share group's records that wait for their time, by the start of their partition's span.
+        /// Empty below machine version 7.
+        #[codec(trailing)]
+        delayed: SortedMap<u64, u64>,
     } = 0,
     /// The receiver does not coordinate groups on this topic.
     NotCoordinator {

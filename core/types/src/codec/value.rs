@@ -92,6 +92,7 @@ encode_as!(std::net::IpAddr => u128,
     },
     |bits| Some(std::net::Ipv6Addr::from_bits(bits).to_canonical())
 );
+encode_as!(Range<u64> => (u64, u64), |it| (it.start, it.end), |it| Some(it.0..it.1));
 encode_as!(Range<Offset> => (Offset, Offset), |it| (it.start, it.end), |it| Some(it.0..it.1));
 
 macro_rules! integers {

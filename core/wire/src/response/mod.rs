@@ -51,7 +51,8 @@ pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemb
 pub use routes::{Route, Routes};
 pub use runs::{Run, StoredAt};
 pub use share_groups::{
-    BlockedKey, Blocker, DeadLetterTopic, KeyOrder, RecordLock, ShareDetails, ShareGroup, UnreadableRecord,
+    BlockedKey, Blocker, DeadLetterTopic, DelayedRecords, KeyOrder, RecordLock, ShareDetails, ShareGroup,
+    UnreadableRecord,
 };
 pub use topics::{
     Attribution, ImportInfo, RangeInfo, RangeState, SetupExtras, TopicHealth, TopicHealthStatus, TopicInfo,

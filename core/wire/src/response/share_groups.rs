@@ -25,6 +25,23 @@ pub struct ShareGroup {
     /// [`SHARE_DETAILS`](crate::features::SHARE_DETAILS).
     #[codec(trailing, with = Present)]
     pub details: Option<ShareDetails>,
+    /// `None` unless the group has a delay and `details`, and for a client without
+    /// [`DELAYED_RECORDS`](crate::features::DELAYED_RECORDS).
+    #[codec(trailing, with = Present)]
+    pub delayed: Option<DelayedRecords>,
+}
+
+/// The records of a share group that wait for their time. They are no part of its lag.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub struct DelayedRecords {
+    /// Including those that wait for such a record of their key.
+    pub waiting: u64,
+    /// Milliseconds until the first of them is due.
+    pub next_due_ms: Option<u64>,
+    /// Whether they fill the look-ahead, so that later records wait even if they are due.
+    pub is_holding_back: bool,
+    /// A record whose time cannot be read.
+    pub unreadable: Option<UnreadableRecord>,
 }
 
 impl ShareGroup {

@@ -86,6 +86,7 @@ fn share_groups() {
         oldest_lock: Some(RecordLock { member: "m".into(), partition: 6, offset: 7, held_ms: 8 }),
         dead_letter_failure: Some("f".into()),
         details: None,
+        delayed: None,
     };
     check_payload("SG2", ApiKey::DescribeShareGroup, Payload::ShareGroup(Some(Box::new(group))));
     let import = |step| Request::Import { target: Target { topic: "t".into(), source: "s".into() }, step };

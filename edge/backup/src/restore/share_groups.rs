@@ -3,7 +3,8 @@
 use metadata::machine::Version;
 use types::collections::{SortedMap, SortedSet};
 use types::settings::{
-    DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, KEY_ORDER, Settings, changes_need_release_0_6, is_true,
+    DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, DELIVERY_DELAY_MS, DELIVERY_TIME_HEADER, KEY_ORDER, Settings,
+    changes_need_release_0_6, changes_need_release_0_7, is_true,
 };
 use wire::Reason;
 use wire::request::ConfigScope;
@@ -25,8 +26,8 @@ fn share_group_settings(backup: &Backup<'_>) -> SortedMap<String, Settings> {
     settings
 }
 
-/// Fails if a share group would lose its dead-letter topic or its key order. Either does harm as soon as the group's
-/// topic is published. `to_add` has the settings that the groups without any have yet to get.
+/// Fails if a share group would lose its dead-letter topic, its delay or its key order. Each does harm as soon as the
+/// group's topic is published. `to_add` has the settings that the groups without any have yet to get.
 pub(super) async fn check_settings(
     cluster: &Cluster,
     backup: &Backup<'_>,
@@ -37,6 +38,7 @@ pub(super) async fn check_settings(
     for (group, saved) in &share_group_settings(backup) {
         let own = existing.get(group).or(to_add.get(group)).unwrap_or(&none);
         check_dead_letter_topic(group, saved, own)?;
+        check_delay(group, saved, own)?;
         if !saved.get(KEY_ORDER).is_some_and(is_true) {
             continue;
         }
@@ -68,6 +70,21 @@ fn check_dead_letter_topic(group: &str, saved: &Settings, own: &Settings) -> Res
          {DEAD_LETTER_TOPIC}={topic}{copies}`, or set an empty name to discard them",
         copies = copies.unwrap_or_default()
     )))
+}
+
+/// Without its delay, a group gets all its scheduled records at once.
+fn check_delay(group: &str, saved: &Settings, own: &Settings) -> Result<()> {
+    for (name, off) in [(DELIVERY_DELAY_MS, "0"), (DELIVERY_TIME_HEADER, "")] {
+        // Any value is the operator's consent.
+        if let Some(value) = saved.get(name).filter(|value| *value != off && own.get(name).is_none()) {
+            return Err(Error::Target(format!(
+                "the share group {group:?} would get its records early, because the cluster has other settings for \
+                 it or refuses those of the backup; run `malachi config set --group GROUP {name}={value}`, or set \
+                 `{name}={off}` to do without"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Finds out before any record is copied whether a group that has this name already prevents the order.
@@ -113,6 +130,14 @@ pub(super) async fn check_version(cluster: &Cluster, backup: &Backup<'_>, is_nam
         return Err(Error::Target(format!(
             "the group {group:?} has {KEY_ORDER}, which the cluster offers once it runs release 0.6 or later and \
              you have run `malachi upgrade finalize`; nothing was changed"
+        )));
+    }
+    if offered < Version::RELEASE_0_7
+        && let Some((group, _)) = groups.iter().find(|(_, own)| changes_need_release_0_7(&own.to_changes()))
+    {
+        return Err(Error::Target(format!(
+            "the group {group:?} has a delay, which the cluster offers once it runs release 0.7 or later and you \
+             have run `malachi upgrade finalize`; nothing was changed"
         )));
     }
     if version >= Version::SHARE_GROUPS {

@@ -27,6 +27,11 @@ pub(super) fn fields(share: &ShareGroup) -> Vec<Field> {
         ("at_lock_limit", flag(share.at_lock_limit)),
         ("oldest_lock", oldest_lock),
     ];
+    if let Some(delay) = &share.delay {
+        fields.push(("delayed_records", Some(delay.delayed_records.to_string())));
+        fields.push(("next_due_ms", delay.next_due_ms.map(|left| left.to_string())));
+        fields.push(("holds_back_records", flag(delay.holds_back_records)));
+    }
     fields.extend(share.key_order.iter().flat_map(order_fields));
     fields
 }

@@ -133,6 +133,7 @@ async fn share_group_is_never_restored_without_its_dead_letter_topic_or_its_orde
     topic.set_share_starts("jobs", &[0]).await.unwrap();
     ok(&source, "config set --group jobs errors.deadletterqueue.topic.name=dead");
     ok(&source, "config set --group jobs share.record.lock.duration.ms=2000 malachi.key.order=true");
+    ok(&source, "config set --group jobs malachi.delivery.time.header=run-at");
     ok(&source, &format!("backup create {dir}"));
     let restore = format!("restore {dir} --topic t");
 
@@ -140,7 +141,10 @@ async fn share_group_is_never_restored_without_its_dead_letter_topic_or_its_orde
     ok(&target, "config set --group jobs share.delivery.count.limit=3");
     refused(&target, &format!("{restore} --dry-run"), &["would discard its dead records"]);
     ok(&target, "config set --group jobs errors.deadletterqueue.topic.name=dead");
+    refused(&target, &restore, &["would get its records early"]);
+    ok(&target, "config set --group jobs malachi.delivery.time.header=run-at");
     refused(&target, &restore, &["would lose its key order"]);
+    ok(&target, "config unset --group jobs malachi.delivery.time.header --yes");
     ok(
         &target,
         "config unset --group jobs share.delivery.count.limit errors.deadletterqueue.topic.name --yes",
@@ -161,6 +165,7 @@ async fn share_group_is_never_restored_without_its_dead_letter_topic_or_its_orde
     assert!(ok(&target, "config get --group jobs").contains("deadletterqueue.topic.name\tdead\tgroup"));
     let ordered = "malachi.key.order\ttrue\tgroup\n";
     assert_eq!(ok(&target, "config get --group jobs malachi.key.order"), ordered);
+    assert!(ok(&target, "config get --group jobs").contains("time.header\trun-at\tgroup"));
     let backoff = ok(&target, "config get --group jobs malachi.retry.backoff.ms");
     assert_eq!(backoff, "malachi.retry.backoff.ms\t1000\tdefault\n");
     ok(&target, "topic delete t --yes");

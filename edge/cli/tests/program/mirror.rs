@@ -380,6 +380,46 @@ async fn share_group_arrives_with_its_settings_and_never_ahead_of_the_records() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn share_group_arrives_with_its_delay_and_what_it_has_finished_behind_a_waiting_job() {
+    let regions = Regions::new();
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let topic = create(&admin(&regions.source).await, "t", &[]).await;
+    for offset in 0..6 {
+        append(&topic, offset..offset + 1, "job").await;
+    }
+    let delay = "malachi.delivery.time.header=run-at malachi.delivery.delay.ms=60000";
+    regions.source.run(&format!("config set --group jobs {delay}")).unwrap();
+    // The last run passes the end of the copy, and the second round has fewer finished records.
+    for (finished, lag) in [(vec![1..3, 4..9], 2), (vec![1..2, 5..6], 4)] {
+        topic.set_share_progress("jobs", &[0], [(0, finished)].into()).await.unwrap();
+        regions.import("").unwrap();
+        let group = parse(regions.target.run("group describe t jobs --json"));
+        assert_eq!(group["ranges"][0]["committed_offset"], "0");
+        assert_eq!(group["lag"], lag, "{group:#}");
+        assert!(group["share"]["delay"].is_object(), "{group:#}");
+    }
+    let settings = regions.target.run("config get --group jobs").unwrap();
+    assert!(settings.contains("header\trun-at\t") && settings.contains("delay.ms\t60000\t"), "{settings}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_without_delays_refuses_a_delayed_group_and_takes_the_starts_of_another() {
+    let mut regions = Regions::new();
+    regions.target = regions.target.with("MALACHI_RA_MACHINE_VERSION", "6");
+    let _brokers = [regions.source.start(), regions.target.start()];
+    let topic = create(&admin(&regions.source).await, "t", &[]).await;
+    for offset in 0..4 {
+        append(&topic, offset..offset + 1, "job").await;
+    }
+    topic.set_share_progress("jobs", &[0], [(0, vec![1..2, 3..4])].into()).await.unwrap();
+    regions.source.run("config set --group jobs malachi.delivery.time.header=run-at").unwrap();
+    assert_fails(regions.import(""), "import_refused", "get them early");
+    regions.source.run("config unset --group jobs malachi.delivery.time.header --yes").unwrap();
+    regions.import("").unwrap();
+    assert_eq!(parse(regions.target.run("group describe t jobs --json"))["lag"], 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn import_does_not_finish_without_the_settings_of_a_share_group() {
     let mut regions = Regions::new();
     regions.source = regions.source.with("MALACHI_KAFKA_ANONYMOUS_USER", "importer");

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use types::Offset;
 use types::acl::{Effect, Rule};
-use types::mirror::Report;
+use types::mirror::{FinishedRuns, Report};
 use types::settings::Changes;
 pub use wire::import::ImportedOffset;
 use wire::import::{Append, BATCHES_MAX, Guard, Response, Step, Target};
@@ -130,6 +130,18 @@ impl TopicImport {
     pub async fn set_share_starts(&self, group: &str, starts: &[u64]) -> Result<(), Error> {
         let starts = starts.iter().copied().map(Offset).collect();
         self.step(Step::SetShareStarts { group: group.to_owned().into(), starts }).await.map(drop)
+    }
+
+    /// Like [`Self::set_share_starts`], and then has the group finish the `finished` offsets. Fails with
+    /// `upgrade_pending` or `malformed_request` before a finalized release 0.7.
+    pub async fn set_share_progress(
+        &self,
+        group: &str,
+        starts: &[u64],
+        finished: FinishedRuns,
+    ) -> Result<(), Error> {
+        let starts = starts.iter().copied().map(Offset).collect();
+        self.step(Step::SetShareProgress { group: group.to_owned().into(), starts, finished }).await.map(drop)
     }
 
     /// Changes all of the named settings of a group or none, while the topic is being imported.

@@ -290,6 +290,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::HELD_SPLITS
         | features::OFFSETS_EXPIRY
         | features::SHARE_DETAILS
+        | features::DELAYED_RECORDS
         | discovery
 }
 

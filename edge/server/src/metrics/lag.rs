@@ -19,7 +19,7 @@ type AggregateSeries = (&'static str, &'static str, fn(&GroupLags) -> f64);
 /// Labels of the per-group series.
 pub(super) const LABELS: [&str; 2] = ["topic", "group"];
 
-pub(super) const PER_GROUP: [Series; 8] = [
+pub(super) const PER_GROUP: [Series; 9] = [
     (
         "malachi_group_lag_records",
         "Records after the consumer group's committed position; exported by the topic's vnode leader for \
@@ -32,6 +32,12 @@ pub(super) const PER_GROUP: [Series; 8] = [
         |group| {
             if group.lag.records == 0 { Some(0.0) } else { group.lag.oldest_ms.map(seconds) }
         },
+    ),
+    (
+        "malachi_group_delayed_records",
+        "Records that wait for their time of delivery, which are no part of the lag; absent unless the share group \
+         has a delay",
+        |group| group.delayed.map(float),
     ),
     (
         "malachi_group_records_per_second",
@@ -51,7 +57,8 @@ pub(super) const PER_GROUP: [Series; 8] = [
     ),
     (
         "malachi_group_stalled_seconds",
-        "Time for which a range has had unread records and no commit; absent unless the consumer group is stalled",
+        "Time for which a range has had unread records and no commit, or a share group a stuck record; absent \
+         unless the consumer group is stalled",
         |group| group.progress.stalled_ms.map(seconds),
     ),
     (
@@ -122,7 +129,7 @@ mod tests {
         let GroupLag { retention_headroom_ms, records: lost_records, .. } = lag;
         let headroom = Headroom::new(retention_headroom_ms, retention_headroom_ms.map(|ms| ms * 2));
         let progress = GroupProgress { headroom, lost_records, ..GroupProgress::default() };
-        LaggingGroup { topic: "orders".to_owned(), group: name.to_owned(), lag, progress }
+        LaggingGroup { topic: "orders".to_owned(), group: name.to_owned(), lag, progress, delayed: None }
     }
 
     #[test]

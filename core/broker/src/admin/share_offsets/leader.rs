@@ -4,19 +4,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::vnode::{Command, Commit, Refusal, SetShareStarts};
+use futures_util::future::join_all;
+use metadata::vnode::{
+    Command, Commit, PartitionOutcomes, Refusal, Run, RunState, SetShareStarts, StoreOutcomes,
+};
+use types::mirror::FinishedRuns;
 use types::{Codec, VnodeId};
 use wire::Reason;
 
 use crate::admin::job::Job;
 use crate::admin::{Admin, Deps};
 use crate::api::kafka::share_offsets::{Error, Starts};
+use crate::context::Context;
 use crate::groups::GroupKey;
 use crate::jobs::calls::Call;
 use crate::runtime::{CallError, ProposalError, ProposalFailure, VnodeResult};
 
 /// Allows for a read barrier and a commit.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Bounds a Raft entry of imported runs.
+const RUNS_PER_ENTRY_MAX: usize = 4096;
 
 #[derive(Debug, Codec)]
 pub(crate) struct AtRow {
@@ -40,6 +47,9 @@ pub(super) enum Action {
     Import {
         starts: Starts,
         user: Arc<str>,
+        /// Empty below machine version 7.
+        #[codec(trailing)]
+        finished: FinishedRuns,
     } = 4,
 }
 
@@ -83,17 +93,27 @@ impl AtRow {
         }
     }
 
-    async fn run(self, job: &Job) -> Result<Seen, Error> {
-        let topic = self.key.topic;
+    async fn run(mut self, job: &Job) -> Result<Seen, Error> {
+        let key = self.key.clone();
+        let finished = match &mut self.action {
+            Action::Import { finished, .. } => std::mem::take(finished),
+            _ => FinishedRuns::new(),
+        };
+        let topic = key.topic;
         let vnode = job.with(move |ctx| ctx.meta.owner_of(topic)).await.ok_or(Error::Unavailable)?;
         if !job.barrier(vec![vnode]).await {
             return Err(Error::Unavailable);
         }
         let Plan { seen, command } = job.with_env(move |env| self.plan(&mut env.deps, vnode)).await?;
         let Some(command) = command else { return Ok(seen) };
-        let result: VnodeResult =
-            job.wait(move |env, tag| env.deps.ctx.propose_as_leader(&command, tag)).await;
-        result.map(|_| seen).map_err(error_of)
+        propose(job, command).await?;
+        if !finished.is_empty() {
+            let commands = job.with(move |ctx| finishing(ctx, &key, &finished)).await?;
+            for result in join_all(commands.into_iter().map(|command| propose(job, command))).await {
+                result?;
+            }
+        }
+        Ok(seen)
     }
 
     fn plan(self, deps: &mut Deps<'_>, vnode: VnodeId) -> Result<Plan, Error> {
@@ -128,7 +148,7 @@ impl AtRow {
                 admit(deps, &user, &key)?;
                 Some(set(starts, false))
             }
-            Action::Import { starts, user } => {
+            Action::Import { starts, user, .. } => {
                 admit(deps, &user, &key)?;
                 Some(set(starts, true))
             }
@@ -141,6 +161,43 @@ impl AtRow {
         };
         Ok(Plan { seen, command })
     }
+}
+
+async fn propose(job: &Job, command: Command) -> Result<(), Error> {
+    let result: VnodeResult = job.wait(move |env, tag| env.deps.ctx.propose_as_leader(&command, tag)).await;
+    result.map(drop).map_err(error_of)
+}
+
+/// The commands that finish the runs of a group that has just been reset. Their order does not matter.
+fn finishing(ctx: &Context, key: &GroupKey, finished: &FinishedRuns) -> Result<Vec<Command>, Error> {
+    let topic = ctx.meta.resolve(key.topic).map_err(|_| Error::Unavailable)?;
+    let mut entries: Vec<Vec<PartitionOutcomes>> = Vec::new();
+    let mut room = 0;
+    for (&partition, offsets) in finished {
+        let span = topic.chain(partition).ok_or(Error::InvalidOffset)?.span();
+        for part in offsets.chunks(RUNS_PER_ENTRY_MAX) {
+            let runs = part.iter().map(|it| Run { start: it.start, end: it.end, state: RunState::Finished });
+            let outcomes = PartitionOutcomes { partition, span, runs: runs.collect() };
+            match entries.last_mut().filter(|_| part.len() <= room) {
+                Some(last) => last.push(outcomes),
+                None => {
+                    entries.push(vec![outcomes]);
+                    room = RUNS_PER_ENTRY_MAX;
+                }
+            }
+            room -= part.len();
+        }
+    }
+    let command = |partitions| {
+        Command::StoreOutcomes(StoreOutcomes {
+            topic: key.topic,
+            group: key.group.clone(),
+            reset_epoch: topic.reset_epoch(),
+            at: ctx.rt.wall,
+            partitions,
+        })
+    };
+    Ok(entries.into_iter().map(command).collect())
 }
 
 fn admit(deps: &mut Deps<'_>, user: &Arc<str>, key: &GroupKey) -> Result<(), Error> {

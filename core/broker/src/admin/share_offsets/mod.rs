@@ -7,6 +7,7 @@ pub(super) mod import;
 pub(crate) mod leader;
 pub(crate) mod questions;
 
+use metadata::machine::Version;
 use metadata::vnode::{Chain, Link};
 use types::{GroupName, Offset, VnodeId};
 
@@ -26,6 +27,7 @@ use crate::api::session::Session;
 use crate::context::Context;
 use crate::groups::GroupKey;
 use crate::metadata::{CLUSTER, Catalog};
+use crate::share_groups::beyond_start::{BeyondStart, InspectBeyondStart};
 use crate::share_groups::calls::{Inspect, InspectReply, Refusal};
 
 impl Admin {
@@ -71,7 +73,9 @@ impl Admin {
         self.serve_in_share(id, session, move |job| async move {
             let action = match op {
                 Op::Find { .. } => return answer(find(&job, vnode, key).await.map(Reply::Found)),
-                Op::Describe => return answer(describe(&job, vnode, key).await.map(Reply::Progress)),
+                Op::Describe { with_runs } => {
+                    return answer(describe(&job, vnode, key, with_runs).await.map(Reply::Progress));
+                }
                 Op::Create(starts) => Action::Create { starts, user },
                 Op::Reset(starts) => Action::Reset { starts },
                 Op::Delete => Action::Delete,
@@ -129,9 +133,10 @@ fn first_start(ctx: &Context, group: &GroupName) -> FirstStart {
     FirstStart { target, is_committed: config.is_committed }
 }
 
-async fn describe(job: &Job, vnode: VnodeId, key: GroupKey) -> Result<Progress, Error> {
+async fn describe(job: &Job, vnode: VnodeId, key: GroupKey, with_runs: bool) -> Result<Progress, Error> {
     let topic = key.topic;
-    let (_, reply) = job.call_leader(vnode, Inspect { key }, NODE_TIMEOUT).await.ok_or(Error::Unavailable)?;
+    let inspect = Inspect { key: key.clone() };
+    let (_, reply) = job.call_leader(vnode, inspect, NODE_TIMEOUT).await.ok_or(Error::Unavailable)?;
     let statuses = match reply {
         InspectReply::Status(status) => status.partitions,
         InspectReply::Refused(Refusal::NoGroup) => Vec::new(),
@@ -139,6 +144,16 @@ async fn describe(job: &Job, vnode: VnodeId, key: GroupKey) -> Result<Progress, 
         // The topic may only have moved to another vnode.
         InspectReply::Refused(_) => return Err(Error::Unavailable),
     };
+    let mut beyond = BeyondStart::default();
+    let group = key.group.clone();
+    let has_more = job.with(move |ctx| {
+        let is_wanted = with_runs || ctx.meta.share_config(&group).delay.is_some();
+        is_wanted && ctx.meta.cluster().version() >= Version::RELEASE_0_7
+    });
+    if has_more.await && !statuses.is_empty() {
+        let reply = job.call_leader(vnode, InspectBeyondStart { key, with_runs }, NODE_TIMEOUT).await;
+        beyond = reply.and_then(|(_, reply)| reply).ok_or(Error::Unavailable)?;
+    }
     job.with(move |ctx| {
         let vnode = ctx.meta.state_for(topic);
         let partitions = statuses.into_iter().map(|status| {
@@ -146,10 +161,12 @@ async fn describe(job: &Job, vnode: VnodeId, key: GroupKey) -> Result<Progress, 
             let links = vnode.chain(topic, status.partition).into_iter().flat_map(Chain::links);
             let reached = status.frontier.max(status.start);
             let ahead = |link: Link| vnode.jumped(link.range, link.range_offset(reached)..Offset(u64::MAX));
-            let finished = status.finished + links.map(ahead).sum::<u64>();
+            let delayed = beyond.delayed.get(&status.partition).copied().unwrap_or(0);
+            let finished = status.finished + delayed + links.map(ahead).sum::<u64>();
             (status.partition, PartitionProgress { start: status.start, finished })
         });
-        Ok(Progress { topic, partitions: partitions.collect() })
+        let partitions = partitions.collect();
+        Ok(Progress { topic, partitions, finished: beyond.finished })
     })
     .await
 }

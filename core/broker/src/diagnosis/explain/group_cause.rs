@@ -197,8 +197,9 @@ impl Evidence<'_> {
             Some(Cause::stalled("mixed_protocols", text, next))
         } else {
             let dead_letters = self.share.and_then(share_group::failing_dead_letters);
-            let unreadable = || key_order::unreadable_record(self.key_order()?);
-            dead_letters.or_else(unreadable).or_else(|| self.unordered_locks())
+            let unreadable = || key_order::unreadable_record(self.share?);
+            let delayed = || share_group::delayed_fill_lookahead(self.share?);
+            dead_letters.or_else(unreadable).or_else(|| self.unordered_locks()).or_else(delayed)
         }
     }
 

@@ -63,10 +63,14 @@ fn mention_worst_key(order: &KeyOrder) -> String {
 }
 
 /// This needs an operator even while the other partitions flow.
-pub(super) fn unreadable_record(order: &KeyOrder) -> Option<Cause> {
+pub(super) fn unreadable_record(share: &ShareGroup) -> Option<Cause> {
+    let (part, record) = match share.key_order() {
+        Some(order) => ("key", order.unreadable?),
+        None => ("time", share.delayed?.unreadable?),
+    };
     let text = format!(
-        "the key at {} cannot be read, so no later record of that partition is delivered",
-        describe_unreadable(order.unreadable?)
+        "the {part} at {} cannot be read, so no later record of that partition is delivered",
+        describe_unreadable(record)
     );
     let next = "the read is retried; if this lasts, run `malachi explain topic` and `malachi segment verify` on the \
          topic. If no replica can be restored, give those records up with `malachi topic accept-loss`";

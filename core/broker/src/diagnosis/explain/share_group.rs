@@ -27,6 +27,10 @@ pub(super) fn facts(share: Option<&ShareGroup>, is_ordered: bool) -> Facts {
     facts.push(("redeliveries", share.redeliveries.to_string()));
     facts.push(("backing_off_records", share.backing_off.to_string()));
     facts.push(("dead_records_waiting", share.dead.to_string()));
+    if let Some(delayed) = share.delayed {
+        facts.push(("delayed_records", delayed.waiting.to_string()));
+        facts.extend(delayed.next_due_ms.map(|left| ("next_due_ms", left.to_string())));
+    }
     facts.extend(share.details.iter().flat_map(dead_letter_facts));
     facts.extend(share.oldest_lock.as_ref().map(|lock| ("oldest_lock", describe_lock(lock))));
     facts.extend(share.key_order().into_iter().flat_map(key_order::facts));
@@ -83,6 +87,22 @@ pub(super) fn failing_dead_letters(share: &ShareGroup) -> Option<Cause> {
          retention deletes it"
     );
     Some(Cause::stalled("dead_letters_failing", text, next))
+}
+
+/// This holds back due records even while others flow.
+pub(super) fn delayed_fill_lookahead(share: &ShareGroup) -> Option<Cause> {
+    let delayed = share.delayed.filter(|delayed| delayed.is_holding_back)?;
+    let first =
+        delayed.next_due_ms.map(|left| format!("; the first is due in {}", types::readable::millis(left)));
+    let text = format!(
+        "{} record(s) wait for their time and fill the look-ahead, so a partition's later records wait even if they \
+         are due{}",
+        delayed.waiting,
+        first.unwrap_or_default()
+    );
+    let next = "write the jobs that wait long to a topic of their own. Any number can wait for \
+         `malachi.delivery.delay.ms`, but not for the time in a header";
+    Some(Cause::waiting("delay_limit", text, next))
 }
 
 /// Why an ordered group gets no record at all: a worker from before the change of its config may still run.

@@ -142,10 +142,11 @@ impl Assessment {
     }
 
     /// A share group with a stuck part is stalled, however the rest of it moves.
-    pub(super) fn add_stuck(&mut self, Stuck { mut ranges, failing_for, needs_operator }: Stuck) {
+    pub(super) fn add_stuck(&mut self, Stuck { mut ranges, failing_for, needs_operator, age }: Stuck) {
         if ranges.is_empty() {
             return;
         }
+        self.stuck_for = Some(age);
         self.is_only_stuck = self.movement != GroupState::Stalled;
         if !self.is_only_stuck {
             ranges.extend(self.progress.ranges.iter().copied());
@@ -225,6 +226,7 @@ impl Assessment {
             grace_left: movement.grace_left,
             withheld_for,
             is_only_stuck: false,
+            stuck_for: None,
             awaits_first_commit: has(Unread::IfAppended) && !has(Unread::Yes),
         }
     }

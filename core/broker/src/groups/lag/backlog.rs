@@ -54,6 +54,8 @@ pub(crate) struct RangeBacklog {
     pub(super) withheld: Option<Withheld>,
     /// What a share group has done with these offsets.
     pub(super) outcomes: RangeOutcomes,
+    /// Its unfinished records that wait for their time.
+    pub(super) delayed: u64,
 }
 
 /// The start of [`RangeBacklog::full`] that is known to hold no record. No consumer need ever commit it.
@@ -70,14 +72,14 @@ impl RangeBacklog {
         self.partial.end.since(self.partial.start) - self.gaps.0 + self.full_records()
     }
 
-    /// Takes the offsets that a share group has finished out of a count of unread `records`.
+    /// Takes the offsets that a share group has finished or delays out of a count of unread `records`.
     pub(super) fn less_finished(&self, records: u64) -> u64 {
         // These are not among the `records`, and may be finished or not.
         let empty = self.gaps.0 + self.gaps.1 - self.jumped + self.empty.offsets;
         let finished = self.outcomes.finished.saturating_sub(empty);
         let unfinished = self.outcomes.unfinished.saturating_sub(empty);
         // The outcomes may be newer than the known end.
-        records.saturating_sub(finished).max(unfinished.min(records))
+        records.saturating_sub(finished).max(unfinished.min(records)).saturating_sub(self.delayed)
     }
 
     pub(super) fn withheld_offsets(&self) -> u64 {
@@ -138,6 +140,7 @@ impl RangeBacklog {
             empty,
             withheld: None,
             outcomes,
+            delayed: 0,
         }
     }
 }

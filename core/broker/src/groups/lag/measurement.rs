@@ -49,6 +49,14 @@ const SURVEY_READS_MAX: usize = 4;
 /// A query reads in a further range only while fewer reads than this are in flight for all measurements.
 const CONCURRENT_READS_MAX: usize = 32;
 
+/// What only the group's coordinator knows, for a measurement on any node.
+#[derive(Debug)]
+pub(crate) struct Reported {
+    pub(crate) commit_rate: Option<u64>,
+    /// The number of records that wait for their time, by the start of their partition's span.
+    pub(crate) delayed: SortedMap<u64, u64>,
+}
+
 /// A measurement in progress.
 #[derive(Debug)]
 pub(crate) struct Measurement {
@@ -56,7 +64,7 @@ pub(crate) struct Measurement {
     /// The positions at the start, in case this node stops knowing them.
     positions: Vec<SpanPosition>,
     requester: LagRequester,
-    commit_rate: Option<u64>,
+    reported: Option<Reported>,
     /// The result includes every record acknowledged before this round.
     watermark_round: u64,
     /// Number of primaries that have not yet replied.
@@ -188,7 +196,7 @@ impl LagTracker {
         coordinator: &Coordinator,
         key: GroupKey,
         requester: LagRequester,
-        commit_rate: Option<u64>,
+        reported: Option<Reported>,
     ) -> Result<(), Reason> {
         let queries = || self.measurements.values().filter(|it| is_query(it.requester)).count();
         if is_query(requester) && queries() >= limits::LAG_QUERIES_MAX {
@@ -210,7 +218,7 @@ impl LagTracker {
             positions: super::positions_of(deps.ctx, &key).to_vec(),
             key,
             requester,
-            commit_rate,
+            reported,
             watermark_round: shared_round.unwrap_or_else(|| deps.reader.next_ticket()),
             pending_watermarks: 0,
             unknown_watermarks: SortedSet::new(),
@@ -482,7 +490,7 @@ impl LagTracker {
             LagRequester::Survey => {
                 self.on_group_surveyed(ctx, key, &assessment.progress, has_native_members);
             }
-            LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag, assessment.progress),
+            LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag, assessment),
             LagRequester::CaughtUp(tag) => {
                 ctx.rt.complete_job(tag, lag.records == 0 && seen.appended.is_some())
             }
@@ -505,7 +513,10 @@ impl LagTracker {
         let mut tracked = is_coordinator.then(|| self.tracked.admit(ctx, key, seen)).flatten();
         let movement = match &mut tracked {
             Some(tracked) => tracked.observe(seen),
-            None => Movement { commit_rate: measurement.commit_rate, ..Movement::default() },
+            None => {
+                let commit_rate = measurement.reported.as_ref().and_then(|it| it.commit_rate);
+                Movement { commit_rate, ..Movement::default() }
+            }
         };
         let lag = measurement.lag(ctx, &movement);
         let past_end = past_end.map(|at| at.range);
@@ -577,7 +588,9 @@ impl Measurement {
         let ctx = &*deps.ctx;
         let round = self.watermark_round;
         let positions = ctx.positions.committed(&ctx.meta, &self.key).unwrap_or(&self.positions);
-        let basis = ShareBasis::of(ctx, &self.key);
+        let reported = self.reported.as_ref().map(|it| it.delayed.clone());
+        let basis =
+            ShareBasis::of(ctx, &self.key, reported.unwrap_or_else(|| ctx.positions.delayed(&self.key)));
         let mut backlog = backlog_of(ctx, deps.writer, deps.reader, topic, positions, basis.as_ref());
         self.is_uncommitted = share::is_uncommitted(basis.as_ref());
         if !self.is_uncommitted {
@@ -653,7 +666,9 @@ impl Measurement {
                     .held_up
                     .insert(seq, Duration::from_millis(now.0.saturating_sub(withheld.by.since.0)));
             }
-            let position = Offset(position.0.saturating_add(row.backlog.outcomes.finished));
+            // To find that a new record must wait is all the progress that a group can make with it.
+            let position =
+                Offset(position.0.saturating_add(row.backlog.outcomes.finished + row.backlog.delayed));
             let end = row.backlog.full.end;
             let lag = row.backlog.estimate();
             let owner = self.owners.get(&seq).copied();
@@ -663,13 +678,18 @@ impl Measurement {
 
     fn lag(&self, ctx: &Context, movement: &Movement) -> GroupLag {
         let records: u64 = self.rows.iter().map(RangeRow::records).sum();
+        let delay = ctx.meta.share_config(&self.key.group).delay;
+        let delay = delay.filter(|_| ctx.positions.is_share_group(&ctx.meta, &self.key)).unwrap_or_default();
         let range_lag = |row: &RangeRow| {
             // Assume that the group's commit rate is split across ranges in proportion to their backlog.
             let share = movement.commit_rate.map(|rate| scale(rate, row.records(), records));
             let trend = movement.troubled.get(&row.backlog.range).copied();
             let withheld = row.backlog.withheld;
             let waiting_since = withheld.filter(|_| row.records() == 0).map(|withheld| withheld.by.since);
-            let oldest = row.oldest.filter(|_| row.records() > 0);
+            // The first unfinished record may only be waiting for the time in its header.
+            let is_behind = row.records() > 0 && (delay.header.is_none() || trend.is_some());
+            let appended_at = row.oldest.filter(|_| is_behind);
+            let oldest = appended_at.map(|at| WallTime(at.0.saturating_add(delay.after_append_ms)));
             let held_for = self.seen.held_up.get(&row.backlog.range);
             let is_blocked = held_for.is_some_and(|age| *age >= ctx.rt.config.lag.stall_after);
             RangeLag {
@@ -680,7 +700,7 @@ impl Measurement {
                     && withheld.is_none()
                     && (!self.is_sparse || row.backlog.full_records() == 0),
                 oldest_ms: oldest.or(waiting_since).map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
-                retention_headroom_ms: (row.records() > 0 || is_blocked)
+                retention_headroom_ms: (is_behind || is_blocked)
                     .then(|| self.headroom(ctx, row, share, trend))
                     .flatten(),
                 offsets: self.offsets(&ctx.meta, &row.backlog),

@@ -43,6 +43,7 @@ use crate::read::Reader;
 use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use crate::write::Writer;
 
+pub(super) use measurement::Reported;
 pub(super) use share::ShareBasis;
 pub use sweep::{GroupLags, LaggingGroup};
 
@@ -120,7 +121,7 @@ impl Groups {
         key: &GroupKey,
     ) -> Result<GroupLag, Absent> {
         let topic = ctx.meta.resolve(key.topic)?;
-        let share = ShareBasis::of(ctx, key);
+        let share = ShareBasis::of(ctx, key, ctx.positions.delayed(key));
         let mut backlog = backlog_of(ctx, writer, reader, topic, positions_of(ctx, key), share.as_ref());
         if !share::is_uncommitted(share.as_ref()) {
             self.lags.skip_empty_prefixes(key.topic, &mut backlog);
@@ -252,6 +253,9 @@ fn backlog_of(
         range.withheld = withheld(topic.range_id(range.range));
         let outcomes = share.and_then(|share| share.outcomes.get(&range.range));
         range.outcomes = outcomes.copied().unwrap_or_default();
+    }
+    if let Some(share) = share {
+        share.add_delayed(topic, &mut ranges);
     }
     ranges
 }

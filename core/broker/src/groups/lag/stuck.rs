@@ -16,6 +16,8 @@ use crate::share_groups::skip::{first_failed, retained};
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     since: SortedMap<Suspect, Instant>,
+    /// Since when any part has been stuck.
+    stuck_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +35,8 @@ pub(super) struct Stuck {
     pub(super) failing_for: Option<Duration>,
     /// Whether there is more to do than to start a worker.
     pub(super) needs_operator: bool,
+    /// For how long any part has been stuck, at least.
+    pub(super) age: Duration,
 }
 
 impl Watch {
@@ -66,6 +70,8 @@ impl Watch {
             stuck.needs_operator |= lacks_letter || is_spent || is_hung;
             stuck.failing_for = stuck.failing_for.max(failing_for);
         }
+        self.stuck_since = (!stuck.ranges.is_empty()).then(|| self.stuck_since.unwrap_or(ctx.rt.now));
+        stuck.age = self.stuck_since.map_or(Duration::ZERO, |since| ctx.rt.now.since(since));
         stuck
     }
 }

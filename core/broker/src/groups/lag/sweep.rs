@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::groups::Deps;
 use crate::groups::coordinator::Coordinator;
 use crate::runtime::scan::{Scan, Visit};
-use crate::runtime::tags::groups::{GroupsTimer, LagRequester};
+use crate::runtime::tags::groups::{Assessment, GroupsTimer, LagRequester};
 
 /// Maximum number of groups scanned per step.
 const GROUPS_PER_STEP: usize = 64;
@@ -49,6 +49,8 @@ pub struct LaggingGroup {
     /// Totals only, without per-range detail.
     pub lag: GroupLag,
     pub progress: GroupProgress,
+    /// The records that wait for their time, which are no part of the lag. `None` unless the group has a delay.
+    pub delayed: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -198,12 +200,15 @@ impl LagTracker {
         ctx: &mut Context,
         key: &GroupKey,
         lag: GroupLag,
-        progress: GroupProgress,
+        Assessment { mut progress, stuck_for, .. }: Assessment,
     ) {
+        progress.stalled_ms = progress.stalled_ms.or(stuck_for.map(|time| time.as_millis() as u64));
+        let has_delay = ctx.meta.share_config(&key.group).delay.is_some();
+        let delayed = has_delay.then(|| ctx.positions.delayed(key).values().sum());
         let group = types::name::escape(key.group.as_bytes());
         let lag = GroupLag { ranges: Vec::new(), ..lag };
         let topic = ctx.meta.topic_display_name(key.topic);
-        self.sweep.results.groups.push(LaggingGroup { topic, group, lag, progress });
+        self.sweep.results.groups.push(LaggingGroup { topic, group, lag, progress, delayed });
         ctx.rt.timers.set(GroupsTimer::LagSweep, ctx.rt.now);
     }
 }

@@ -99,6 +99,8 @@ pub(crate) struct Assessment {
     pub(crate) withheld_for: Option<Duration>,
     /// Whether a share group is stalled only by a stuck key or a dead record.
     pub(crate) is_only_stuck: bool,
+    /// For how long it has had either.
+    pub(crate) stuck_for: Option<Duration>,
 }
 
 /// `None` if the coordinator has no such group.

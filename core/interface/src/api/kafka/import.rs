@@ -59,6 +59,7 @@ impl Request {
                 Step::Create { .. }
                     | Step::SetOffsets { .. }
                     | Step::SetShareStarts { .. }
+                    | Step::SetShareProgress { .. }
                     | Step::ConfigureGroup { .. }
                     | Step::Finish
                     | Step::ForceFinish

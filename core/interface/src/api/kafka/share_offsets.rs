@@ -1,6 +1,7 @@
 //! Reads and changes the *rows* of share groups: a group's start offsets on one topic. Any node answers these.
 
 use types::collections::{SortedMap, SortedSet};
+use types::mirror::FinishedRuns;
 use types::{Codec, GroupName, TopicId, TopicName};
 
 use super::fetch::Target;
@@ -33,7 +34,7 @@ pub enum Op {
     /// Answered with [`Reply::Found`]. With `may_be_stale`, it may find a row that has just been deleted.
     Find { may_be_stale: bool },
     /// Answered with [`Reply::Progress`]. The sender checks that the user may describe the group.
-    Describe,
+    Describe { with_runs: bool },
     /// Succeeds without a change if the row exists.
     Create(Starts),
     /// Moves these partitions of a row that exists. The sender keeps members out meanwhile.
@@ -51,7 +52,7 @@ impl Request {
             Self::OnRow(row, op) => (row, op),
         };
         let access = match op {
-            Op::Find { .. } | Op::Describe => Access::Topic(Operation::Describe),
+            Op::Find { .. } | Op::Describe { .. } => Access::Topic(Operation::Describe),
             Op::Create(_) | Op::Reset(_) => Access::ConsumeAs(row.group.as_bytes()),
             Op::Delete => Access::DeleteOffsets(row.group.as_bytes()),
         };
@@ -100,12 +101,15 @@ pub struct Progress {
     pub topic: TopicId,
     /// Empty if the group has no row.
     pub partitions: SortedMap<u32, PartitionProgress>,
+    /// Empty unless they were asked for, and the upgrade to 0.7 is finalized.
+    pub finished: FinishedRuns,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionProgress {
     pub start: u64,
-    /// The number of offsets above `start` that are finished, or that the partition has jumped.
+    /// The number of offsets above `start` that are finished, that wait for their time, or that the partition has
+    /// jumped.
     pub finished: u64,
 }
 

@@ -1,5 +1,6 @@
 //! What the tools say of a share group: its lag and state, its locks, the metrics and `explain group`.
 
+mod delayed;
 mod failing;
 mod key_order;
 

@@ -10,9 +10,10 @@ use kafka::messages::describe_share_group_offsets_response::{
 };
 use kafka::messages::{self, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, GroupId};
 use kafka::string;
-use types::GroupName;
 use types::acl::Operation;
 use types::collections::{SortedMap, SortedSet};
+use types::mirror::FINISHED_RUNS_TAG;
+use types::{Codec, GroupName};
 
 use super::{Status, row_of, uuid};
 use crate::kafka::Call;
@@ -66,7 +67,9 @@ async fn describe_group(
     if asked.topics.is_none() {
         wanted = all_topics(cx, &asked.group_id).await?;
     }
-    let results = each(Vec::from_iter(wanted.keys().cloned()), |name| measure(cx, &group, name)).await;
+    let with_runs = asked.unknown_tagged_fields.contains_key(&FINISHED_RUNS_TAG);
+    let names = Vec::from_iter(wanted.keys().cloned());
+    let results = each(names, |name| measure(cx, &group, name, with_runs)).await;
     let mut topics = Vec::new();
     for ((name, partitions), result) in wanted.into_iter().zip(results) {
         let partitions = match (partitions, &result) {
@@ -78,12 +81,15 @@ async fn describe_group(
             // The response has no partition to carry this error, and must not pass for complete.
             (None, Err(_)) => return Err(GroupError::Unavailable),
         };
-        let topic = DescribeShareGroupOffsetsResponseTopic::default()
+        let mut topic = DescribeShareGroupOffsetsResponseTopic::default()
             .with_topic_name(name)
             .with_topic_id(uuid(result.as_ref().ok().map(|measured| measured.progress.topic)))
             .with_partitions(
                 partitions.into_iter().map(|index| describe_partition(index, &result)).collect(),
             );
+        if with_runs && let Ok(measured) = &result {
+            topic.unknown_tagged_fields.insert(FINISHED_RUNS_TAG, measured.progress.finished.to_bytes());
+        }
         topics.push(topic);
     }
     Ok(topics)
@@ -101,9 +107,14 @@ async fn all_topics(cx: &Call, group: &GroupId) -> Result<Wanted, GroupError> {
     }
 }
 
-async fn measure(cx: &Call, group: &GroupName, name: messages::TopicName) -> Result<Measured, Error> {
+async fn measure(
+    cx: &Call,
+    group: &GroupName,
+    name: messages::TopicName,
+    with_runs: bool,
+) -> Result<Measured, Error> {
     let row = row_of(group, &name)?;
-    let Reply::Progress(progress) = rows::ask(cx, &row, Op::Describe).await? else {
+    let Reply::Progress(progress) = rows::ask(cx, &row, Op::Describe { with_runs }).await? else {
         return Err(Error::Unavailable);
     };
     let partitions = progress.partitions.keys().map(|partition| (*partition, Target::End)).collect();
