@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use metadata::vnode::StoredGroup;
-use types::{Instant, Rng, TopicId, TopicName};
+use types::{Instant, Rng, TopicId, TopicName, quota};
 
 use super::classic::Classic;
 use super::consumer::Consumer;
 use super::roster::Roster;
 use super::share::Share;
 use super::splits::Assigned;
+use super::subscribers::client_of;
 use super::watches::Watches;
 use crate::api::event::RequestId;
 use crate::api::kafka::group_config::GroupConfig;
@@ -226,6 +227,16 @@ impl Machine {
             Self::Classic(group) => group.describe(),
             Self::Consumer(group) => group.describe(),
             Self::Share(group) => group.describe(),
+        }
+    }
+
+    /// The generation of a group of consumers, and whether a member has this user and client id.
+    pub(super) fn generation_and_membership(&self, client: &quota::Client) -> (i32, bool) {
+        let is_it = |member| client_of(member) == *client;
+        match self {
+            Self::Classic(group) => (group.generation(), group.clients().any(is_it)),
+            Self::Consumer(group) => (group.generation(), group.clients().any(is_it)),
+            Self::Share(_) => (0, false),
         }
     }
 

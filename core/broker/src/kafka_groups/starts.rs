@@ -18,7 +18,6 @@ use types::{GroupName, Instant, TopicId, TopicName};
 use super::KafkaGroups;
 use super::group::Group;
 use super::roster::Roster;
-use super::subscribers::client_of;
 use crate::api::event::ConnectionId;
 use crate::context::Context;
 use crate::metadata::Catalog;
@@ -185,10 +184,9 @@ impl Asking<'_> {
 
 impl Group {
     pub(crate) fn asking(&self, client: &Client, connection: ConnectionId, now: Instant) -> Asking<'_> {
-        let description = self.describe();
-        let by = Asker { connection: connection.0, generation: description.generation.cast_unsigned() };
-        let may_reset = self.changed_at.is_some_and(|at| now.since(at) < LOOKUP_DELAY_MAX)
-            && description.members.iter().any(|member| client_of(member) == *client);
+        let (generation, is_member) = self.machine.generation_and_membership(client);
+        let by = Asker { connection: connection.0, generation: generation.cast_unsigned() };
+        let may_reset = is_member && self.changed_at.is_some_and(|at| now.since(at) < LOOKUP_DELAY_MAX);
         Asking { starts: &self.starts, lookup: Lookup { by, at: now }, may_reset }
     }
 }

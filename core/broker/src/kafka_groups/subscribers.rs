@@ -7,7 +7,7 @@ use types::{Codec, TopicName, VnodeId, limits};
 use super::KafkaGroups;
 use super::group::Group;
 use super::leadership::leadership;
-use crate::api::kafka::groups::{DescribedMember, GroupState};
+use crate::api::kafka::groups::{self, GroupState};
 use crate::context::Context;
 use crate::runtime::elastic_readers::Readers;
 
@@ -55,7 +55,7 @@ impl Subscribers {
     fn add_group(&mut self, topic: &TopicName, group: &Group) {
         let description = group.describe();
         for member in description.members.iter().filter(|_| !description.is_share) {
-            let members = self.clients.entry((topic.clone(), client_of(member))).or_default();
+            let members = self.clients.entry((topic.clone(), client_of(&member.client))).or_default();
             let assigned = member.partitions.iter().filter(|(name, _)| name == topic);
             members.readers.add(assigned.flat_map(|(_, partitions)| partitions.iter().copied()));
             members.generations += u64::from(description.generation.cast_unsigned());
@@ -65,8 +65,8 @@ impl Subscribers {
 }
 
 /// As the member's sessions have it.
-pub(super) fn client_of(member: &DescribedMember) -> Client {
-    Client { user: member.client.user.clone(), id: quota::client_id(member.client.id.as_bytes()).into() }
+pub(super) fn client_of(member: &groups::Client) -> Client {
+    Client { user: member.user.clone(), id: quota::client_id(member.id.as_bytes()).into() }
 }
 
 impl KafkaGroups {

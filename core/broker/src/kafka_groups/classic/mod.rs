@@ -32,7 +32,7 @@ use super::roster::Roster;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::GroupState::{self, CompletingRebalance, Empty, PreparingRebalance, Stable};
 use crate::api::kafka::groups::{
-    Cause, Change, Committer, DescribedMember, Description, GroupError, GroupReply, Identity, SyncGroup,
+    self, Cause, Change, Committer, DescribedMember, Description, GroupError, GroupReply, Identity, SyncGroup,
 };
 use crate::probe::probe;
 pub(super) use handover::Handover;
@@ -401,6 +401,10 @@ impl Classic {
     }
 
     /// As in Kafka, only a stable group shows its protocol, metadata and assignments.
+    pub(super) fn clients(&self) -> impl Iterator<Item = &groups::Client> {
+        self.members.values().map(|member| &member.row.client)
+    }
+
     pub(super) fn describe(&self) -> Description {
         let protocol = (self.state() == Stable).then_some(&self.header.protocol);
         let members = self.members.iter().map(|(id, Member { row, expires_at, .. })| DescribedMember {

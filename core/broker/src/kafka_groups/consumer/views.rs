@@ -4,7 +4,7 @@ use types::TopicName;
 
 use super::Consumer;
 use crate::api::kafka::consumer_groups::{Assignor, Details, MemberDetails, by_topic};
-use crate::api::kafka::groups::{DescribedMember, Description, GroupState};
+use crate::api::kafka::groups::{Client, DescribedMember, Description, GroupState};
 
 impl Consumer {
     pub(in crate::kafka_groups) fn state(&self) -> GroupState {
@@ -17,6 +17,14 @@ impl Consumer {
         } else {
             GroupState::Reconciling
         }
+    }
+
+    pub(in crate::kafka_groups) fn generation(&self) -> i32 {
+        self.header.epoch.cast_signed()
+    }
+
+    pub(in crate::kafka_groups) fn clients(&self) -> impl Iterator<Item = &Client> {
+        self.members.values().map(|member| &member.profile.client)
     }
 
     /// The one that most members ask for.
