@@ -60,6 +60,7 @@ mod questions;
 mod recheck;
 mod requests;
 mod stats;
+mod stop;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod test_hooks;
 
@@ -91,6 +92,7 @@ pub struct Node {
     diagnosis: Diagnosis,
     intake: Intake,
     waiting: freshness::Waiting,
+    stop: stop::Stop,
     wake_at: Option<Instant>,
 }
 
@@ -155,6 +157,7 @@ impl Node {
             diagnosis: Diagnosis::default(),
             intake: Intake::new(),
             waiting: freshness::Waiting::new(),
+            stop: stop::Stop::default(),
             wake_at: None,
             ctx: Context::new(config, store),
         }
@@ -343,10 +346,7 @@ impl Node {
                     self.on_peer_event(node, event);
                 }
             }
-            Event::Shutdown => {
-                ctx.replicas.checkpoint_for_shutdown(&mut ctx.rt);
-                ctx.rt.begin_shutdown();
-            }
+            Event::Shutdown => stop::begin(self),
             Event::Timer => {}
         }
     }
@@ -386,6 +386,7 @@ impl Node {
     }
 
     fn on_request_received(&mut self, id: RequestId, mut session: Session, mut request: Request) {
+        self.stop.on_request(self.ctx.rt.now, id.connection, &request);
         for arrival in request.arrivals_mut() {
             self.ctx.rt.abandonment.on_arrival(self.ctx.rt.now, id.connection, arrival);
         }
@@ -537,6 +538,7 @@ impl Node {
             Timer::Job(tag) => self.complete_job(tag, ()),
             Timer::Admin(tag) => self.admin.on_timer(deps!(self, admin), tag),
             Timer::Violations => self.diagnosis.on_timer(ctx),
+            Timer::Stop => stop::advance(self),
             Timer::Control => self.control.on_timer(ctx),
             Timer::Recovery(tag) => self.recovery.on_timer(ctx, tag),
             Timer::Gate => self.intake.release(ctx).into_iter().for_each(|request| self.on_request(request)),
@@ -692,6 +694,7 @@ impl Node {
         self.intake.on_event(&mut self.ctx, event);
         if let InternalEvent::ClientDisconnected(connection) = event {
             self.waiting.forget(*connection);
+            self.stop.forget(*connection);
         }
     }
 

@@ -49,6 +49,7 @@ impl CoreClient {
                 | ClientEvent::StreamEnded { .. }
                 | ClientEvent::PasswordHashed { .. }
                 | ClientEvent::FlushInput { .. }
+                | ClientEvent::Redirect
                 | ClientEvent::SessionRenewed(_) => {}
             }
         }

@@ -104,7 +104,9 @@ impl Readiness {
         };
         let is_member = core.is_some_and(|core| core.registration == Registration::Member);
         match phase {
-            Phase::ShuttingDown => problem("shutting_down", "the client listener is closed"),
+            Phase::ShuttingDown => {
+                problem("shutting_down", "the node is handing over its work, and will exit")
+            }
             Phase::Suspended => problem("version_mismatch", "the metadata needs a newer release"),
             Phase::Starting if core.is_none() => {
                 fault().or_else(|| problem("starting", "the node has not found or formed its cluster yet"))

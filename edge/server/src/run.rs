@@ -380,11 +380,11 @@ async fn serve_clients(
     };
     ready.set_phase(Phase::ShuttingDown);
     tracing::info!("shutting down");
-    stop_clients.send_replace(true);
     let deadline = tokio::time::Instant::now() + config.shutdown_grace;
     if result.is_ok() {
-        transfer_leadership(core, &mut state, deadline).await;
+        hand_over(core, &mut state, deadline).await;
     }
+    stop_clients.send_replace(true);
     if tokio::time::timeout_at(deadline, &mut clients).await.is_err() {
         clients.abort();
         tracing::warn!("closed connections with requests still in flight");
@@ -392,8 +392,8 @@ async fn serve_clients(
     ServeOutcome { result, closed: Some(closed) }
 }
 
-/// Transfers this node's Raft leaderships to other nodes, giving up at `deadline`.
-async fn transfer_leadership(
+/// Waits for the core to give its work and its clients to other nodes, giving up at `deadline`.
+async fn hand_over(
     core: driver::CoreHandle,
     state: &mut watch::Receiver<State>,
     deadline: tokio::time::Instant,

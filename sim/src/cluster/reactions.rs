@@ -157,6 +157,10 @@ impl Host for World {
         Ok(())
     }
 
+    fn redirected(&mut self, id: broker::ConnectionId) {
+        self.redirect_kafka_client(id);
+    }
+
     fn asked_for_input(&mut self, id: broker::ConnectionId, before: types::Instant) -> Result<(), Violation> {
         self.flush_kafka_input(id, before);
         Ok(())

@@ -33,6 +33,10 @@ fn perform<H: Host>(
         Action::Reply { id: request, reply } => host.replied(id, request, reply, traces),
         Action::Push { stream, fetched } => host.pushed(stream, fetched),
         Action::StreamEnded { stream, reason } => host.ended_stream(stream, reason),
+        Action::Redirect { connection } => {
+            host.redirected(connection);
+            Ok(())
+        }
         Action::FlushInput { connection, before } => host.asked_for_input(connection, before),
         Action::Disk(volume, job) => submit_job(host, id, volume, job),
         Action::Compute { task, priority } => {

@@ -98,6 +98,8 @@ pub(crate) trait Host: Sized {
         unexpected("a node ended a stream that was never opened")
     }
 
+    fn redirected(&mut self, _: broker::ConnectionId) {}
+
     fn asked_for_input(&mut self, _: broker::ConnectionId, _before: types::Instant) -> Result<(), Violation> {
         unexpected("a node asked for the input of a Kafka connection that was never opened")
     }

@@ -233,19 +233,21 @@ pub(super) fn voters_at_rest(ctx: &Context, id: VnodeId) -> Option<SortedSet<Nod
     (learners.is_empty() && voters.iter().all(|node| caught_up.contains(node))).then_some(voters)
 }
 
-/// Transfers each group that this node leads to a member that can take over at once. Returns whether there
-/// was any. This only saves the others an election timeout, so the driver may stop waiting at any time.
+/// Transfers each group that this node leads to a member that can take over at once. Returns whether any
+/// transfer is worth waiting for, which only saves the others an election timeout. A slow successor may be stopping
+/// too, and hand the group back.
 pub(super) fn transfer_leaderships(ctx: &mut Context) -> bool {
     let with_successor = |id| {
         let group = ctx.raft.group(id)?;
-        let mut peers = group.peers().map(|peer| peer.member.node);
-        Some((id, peers.find(|node| can_take_leadership(ctx, group, *node))?))
+        let peers = group.peers().map(|peer| peer.member.node);
+        let able = peers.filter(|node| can_take_leadership(ctx, group, *node));
+        Some((id, able.min_by_key(|node| ctx.rt.liveness.is_slow(*node))?))
     };
     let transfers: Vec<(VnodeId, NodeId)> = ctx.raft.led_groups().filter_map(with_successor).collect();
     for (id, successor) in &transfers {
         ctx.raft.transfer_leadership(&mut ctx.rt, *id, Some(*successor));
     }
-    !transfers.is_empty()
+    transfers.iter().any(|(_, successor)| !ctx.rt.liveness.is_slow(*successor))
 }
 
 /// The number of voters that the cluster Raft group should have, given its `current` ones. It is never four, since a

@@ -49,8 +49,6 @@ pub(crate) use vnode_placer::rebalance_plan;
 
 /// How often the control loop runs in a multi-node cluster.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
-/// How often to check whether the leadership transfers of a shutdown have completed.
-const HANDOFF_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The node that an operator means by an id, a name, or either side of a name's `@`.
 pub(crate) fn matching_node(cluster: &Cluster, query: &str) -> Option<NodeId> {
@@ -74,8 +72,6 @@ pub(crate) struct Control {
     upgrader: upgrade::Upgrader,
     /// The cluster metadata has changed since the last pass.
     has_changes: bool,
-    /// The node is shutting down, and nothing is left to transfer.
-    has_handed_off: bool,
     /// The peer list last sent to the driver.
     peers: Vec<(NodeId, String)>,
 }
@@ -93,7 +89,6 @@ impl Control {
             handovers: handover::Handovers::default(),
             upgrader: upgrade::Upgrader::default(),
             has_changes: false,
-            has_handed_off: false,
             peers: Vec::new(),
         }
     }
@@ -138,15 +133,11 @@ impl Control {
     }
 
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
-        match event {
-            InternalEvent::ClusterChanged => {
-                // At once, because the node may start to serve before the next pass.
-                upgrade::raise_format(ctx);
-                self.has_changes = true;
-                schedule_pass(ctx, Duration::ZERO);
-            }
-            InternalEvent::ShuttingDown => self.hand_off(ctx),
-            _ => {}
+        if let InternalEvent::ClusterChanged = event {
+            // At once, because the node may start to serve before the next pass.
+            upgrade::raise_format(ctx);
+            self.has_changes = true;
+            schedule_pass(ctx, Duration::ZERO);
         }
     }
 
@@ -154,7 +145,7 @@ impl Control {
     pub(crate) fn on_timer(&mut self, ctx: &mut Context) {
         let has_changes = std::mem::take(&mut self.has_changes);
         if ctx.rt.is_shutting_down() {
-            return self.hand_off(ctx);
+            return;
         }
         let has_metadata = ctx.raft.leads(CLUSTER) || ctx.meta.cluster().nodes().next().is_some();
         if !has_metadata || ctx.meta.left_behind().is_some() {
@@ -236,18 +227,11 @@ impl Control {
         schedule_pass(ctx, if is_urgent { Duration::ZERO } else { RECONCILE_INTERVAL });
     }
 
-    /// Replaces the pass during a shutdown.
-    fn hand_off(&mut self, ctx: &mut Context) {
-        if self.has_handed_off {
-            return;
-        }
-        if members::transfer_leaderships(ctx) {
-            schedule_pass(ctx, HANDOFF_INTERVAL);
-        } else {
-            self.has_handed_off = true;
-            ctx.emit(InternalEvent::LeadershipsTransferred);
-        }
+    /// Replaces the pass during a shutdown. Returns whether no leadership is left that another node could take.
+    pub(crate) fn hand_off(&mut self, ctx: &mut Context) -> bool {
+        let is_transferring = members::transfer_leaderships(ctx);
         self.lease.reconcile(ctx);
+        !is_transferring
     }
 
     /// The lease's fence token, while this node believes that it holds the lease.

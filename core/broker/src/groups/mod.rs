@@ -262,7 +262,7 @@ impl Groups {
                 deps.ctx.rt.after(kafka::expiry_interval(deps.ctx), GroupsTimer::KafkaExpiry);
             }
             E::Suspended => self.streams.end_all_streams(deps, &mut self.members),
-            E::LeadershipsTransferred => {
+            E::HandedOver => {
                 self.members.hand_over_members(deps.ctx);
                 deps.ctx.rt.out.push(Action::HandoffComplete);
             }

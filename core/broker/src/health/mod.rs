@@ -8,7 +8,8 @@
 //! A withdrawn node whose Raft volume is healthy keeps its votes, or a few bad log volumes would stop every node.
 //! Raft messages, and no others, still pass between it and its peers. It gives away what it leads (`hand_over`).
 //!
-//! A node whose disk is only slow stays in service, but hands over what it leads (`speed`).
+//! A node whose disk is only slow stays in service, but hands over what it leads (`speed`). A node that is
+//! stopping calls itself slow for the same effect.
 //!
 //! Heartbeats are rarer to a peer on which nothing depends, and its link then stops pinging (`pace`).
 //!
@@ -65,6 +66,7 @@ pub(crate) struct Health {
     ticks: u64,
     /// The first and the latest tick that saw the current fault.
     fault_ticks: Option<(u64, u64)>,
+    is_stopping: bool,
 }
 
 #[derive(Debug, Default)]
@@ -127,6 +129,7 @@ impl Health {
             peers: SortedMap::new(),
             ticks: 0,
             fault_ticks: None,
+            is_stopping: false,
         }
     }
 
@@ -137,6 +140,13 @@ impl Health {
     pub(crate) fn on_fsyncs_timed(&mut self, times: [Duration; 2]) {
         self.speed.on_timed(times);
         self.volumes.on_timed(times);
+    }
+
+    /// Has this node and its peers give it nothing to lead, until it exits.
+    pub(crate) fn announce_stop(&mut self, ctx: &mut Context) {
+        self.is_stopping = true;
+        set_slow(ctx, self.node, true);
+        self.send_heartbeats(ctx);
     }
 
     /// Names the directory whose fsyncs have been slow for a while, and their duration.
@@ -320,7 +330,7 @@ impl Health {
         }
         ctx.rt.liveness.are_most_disks_slow = self.speed.is_shared();
         let is_slow = self.speed.is_slow();
-        if is_slow != ctx.rt.liveness.is_slow(self.node) {
+        if !self.is_stopping && is_slow != ctx.rt.liveness.is_slow(self.node) {
             set_slow(ctx, self.node, is_slow);
             let reason = self.describe_slowness(ctx).filter(|_| is_slow);
             let event = reason.map_or(HealthLogEvent::NoLongerSlow, |reason| HealthLogEvent::Slow { reason });
@@ -338,9 +348,13 @@ impl Health {
     fn send_heartbeat(&self, ctx: &mut Context, to: NodeId) {
         let echo = self.peers.get(&to).map(|peer| peer.heartbeat.sent_at).unwrap_or_default();
         let heartbeat = Heartbeat { sent_at: ctx.rt.now, echo, ..self.local.clone() };
+        let mut speed = self.speed.report();
+        if self.is_stopping {
+            speed = Some(DiskSpeed { fsync_ms: speed.map_or(0, |speed| speed.fsync_ms), is_slow: true });
+        }
         let messages = [
             Some(Message::Heartbeat(heartbeat)),
-            self.speed.report().map(Message::DiskSpeed),
+            speed.map(Message::DiskSpeed),
             ctx.rt.liveness.has_audited_replicas.then_some(Message::ReplicasAudited),
         ];
         ctx.rt.out.extend(messages.into_iter().flatten().map(|message| Action::Send { to, message }));
@@ -404,7 +418,7 @@ fn votes(heartbeat: &Heartbeat) -> bool {
 }
 
 fn set_slow(ctx: &mut Context, node: NodeId, is_slow: bool) {
-    if ctx.rt.liveness.set_slow(node, is_slow) && is_slow {
+    if ctx.rt.liveness.set_slow(node, is_slow, ctx.rt.now) && is_slow {
         ctx.emit(InternalEvent::NodeBecameSlow);
     }
 }

@@ -114,6 +114,30 @@ pub(crate) fn can_lead(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
     is_active && rt.liveness.is_usable(node) && !rt.liveness.is_slow(node)
 }
 
+/// Whether Kafka's clients may be sent to this node for a range that it has not opened.
+pub(crate) fn can_take_clients(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
+    can_lead(rt, meta, node) && !rt.liveness.is_recovering(node, rt.now)
+}
+
+/// The leader that Kafka's Metadata names for the range, without the cost of describing it. `None` unless that follows
+/// from an assignment.
+pub(crate) fn acting_leader(rt: &Runtime, meta: &Catalog, range: RangeId) -> Option<NodeId> {
+    if let Some(manual) = of(meta, range) {
+        let mut nodes = std::iter::once(manual.leader).chain(manual.replicas.iter().copied());
+        return nodes.find(|node| rt.liveness.is_up(*node));
+    }
+    let assignment = automatic(meta, range)?;
+    let is_able = |node: &NodeId| can_take_clients(rt, meta, *node);
+    let open = meta.state_for(range.topic).active_segment(range);
+    let staying =
+        open.filter(|(segment, _)| segment.seq >= assignment.moves_below || !is_able(&assignment.leader));
+    let primary = staying.and_then(|(_, row)| row.replicas.first().copied());
+    let primary = primary.filter(|node| rt.liveness.is_up(*node) && !rt.liveness.is_slow(*node));
+    primary.or_else(|| {
+        std::iter::once(assignment.leader).chain(assignment.replicas.iter().copied()).find(is_able)
+    })
+}
+
 /// How long a preferred leader is available before it takes over. `None` if only elections move leaders.
 pub(crate) fn rebalance_delay(rt: &Runtime, meta: &Catalog) -> Option<Duration> {
     rt.config.balance_delay().filter(|_| meta.defaults().is_on(AUTO_LEADER_REBALANCE))

@@ -61,7 +61,7 @@ impl Isolation {
         for group in std::mem::take(&mut self.bypassed) {
             meta.with_state_machine(group, StateMachine::reattach_replica, StateMachine::reattach_replica);
         }
-        if !rt.is_serving() {
+        if !rt.is_serving() || rt.is_shutting_down() {
             return;
         }
         let local = rt.config.node;

@@ -40,7 +40,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         compaction: node.maintenance.compactor().gauges(),
         reads: node.reader.gauges(),
         bad_paths: node.observations.bad_paths(&node.ctx.rt).count(),
-        is_slow: node.ctx.rt.liveness.is_slow(node.ctx.rt.config.node),
+        is_slow: node.ctx.rt.liveness.is_slow(node.ctx.rt.config.node) && !node.ctx.rt.is_shutting_down(),
         store: replicas.store().gauges(),
         raft_log: raft.log_gauges(),
         cluster: cluster_gauges(rt, meta, raft),

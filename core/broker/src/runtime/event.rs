@@ -35,6 +35,8 @@ pub(crate) enum InternalEvent {
     /// The metadata upgraded to a version that this build does not support. Waiting requests must fail.
     Suspended,
     ShuttingDown,
+    /// The node is shutting down, and has given away all that it can.
+    HandedOver,
     /// The driver has reported how the local clock compares with the cluster's.
     ClockChecked,
     ClientDisconnected(ConnectionId),
@@ -175,10 +177,6 @@ pub(crate) enum InternalEvent {
     // From `maintenance`.
     /// The topic is due to split by itself, unless a Kafka consumer would miss that.
     SplitWanted(TopicId),
-
-    // From `control`.
-    /// The node is shutting down, and has no Raft leadership left that it could transfer.
-    LeadershipsTransferred,
 
     // From `kafka_groups`.
     /// This user's access to the group depends on where it has positions.

@@ -33,6 +33,8 @@ const ABSENT_AFTER: Duration = Duration::from_secs(1);
 pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(10);
 /// Longer than a running node needs to connect or to answer the failure detector.
 const UNHEARD_DEAD_AFTER: Duration = Duration::from_secs(10);
+/// A peer that has not audited its replicas by then may be serving without one of the vnodes.
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A peer's health as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,8 +81,9 @@ pub(crate) struct Liveness {
     peers: SortedMap<NodeId, PeerState>,
     /// The cluster's registered nodes, with the incarnation that each last announced.
     registered: SortedMap<NodeId, Incarnation>,
-    /// The nodes in service, this one included, whose disks are much slower than those of the others.
-    slow: SortedSet<NodeId>,
+    /// The nodes in service, this one included, that are stopping or whose disks are much slower than those of the
+    /// others, and since when.
+    slow: SortedMap<NodeId, Instant>,
     /// Fsyncs are slow on this node and on most others, so moving work would not help.
     pub(crate) are_most_disks_slow: bool,
     /// The fsync times that the nodes in service have measured, this one included. Short ones are left out.
@@ -97,7 +100,7 @@ impl Liveness {
             local,
             peers: SortedMap::new(),
             registered: SortedMap::new(),
-            slow: SortedSet::new(),
+            slow: SortedMap::new(),
             are_most_disks_slow: false,
             long_fsyncs: SortedMap::new(),
             has_audited_replicas: false,
@@ -152,17 +155,27 @@ impl Liveness {
     }
 
     /// Returns whether that is a change.
-    pub(crate) fn set_slow(&mut self, node: NodeId, is_slow: bool) -> bool {
-        if is_slow { self.slow.insert(node) } else { self.slow.remove(&node) }
+    pub(crate) fn set_slow(&mut self, node: NodeId, is_slow: bool, now: Instant) -> bool {
+        let was_slow = self.is_slow(node);
+        if is_slow {
+            self.slow.entry(node).or_insert(now);
+        } else {
+            self.slow.remove(&node);
+        }
+        was_slow != is_slow
+    }
+
+    pub(crate) fn slow_since(&self, node: NodeId) -> Option<Instant> {
+        self.slow.get(&node).copied()
     }
 
     /// Whether `node` should be neither a primary nor a Raft leader. It remains usable as a replica.
     pub(crate) fn is_slow(&self, node: NodeId) -> bool {
-        self.slow.contains(&node)
+        self.slow.contains_key(&node)
     }
 
     pub(crate) fn slow_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.slow.iter().copied()
+        self.slow.keys().copied()
     }
 
     /// Gets or creates a peer's entry. Returns `None` if the table is full.
@@ -226,6 +239,11 @@ impl Liveness {
             return self.has_audited_replicas;
         }
         self.peers.get(&node).is_some_and(|peer| peer.is_up && peer.is_audited)
+    }
+
+    /// Whether the peer has just returned, and may not have opened its client ports yet.
+    pub(crate) fn is_recovering(&self, node: NodeId, now: Instant) -> bool {
+        !self.is_audited(node) && self.returned_at(node).is_some_and(|at| now.since(at) < RECOVERY_TIME_MAX)
     }
 
     /// When `node` last connected again. `None` for this node, and for a peer on its first connection.

@@ -10,6 +10,7 @@ use types::NodeId;
 use types::codec::Codec;
 
 use super::beyond_start::InspectBeyondStart;
+use super::deliverers::FindDeliverers;
 use super::ordered::calls::{
     AcquireDelayed, AcquireInOrder, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake, Withdraw,
 };
@@ -32,6 +33,7 @@ pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         Acquire::KIND => serve::<Acquire>(&job, body).await,
         Settle::KIND => serve::<Settle>(&job, body).await,
         EndSession::KIND => serve::<EndSession>(&job, body).await,
+        FindDeliverers::KIND => serve::<FindDeliverers>(&job, body).await,
         Inspect::KIND => serve::<Inspect>(&job, body).await,
         AcquireInOrder::KIND => serve::<AcquireInOrder>(&job, body).await,
         AcquireDelayed::KIND => serve::<AcquireDelayed>(&job, body).await,

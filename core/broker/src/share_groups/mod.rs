@@ -22,6 +22,7 @@
 pub(crate) mod beyond_start;
 pub(crate) mod calls;
 mod dead_letters;
+mod deliverers;
 mod locks;
 pub(crate) mod ordered;
 mod queue;
@@ -103,6 +104,11 @@ impl ShareGroups {
         request: Request,
     ) {
         self.sessions.on_request(deps, &mut self.jobs, id, session, request);
+    }
+
+    /// Whether the members that this node serves have records that they have yet to acknowledge.
+    pub(crate) fn awaits_acknowledgements(&self, ctx: &Context) -> bool {
+        self.sessions.awaits_acknowledgements(ctx)
     }
 
     /// The long poll of a line of fetches has ended.

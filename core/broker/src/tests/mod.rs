@@ -92,6 +92,7 @@ struct TestBroker {
     revoked: Vec<(String, u64)>,
     renewed: Vec<(ConnectionId, Session)>,
     ready: bool,
+    has_handed_off: bool,
     stop: Option<StopReason>,
     suspended: bool,
     /// Tasks run at once, unless `holds_tasks` is set.
@@ -156,6 +157,7 @@ impl TestBroker {
             revoked: Vec::new(),
             renewed: Vec::new(),
             ready: false,
+            has_handed_off: false,
             stop: None,
             suspended: false,
             tasks: Vec::new(),
@@ -212,6 +214,7 @@ impl TestBroker {
         self.objects.clear();
         self.replies.clear();
         self.ready = false;
+        self.has_handed_off = false;
         self.step(Event::Start);
         self.run_jobs(jobs);
     }
@@ -260,7 +263,8 @@ impl TestBroker {
                 Action::UserSeeded { user } => self.seeded.push(user.to_string()),
                 Action::SessionRenewed { connection, session } => self.renewed.push((connection, session)),
                 Action::SessionsRevoked { user, revision } => self.revoked.push((user.to_string(), revision)),
-                Action::HandoffComplete | Action::SetQuotas(_) | Action::LimitConnections(_) => {}
+                Action::HandoffComplete => self.has_handed_off = true,
+                Action::Redirect { .. } | Action::SetQuotas(_) | Action::LimitConnections(_) => {}
                 Action::Send { .. }
                 | Action::SendRequest { .. }
                 | Action::SendResponse { .. }

@@ -2,7 +2,7 @@
 //!
 //! Any node serves any partition, and clients rarely refresh their metadata without an error. After a failover they
 //! would stay with the stand-in, and depend on two nodes instead of one. A client that cannot move is still served,
-//! apart from one `NOT_LEADER_OR_FOLLOWER` a minute.
+//! apart from one `NOT_LEADER_OR_FOLLOWER` a minute. A node that is stopping sends it away at once, and every second.
 //!
 //! Without sequence numbers, only the client keeps its retries in order. Java reverses two batches that fail
 //! together, and librdkafka may learn of the leader and send it a later batch before the refusal arrives. Such a
@@ -20,6 +20,10 @@ use super::Call;
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 const REDIRECT_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const USUAL: Timing = Timing { check: CHECK_INTERVAL, settle: SETTLE_TIME, repeat: REDIRECT_INTERVAL };
+/// Each redirect uses one of a producer's retries, of which sarama has three.
+const HURRIED: Timing =
+    Timing { check: Duration::from_millis(100), settle: Duration::ZERO, repeat: Duration::from_secs(1) };
 /// Clients refresh their metadata this often anyway.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 /// How long after a redirect a batch can arrive that was sent before it.
@@ -37,6 +41,14 @@ pub(super) struct Redirects {
     unsent: Vec<(TopicName, u32)>,
     checked_at: Instant,
     throttled_until: Instant,
+    is_hurried: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Timing {
+    check: Duration,
+    settle: Duration,
+    repeat: Duration,
 }
 
 /// A batch whose producer expects a response.
@@ -78,9 +90,19 @@ pub(super) async fn refresh(cx: &Call) {
 }
 
 impl Redirects {
+    /// The node is about to close the connection.
+    pub(super) fn hurry(&mut self) {
+        self.is_hurried = true;
+    }
+
+    fn timing(&self) -> Timing {
+        if self.is_hurried { HURRIED } else { USUAL }
+    }
+
     /// Notes a use of the partition. Returns whether to redirect it, which then counts as done.
     pub(super) fn redirects(&mut self, now: Instant, topic: &TopicName, number: u32) -> bool {
-        self.use_partition(now, topic, number).is_some_and(|partition| partition.take_redirect(now))
+        let timing = self.timing();
+        self.use_partition(now, topic, number).is_some_and(|partition| partition.take_redirect(now, timing))
     }
 
     /// Like [`redirects`](Self::redirects), for a batch. Those that were pipelined behind a
@@ -88,6 +110,7 @@ impl Redirects {
     pub(super) fn refuses_batch(&mut self, topic: &TopicName, number: u32, batch: Arrival) -> bool {
         let Arrival { received_at: now, crc, is_sequenced, has_successor } = batch;
         let throttled_until = self.throttled_until;
+        let timing = self.timing();
         // A producer that is back after a move may know more than the last check, and has not shown that it is serial.
         let may_have_returned = self.checked_at < now && self.is_unused(now, topic, number);
         let Some(partition) = self.use_partition(now, topic, number) else { return false };
@@ -109,7 +132,7 @@ impl Redirects {
         let is_serial = partition.pipelined_at.is_none_or(|at| now >= at.plus(SETTLE_TIME));
         // Requests that lay unread during a quota's pause only seem to be serial.
         let keeps_order = is_sequenced || (is_serial && !has_successor);
-        let is_redirected = keeps_order && partition.take_redirect(now);
+        let is_redirected = keeps_order && partition.take_redirect(now, timing);
         partition.refused = is_redirected.then_some(crc);
         if is_redirected {
             self.unsent.push((topic.clone(), number));
@@ -159,7 +182,7 @@ impl Redirects {
     /// The partitions to ask about, if it is time to.
     fn start_check(&mut self, now: Instant) -> Vec<(TopicName, Vec<u32>)> {
         let mut topics: Vec<(TopicName, Vec<u32>)> = Vec::new();
-        if now.since(self.checked_at) < CHECK_INTERVAL {
+        if now.since(self.checked_at) < self.timing().check {
             return topics;
         }
         self.checked_at = now;
@@ -185,9 +208,9 @@ impl Redirects {
 }
 
 impl Partition {
-    fn take_redirect(&mut self, now: Instant) -> bool {
-        let is_due = self.led_elsewhere_since.is_some_and(|since| now.since(since) >= SETTLE_TIME)
-            && self.redirected_at.is_none_or(|at| now.since(at) >= REDIRECT_INTERVAL);
+    fn take_redirect(&mut self, now: Instant, timing: Timing) -> bool {
+        let is_due = self.led_elsewhere_since.is_some_and(|since| now.since(since) >= timing.settle)
+            && self.redirected_at.is_none_or(|at| now.since(at) >= timing.repeat);
         if is_due {
             self.redirected_at = Some(now);
         }

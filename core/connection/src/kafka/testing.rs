@@ -316,6 +316,11 @@ impl Broker {
                     self.connections.values_mut().filter(|it| it.1.user == user && it.1.revision < revision);
                 revoked.for_each(|(connection, _)| connection.on_event(ClientEvent::SessionRevoked));
             }
+            Action::Redirect { connection } => {
+                if let Some((connection, _)) = self.connections.get_mut(&connection) {
+                    connection.on_event(ClientEvent::Redirect);
+                }
+            }
             Action::FlushInput { connection, before } => {
                 if let Some((connection, _)) = self.connections.get_mut(&connection) {
                     connection.on_event(ClientEvent::FlushInput { before });

@@ -38,6 +38,8 @@ pub enum ClientEvent {
     FlushInput {
         before: Instant,
     },
+    /// The node is stopping, and has given its partitions away. Only for Kafka connections.
+    Redirect,
     /// Comes from the driver, and not from the node.
     PasswordHashed {
         number: u64,
@@ -55,7 +57,7 @@ impl<H: Host> Connection<H> {
             ClientEvent::PasswordHashed { number, hash } => self.on_password_hashed(number, hash, now),
             ClientEvent::SessionRenewed(session) => self.session.revision = session.revision,
             ClientEvent::SessionRevoked => self.revoked = true,
-            ClientEvent::FlushInput { .. } => {}
+            ClientEvent::FlushInput { .. } | ClientEvent::Redirect => {}
         }
     }
 

@@ -40,6 +40,8 @@ pub enum Action {
     },
     /// Ask a Kafka connection for [`Event::InputFlushed`](crate::Event::InputFlushed). It has one such question at a time.
     FlushInput { connection: ConnectionId, before: types::Instant },
+    /// Have a Kafka connection send its client to the partitions' leaders without the usual delay.
+    Redirect { connection: ConnectionId },
     /// Replace a connection's session after its user changed their own password. Emitted before the reply and
     /// before [`SessionsRevoked`](Action::SessionsRevoked), so this connection stays open.
     SessionRenewed { connection: ConnectionId, session: Session },
@@ -89,7 +91,7 @@ pub enum Action {
     WakeAt(Instant),
     /// Recovery is complete and the node now serves clients.
     Ready,
-    /// The node has transferred all the leadership it can, so the process may exit.
+    /// The node has given away all that it can, so the client ports may close and the process may exit.
     HandoffComplete,
     /// The node refuses client requests until it restarts. A [`LogEvent`] gives the reason.
     Suspended,

@@ -63,6 +63,8 @@ pub struct Config {
     /// How long a node must be dead before its replicas are replaced. Should exceed the duration of a
     /// restart.
     pub replace_after: Duration,
+    /// How long a planned stop may take.
+    pub shutdown_grace: Duration,
     /// The paths of the log directory and the Raft directory, for diagnostics.
     pub directories: [String; 2],
     /// The number of nodes that the cluster was set up with. If set, a new cluster spreads its vnodes over them at once.
@@ -232,6 +234,7 @@ impl Config {
             accepts_peers: false,
             topic_idle: Duration::from_secs(60),
             replace_after: REPLACE_AFTER_DEFAULT,
+            shutdown_grace: Duration::from_secs(5),
             directories: ["log", "raft"].map(str::to_owned),
             initial_nodes: None,
             lease: Timing::default(),

@@ -88,9 +88,8 @@ pub enum Event {
     PeerRelayed(NodeId, bool),
     /// A message from a peer, or a change in its status.
     Peer(NodeId, PeerEvent),
-    /// Starts a graceful shutdown by transferring leadership. Results in one
-    /// [`Action::HandoffComplete`](crate::Action::HandoffComplete), immediately if no other node can take
-    /// over.
+    /// Starts a graceful shutdown that gives the node's work away. Keep serving clients until it results in one
+    /// [`Action::HandoffComplete`](crate::Action::HandoffComplete), within the configured grace period.
     Shutdown,
     /// The timer set by [`Action::WakeAt`](crate::Action::WakeAt) fired. Spurious timer events are harmless.
     Timer,

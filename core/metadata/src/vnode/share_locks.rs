@@ -32,7 +32,7 @@ const HOLDER_BYTES: usize = 128;
 pub struct LockHolder {
     pub user: Arc<str>,
     pub member: Arc<str>,
-    /// Random.
+    /// See [`Claim::first`].
     pub session: u64,
 }
 
@@ -52,6 +52,34 @@ pub struct Claim {
     /// Rises with each of the session's requests for records. The session chooses it, and so can give up a grant
     /// whose reply was lost.
     pub number: u64,
+}
+
+impl Claim {
+    /// Leaves room for the requests of one millisecond.
+    const COUNT_BITS: u32 = 10;
+
+    /// For a new session at the broker with this id.
+    #[must_use]
+    pub fn first(broker: u32, random: u32) -> Self {
+        Self { session: (u64::from(broker) << u32::BITS) | u64::from(random), number: 0 }
+    }
+
+    /// Raises the number so that it tells the time.
+    pub fn stamp(&mut self, now: WallTime) {
+        self.number = self.number.max(now.0 << Self::COUNT_BITS);
+    }
+
+    /// In 1970 for a claim of release 0.6.
+    #[must_use]
+    pub fn stamped_at(self) -> WallTime {
+        WallTime(self.number >> Self::COUNT_BITS)
+    }
+
+    /// Random for a claim of release 0.6.
+    #[must_use]
+    pub fn broker(self) -> u32 {
+        (self.session >> u32::BITS) as u32
+    }
 }
 
 /// The lock on one record.

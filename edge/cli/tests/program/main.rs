@@ -111,6 +111,8 @@ mod partitions;
 #[cfg(feature = "server")]
 mod peer_auth;
 #[cfg(feature = "server")]
+mod planned_stop;
+#[cfg(feature = "server")]
 mod policies;
 #[cfg(feature = "server")]
 mod previews;

@@ -32,6 +32,7 @@ impl Config {
         node.follower_lag_bytes_max = cluster.follower_lag_bytes_max;
         node.repair_bytes_per_second = cluster.repair_bytes_per_second;
         node.replace_after = cluster.replace_after;
+        node.shutdown_grace = self.shutdown_grace;
     }
 
     fn apply_storage(&self, node: &mut broker::Config) {

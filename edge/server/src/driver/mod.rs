@@ -578,6 +578,7 @@ impl Driver {
             Action::StreamEnded { stream, reason } => {
                 self.deliver(stream.connection, ClientEvent::StreamEnded { stream: stream.number, reason });
             }
+            Action::Redirect { connection } => self.deliver(connection, ClientEvent::Redirect),
             Action::FlushInput { connection, before } => {
                 self.deliver(connection, ClientEvent::FlushInput { before });
             }

@@ -137,12 +137,13 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
     let members = members.filter_map(|(node, row)| {
         let is_up = ctx.rt.liveness.is_up(node);
         let is_draining = row.state == NodeState::Draining;
-        let can_lead = assignments::can_lead(&ctx.rt, &ctx.meta, node);
+        let slow_for = ctx.rt.liveness.slow_since(node).map(|since| ctx.rt.now.since(since));
+        let can_lead = assignments::can_take_clients(&ctx.rt, &ctx.meta, node);
         let is_audited = ctx.rt.liveness.is_audited(node);
         let awaits_stand_ins =
             !are_returns_on && ctx.rt.liveness.went_down_within(node, ctx.rt.now, STAND_IN_WAIT);
         let id = state.broker_id(node)?;
-        Some((node, Member { id, is_up, is_draining, can_lead, awaits_stand_ins, is_audited }))
+        Some((node, Member { id, is_up, is_draining, slow_for, can_lead, awaits_stand_ins, is_audited }))
     });
     let nodes: types::collections::SortedMap<_, _> = members.collect();
     let peers = nodes.iter().filter(|(node, member)| member.is_up && **node != config.node);

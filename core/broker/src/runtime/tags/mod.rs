@@ -61,6 +61,8 @@ by_owner! {
         Admin(admin::AdminTimer),
         /// The next step of the count of segments that break their placement rules.
         Violations,
+        /// The next check of a planned stop.
+        Stop,
     }
 
     #[derive(Debug)]

@@ -11,6 +11,7 @@
 
 mod fetch;
 mod leader;
+mod leaving;
 mod lines;
 mod waiting;
 
@@ -24,10 +25,11 @@ use types::{GroupName, TopicId, TopicName};
 use wire::Reason;
 
 use self::fetch::Fetch;
+use self::leaving::{Departure, Led};
 use self::lines::Lines;
 use super::calls::{Action, EndSession, Holder, Settle, Settlement};
 use super::ordered::calls::MemberLeft;
-use super::{Deps, Job, ShareGroups};
+use super::{Deps, Job, ShareGroups, deliverers};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::share::{Error, Member, Partition, Reply, Request};
 use crate::api::session::Session;
@@ -50,6 +52,7 @@ pub(super) struct Sessions {
     connections: SortedMap<ConnectionId, SortedMap<Member, Entry>>,
     fetches: SortedMap<RequestId, Fetch>,
     lines: Lines,
+    led: Led,
     /// The fetches that may be able to go on.
     due: VecDeque<RequestId>,
     /// Created by the first session.
@@ -79,6 +82,7 @@ struct Entry {
     undelivered: Vec<Settle>,
     /// Where its reads of keys have met lost records since its last fetch, which the next one reports.
     stopped: SortedSet<Partition>,
+    departure: Departure,
     /// Those in progress.
     jobs: usize,
     is_ending: bool,
@@ -94,6 +98,7 @@ impl Default for Sessions {
             connections: SortedMap::new(),
             fetches: SortedMap::new(),
             lines: Lines::default(),
+            led: Led::default(),
             due: VecDeque::new(),
             memory: None,
             slots: Pool::new(SLOTS_MAX),
@@ -118,8 +123,9 @@ impl Sessions {
                     .and_then(|()| self.acknowledge(deps.ctx, jobs, id, &key(member), topic, partitions))
             }
             Request::Acquire(request) => self.start_fetch(deps, id, login, request),
-            Request::Conclude { member, unused } => self.conclude(jobs, id, &key(member), unused),
+            Request::Conclude { member, unused } => self.conclude(deps.ctx, jobs, id, &key(member), unused),
             Request::Close(member) => self.close(jobs, &key(member), Some(id)),
+            Request::Deliverers(topics) => return deliverers::on_request(deps.ctx, jobs, id, &topics),
         };
         if let Err(error) = started {
             deps.ctx.reply(id, Reply::Refused(error));
@@ -148,6 +154,7 @@ impl Sessions {
                     });
                 }
             }
+            InternalEvent::TopicDeleted { topic, .. } => self.led.forget(topic),
             InternalEvent::AccessChanged => self.check_all_topics(deps.ctx),
             InternalEvent::Suspended | InternalEvent::ShuttingDown => self.end_waits(deps.ctx),
             _ => return,
@@ -254,15 +261,17 @@ impl Sessions {
             member: key.member.id.clone(),
             user: login.user.clone(),
         };
+        let broker = ctx.meta.cluster().broker_id(holder.node).unwrap_or(-1);
         let entry = Entry {
             holder,
             login: login.clone(),
             is_ordered: false,
             is_confirmed: false,
-            next_claim: Claim { session: ctx.rt.random() as u64, number: 0 },
+            next_claim: Claim::first(broker.cast_unsigned(), ctx.rt.random() as u32),
             topics: SortedSet::new(),
             undelivered: Vec::new(),
             stopped: SortedSet::new(),
+            departure: Departure::default(),
             jobs: 0,
             is_ending: false,
             closer: None,
@@ -289,6 +298,7 @@ impl Sessions {
         let is_allowed = |it: &Settlement| can_renew || it.items.iter().all(|it| it.action != Action::Renew);
         let allowed: Vec<bool> = partitions.iter().map(is_allowed).collect();
         partitions.retain(is_allowed);
+        entry.departure.on_settled(topic, &partitions, ctx.rt.now);
         let request = Settle { key: key.on(topic), holder, partitions };
         self.spawn(jobs, key, move |job| async move {
             let mut settled = leader::settle(&job, request, claim).await.into_iter();
@@ -304,6 +314,7 @@ impl Sessions {
 
     fn conclude(
         &mut self,
+        ctx: &Context,
         jobs: &mut Jobs,
         id: RequestId,
         key: &Key,
@@ -314,6 +325,7 @@ impl Sessions {
         let claim = entry.claim();
         let mut requests = Vec::new();
         for (topic, partitions) in unused {
+            entry.departure.on_settled(topic, &partitions, ctx.rt.now);
             requests.push(Settle { key: key.on(topic), holder: entry.holder.clone(), partitions });
         }
         self.spawn(jobs, key, move |job| async move {

@@ -10,6 +10,7 @@ use peer::message::group::GroupKey;
 use types::{Instant, limits};
 
 use super::fetch::{Fetch, Step, Topic};
+use super::leaving::Screened;
 use super::lines::{Demand, Seat};
 use super::{Jobs, Key, Sessions, leader};
 use crate::api::event::{ConnectionId, RequestId, requests_of};
@@ -211,7 +212,14 @@ impl Sessions {
             self.lines.restart_timer(deps.ctx, line);
         }
         let partitions = leader::readable(deps, &topic.wanted, fetch.is_committed);
-        fetch.on_asked(seat.topic, partitions.clone(), now);
+        let Screened { kept, granted: partitions, is_any_withheld } =
+            self.screen(deps.ctx, &session, key.topic, partitions);
+        let fetch = self.fetches.get_mut(&seat.fetch).expect("the caller has found it");
+        fetch.on_asked(seat.topic, kept, now);
+        if is_any_withheld && partitions.is_empty() {
+            fetch.on_acquired(seat.topic, Acquired::default(), now);
+            return;
+        }
         let records_max = fetch.records_left;
         let may_be_alone = !fetch.has_grants;
         let Some(entry) = self.entry(&session) else { return self.fail(seat, Error::Unavailable, now) };
@@ -288,6 +296,7 @@ impl Sessions {
             if topic.error.is_some() {
                 self.give_back(jobs, &fetch.key, key, &topic.grants);
             } else if let Some(entry) = self.entry(&fetch.key).filter(|_| !topic.grants.is_empty()) {
+                entry.departure.on_granted(key.topic, &topic.grants, deps.ctx.rt.now);
                 undelivered.push(returning(key, entry.holder.clone(), &topic.grants));
             }
         }

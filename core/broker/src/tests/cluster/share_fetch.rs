@@ -1,6 +1,7 @@
 //! The requests of share sessions, together with the leader's locks: deliveries, waits, failovers, splits and holes.
 
 mod delayed;
+mod leaving;
 mod ordered;
 mod reports;
 

@@ -115,6 +115,10 @@ pub(crate) fn has_fast_quorum(ctx: &Context, replicas: &[NodeId]) -> bool {
 
 /// Whether a slow node delays this primary's segment, but would not delay the next one.
 pub(crate) fn is_slowed(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
+    // A range with one replica waits for its node to restart, and is not scattered over the others.
+    if replicas.len() == 1 && ctx.rt.is_shutting_down() {
+        return false;
+    }
     let is_better = |set: Vec<NodeId>| set.len() >= replicas.len() && has_fast_quorum(ctx, &set);
     replicas.iter().any(|node| ctx.rt.liveness.is_slow(*node))
         && (should_hand_over(ctx, segment.range.topic, ctx.rt.config.node)

@@ -413,7 +413,7 @@ impl RangeWriter {
         let topic = self.id.topic;
         let config = &ctx.rt.config;
         // Without a quorum, no segment could follow this one. A probe would tell that only after the roll.
-        if ctx.raft.is_topic_in_doubt(&ctx.meta, topic) {
+        if ctx.raft.is_topic_in_doubt(&ctx.meta, topic) || ctx.rt.is_shutting_down() {
             return None;
         }
         let ReplicaSet { replicas, primary, .. } = self.replica_set.as_deref()?;

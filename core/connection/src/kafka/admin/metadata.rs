@@ -1,7 +1,11 @@
 //! Metadata. Only a topic that the request names can have an error, and a partition only where Kafka gives
 //! one: some clients fail the whole response on any.
 
+use std::ops::Range;
+use std::time::Duration;
+
 use interface::api::kafka::admin::{Cluster, Reply, Request, VisibleTopic};
+use interface::api::kafka::share;
 use kafka::messages::metadata_request::MetadataRequestTopic;
 use kafka::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -9,6 +13,7 @@ use kafka::messages::metadata_response::{
 use kafka::messages::{BrokerId, MetadataRequest, MetadataResponse};
 use kafka::{ErrorCode, Uuid};
 use types::acl::Resource;
+use types::collections::SortedMap;
 use types::{TopicId, TopicName};
 use wire::Reason;
 
@@ -19,6 +24,8 @@ use super::{Call, ask, bytes, distinct, each};
 const KAFKA_INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
 /// The approximate memory of one topic or partition in a response.
 pub(super) const PARTITION_BYTES: usize = 200;
+/// For this part of its time as a slow node, a broker may be stopping and has sent its consumers elsewhere.
+const LEAVING: Range<Duration> = Duration::from_millis(1500)..Duration::from_secs(30);
 
 pub(super) type Found = Result<VisibleTopic, (MetadataRequestTopic, ErrorCode)>;
 
@@ -30,8 +37,8 @@ pub(in crate::kafka) async fn metadata(
     // librdkafka drops a broker that is not listed, but keeps it as a group's coordinator, and then waits for it
     // forever in `send_offsets_to_transaction` (its issue 5511). Its admin calls go to every listed broker, but
     // name no topic.
-    let lists_down =
-        request.topics.as_ref().is_some_and(|it| !it.is_empty()) && cx.state(|state| state.is_librdkafka);
+    let names_topics = request.topics.as_ref().is_some_and(|it| !it.is_empty());
+    let lists_down = names_topics && cx.state(|state| state.is_librdkafka);
     let earlier = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
     let found: Vec<Found> = match request.topics.filter(|topics| cx.version > 0 || !topics.is_empty()) {
         None => ask!(cx, Request::AllTopics, AllTopics)?.into_iter().map(Ok).collect(),
@@ -60,8 +67,16 @@ pub(in crate::kafka) async fn metadata(
         response.cluster_authorized_operations = cluster.allowed;
     }
     let with_operations = request.include_topic_authorized_operations;
+    let deliverers =
+        if names_topics { find_deliverers(cx, &cluster, &found).await } else { SortedMap::new() };
+    let leaving = cluster.nodes.values().filter(|node| node.slow_for.is_some_and(|it| LEAVING.contains(&it)));
+    let leaving: Vec<BrokerId> = leaving.map(|node| BrokerId(node.id)).collect();
     let topics = move || found.into_iter().map(|it| describe(&cluster, it, with_operations)).collect();
     response.topics = cx.compute(size, topics).await;
+    name_deliverers(&mut response, &deliverers);
+    if cx.state(|state| state.is_sarama) {
+        hide_leaving_brokers(&mut response, leaving);
+    }
     if with_operations {
         add_operations_of_missing(cx, &mut response).await;
     }
@@ -69,6 +84,61 @@ pub(in crate::kafka) async fn metadata(
         hide_offline_replicas(&mut response);
     }
     Ok(response)
+}
+
+/// The brokers that wait for acknowledgements of ordered groups, by topic and partition. One that is stopping has had
+/// its time for that.
+async fn find_deliverers(
+    cx: &Call,
+    cluster: &Cluster,
+    found: &[Found],
+) -> SortedMap<(TopicId, u32), BrokerId> {
+    let mut deliverers = SortedMap::new();
+    if cluster.brokers.len() < 2 {
+        return deliverers;
+    }
+    let request = share::Request::Deliverers(found.iter().flatten().map(|it| it.topic.id).collect());
+    let Ok(share::Reply::Deliverers(topics)) = cx.send(request).await else { return deliverers };
+    for (topic, partitions) in topics {
+        for (number, broker) in partitions {
+            let broker = broker.cast_signed();
+            if cluster.brokers.contains_key(&broker) && !cluster.is_slow(broker) {
+                deliverers.insert((topic, number), BrokerId(broker));
+            }
+        }
+    }
+    deliverers
+}
+
+/// A client that learned of another leader would drop its acknowledgements.
+fn name_deliverers(response: &mut MetadataResponse, deliverers: &SortedMap<(TopicId, u32), BrokerId>) {
+    for topic in &mut response.topics {
+        let id = TopicId(topic.topic_id.as_u128());
+        for partition in topic.partitions.iter_mut().filter(|partition| partition.error_code == 0) {
+            let Some(&broker) = deliverers.get(&(id, partition.partition_index.cast_unsigned())) else {
+                continue;
+            };
+            partition.leader_id = broker;
+            if !partition.replica_nodes.contains(&broker) {
+                partition.replica_nodes.push(broker);
+                partition.isr_nodes.push(broker);
+            }
+        }
+    }
+}
+
+/// sarama does not notice that an idle connection was closed, and would report an error when it next uses the restarted
+/// broker. It closes the connection to one that is not listed.
+fn hide_leaving_brokers(response: &mut MetadataResponse, mut leaving: Vec<BrokerId>) {
+    let partitions = || response.topics.iter().flat_map(|topic| &topic.partitions);
+    leaving.retain(|id| partitions().all(|partition| partition.leader_id != *id));
+    let Some(staying) = response.brokers.iter().find(|broker| !leaving.contains(&broker.node_id)) else {
+        return;
+    };
+    if leaving.contains(&response.controller_id) {
+        response.controller_id = staying.node_id;
+    }
+    response.brokers.retain(|broker| !leaving.contains(&broker.node_id));
 }
 
 /// A tool can so learn whether it may create a topic.

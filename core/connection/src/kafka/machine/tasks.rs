@@ -256,6 +256,7 @@ impl<H: Host> Connection<H> {
             ClientEvent::Reply { number, reply } => self.on_reply(number, reply),
             ClientEvent::SessionRevoked => self.close(Close::Revoked),
             ClientEvent::FlushInput { before } => self.flush_before = Some(before),
+            ClientEvent::Redirect => self.mailbox.lock().state.redirects.hurry(),
             // No Kafka request leads to these.
             ClientEvent::SessionRenewed(_)
             | ClientEvent::Push { .. }

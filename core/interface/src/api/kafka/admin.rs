@@ -301,7 +301,9 @@ pub struct Member {
     pub id: i32,
     pub is_up: bool,
     pub is_draining: bool,
-    /// Whether it is active, and neither suspected nor slow.
+    /// How long it has been giving away what it leads, because its disk is slow or it is stopping.
+    pub slow_for: Option<std::time::Duration>,
+    /// Whether it is active, and neither suspected, slow nor recovering.
     pub can_lead: bool,
     /// Whether it has just gone down while only elections return leaders. Its partitions then have no leader until
     /// their vnodes have stored one. A guess would not hold if the node came back first.

@@ -76,6 +76,12 @@ impl Cluster {
         self.member(broker).is_some_and(|member| member.is_up)
     }
 
+    /// See [`Member::slow_for`].
+    #[must_use]
+    pub fn is_slow(&self, broker: i32) -> bool {
+        self.member(broker).is_some_and(|member| member.slow_for.is_some())
+    }
+
     fn member(&self, broker: i32) -> Option<&Member> {
         self.nodes.values().find(|member| member.id == broker)
     }
@@ -94,14 +100,16 @@ impl Cluster {
             |node: &NodeId| self.nodes.get(node).filter(|member| self.brokers.contains_key(&member.id));
         let able = |node: &NodeId| reachable(node).filter(|member| member.can_lead);
         let primary = stored().next().filter(|id| self.brokers.contains_key(id));
-        let gives_way = automatic.is_moving && able(&automatic.leader).is_some();
+        let assigned = || std::iter::once(&automatic.leader).chain(&automatic.replicas);
+        let is_leaving =
+            primary.is_some_and(|id| self.is_slow(id)) && assigned().any(|it| able(it).is_some());
+        let gives_way = is_leaving || automatic.is_moving && able(&automatic.leader).is_some();
         if partition.is_active && primary.is_some() && !gives_way {
             return primary;
         }
         if self.awaits_stand_in(automatic.leader) {
             return None;
         }
-        let assigned = || std::iter::once(&automatic.leader).chain(&automatic.replicas);
         if let Some(member) = assigned().find_map(able).or_else(|| assigned().find_map(reachable)) {
             return Some(member.id);
         }

@@ -39,6 +39,8 @@ pub enum Request {
     /// Ends the session, and replies once its records are released. A disconnect ends it too. An ordered group's
     /// delivered records stay locked.
     Close(Member),
+    /// Needs no session. The connection must have found these topics to be visible.
+    Deliverers(Vec<TopicId>),
 }
 
 impl Request {
@@ -56,6 +58,7 @@ impl Request {
             },
             // An `Acquire` is authorized for each topic. The others only give up what it has locked.
             Self::Acquire(_) | Self::Conclude { .. } | Self::Close(_) => Needs::default(),
+            Self::Deliverers(_) => Needs::default(),
         }
     }
 }
@@ -72,6 +75,8 @@ pub enum Reply {
     /// In the order of the request.
     Acknowledged(Vec<Result<(), Error>>),
     Acquired(Acquired),
+    /// The ids of the brokers that have just delivered records of ordered groups, by topic and partition.
+    Deliverers(SortedMap<TopicId, SortedMap<u32, u32>>),
     Done,
     Refused(Error),
 }

@@ -83,6 +83,10 @@ pub(in crate::tcp) async fn run(
     let exit = stopwatch.time_polls(Box::pin(driver.serve(&mut stop))).await;
     if let Some(cause) = exit {
         driver.report(&cause);
+        // sarama discards an idle connection only if that was reset. Otherwise it fails its next request.
+        if cause == Close::Stopped(Reason::ServerShutdown) {
+            socket::discard_on_close(&driver.socket);
+        }
         socket::drain(&mut driver.socket).await;
     }
 }

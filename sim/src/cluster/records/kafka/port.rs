@@ -392,6 +392,12 @@ impl World {
         }
     }
 
+    pub(in crate::cluster) fn redirect_kafka_client(&mut self, id: ConnectionId) {
+        if let Some(socket) = self.kafka().sockets.get_mut(&id) {
+            socket.connection.on_event(ClientEvent::Redirect);
+        }
+    }
+
     pub(in crate::cluster) fn flush_kafka_input(&mut self, id: ConnectionId, before: Instant) {
         if let Some(socket) = self.kafka().sockets.get_mut(&id) {
             socket.flush_before = Some(before);
