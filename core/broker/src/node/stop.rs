@@ -26,6 +26,8 @@ use crate::transactions::HANDOVER_WAIT_MAX;
 use crate::write::placement;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// All groups wait meanwhile, and an unordered one that loses an acknowledgement only repeats the job.
+const UNORDERED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A client that is silent for this long has moved, or is idle. sarama commits its offsets once a second.
 const QUIET_TIME: Duration = Duration::from_millis(1200);
 /// A client that still uses partitions after this long cannot be redirected, and moves when the port closes.
@@ -145,6 +147,9 @@ pub(super) fn advance(node: &mut Node) {
 /// Returns whether the stage is complete.
 fn work(node: &mut Node, Progress { stage, since, .. }: Progress) -> bool {
     match stage {
+        Stage::Acknowledgements if node.ctx.rt.now.since(since) >= UNORDERED_WAIT_MAX => {
+            !node.share_groups.holds_keys(&node.ctx)
+        }
         Stage::Acknowledgements => !node.share_groups.awaits_acknowledgements(&node.ctx),
         Stage::Partitions => {
             let have_moved = move_ranges(node);

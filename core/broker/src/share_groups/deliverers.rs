@@ -21,8 +21,6 @@ use crate::context::Context;
 use crate::jobs::Jobs;
 use crate::jobs::calls::Call;
 
-/// How long after its grant a lock keeps the leader. The partition's other keys wait meanwhile.
-pub(super) const NAMING_TIME_MAX: Duration = Duration::from_secs(3);
 /// Metadata must not wait long for a vnode's leader.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -43,6 +41,11 @@ impl Call for FindDeliverers {
     async fn serve(self, job: &Job) -> Deliverers {
         job.with(move |ctx| find(ctx, &self.topics)).await
     }
+}
+
+/// How long after its grant a lock keeps the leader. The partition's other keys wait meanwhile.
+pub(super) fn naming_time(ctx: &Context) -> Duration {
+    ctx.rt.config.shutdown_grace
 }
 
 /// The reply leaves out the topics whose vnodes do not answer in time.
@@ -80,7 +83,7 @@ fn find(ctx: &Context, topics: &[TopicId]) -> Deliverers {
         for (place, lock) in locks {
             let claim = lock.claim();
             let age = Duration::from_millis(ctx.rt.wall.0.abs_diff(claim.stamped_at().0));
-            if age < NAMING_TIME_MAX && oldest.get(&place.span).is_none_or(|it| claim.number < it.number) {
+            if age < naming_time(ctx) && oldest.get(&place.span).is_none_or(|it| claim.number < it.number) {
                 oldest.insert(place.span, claim);
             }
         }

@@ -111,6 +111,11 @@ impl ShareGroups {
         self.sessions.awaits_acknowledgements(ctx)
     }
 
+    /// Whether some of those are of an ordered group.
+    pub(crate) fn holds_keys(&self, ctx: &Context) -> bool {
+        self.sessions.holds_keys(ctx)
+    }
+
     /// The long poll of a line of fetches has ended.
     pub(crate) fn on_woken(&mut self, deps: &mut Deps<'_>, line: u64) {
         self.sessions.on_poll_ended(deps, &mut self.jobs, line);

@@ -137,7 +137,7 @@ const GENERAL: &[Setting] = &[
     advanced("CONSUME_BYTE_RATE_BY_USER", Pairs, "", "Overrides `MALACHI_CONSUME_BYTE_RATE` for some users, as in `etl=10MB,billing=0`."),
     advanced("MAX_TOTAL_CONN", COUNT, "10000", "Maximum client connections in total, and at most one per 256 KiB of `MALACHI_MEMORY_LIMIT`. One user may hold seven eighths of them. A low limit on open files lowers it.").needs("CONNECTION_LIMIT_ENABLED"),
     advanced("CONNECTION_LIMIT_ENABLED", Bool, "true", "Enforces `MALACHI_MAX_CONN_PER_IP` and `MALACHI_MAX_TOTAL_CONN`."),
-    advanced("SHUTDOWN_GRACE_MS", MILLIS, "5s", "Time allowed at shutdown to hand over partitions, coordinators and clients, and for in-flight requests."),
+    advanced("SHUTDOWN_GRACE_MS", MILLIS, "5s", "Time allowed at shutdown to hand over partitions, coordinators and clients, and for in-flight requests. Also how long a move of a leader waits for the jobs of ordered groups."),
 ];
 
 #[rustfmt::skip]

@@ -12,15 +12,15 @@ use types::{Instant, TopicId};
 
 use super::{Entry, Key, Sessions};
 use crate::api::kafka::Listener;
-use crate::api::kafka::share::{Action, Partition, Readable, Settlement};
+use crate::api::kafka::share::{Action, Member, Partition, Readable, Settlement};
 use crate::context::Context;
 use crate::metadata::{assignments, brokers};
 use crate::share_groups::calls::Grant;
-use crate::share_groups::deliverers::NAMING_TIME_MAX;
+use crate::share_groups::deliverers::naming_time;
 use crate::share_groups::queue::count;
 
-/// A client that stays for this long cannot move, and is served again.
-const REFUSAL_TIME_MAX: Duration = NAMING_TIME_MAX.saturating_add(Duration::from_secs(1));
+/// A client that stays this much longer than Metadata can have named this node cannot move, and is served again.
+const TIME_TO_MOVE: Duration = Duration::from_secs(1);
 /// A client that has been away for this long may not have seen the earlier refusals out.
 const REFUSAL_GAP_MAX: Duration = Duration::from_secs(2);
 
@@ -99,10 +99,16 @@ impl Departure {
         }
     }
 
+    fn has_locks(&self, ctx: &Context, member: &Member) -> bool {
+        let lock_duration = ctx.meta.share_config(&member.group).lock_duration;
+        self.deliveries.values().any(|delivery| delivery.is_locked(ctx.rt.now, lock_duration))
+    }
+
     /// Notes that the session asks for a partition that has moved. Returns whether it gets nothing.
-    fn refuses(&mut self, partition: Partition, now: Instant) -> bool {
+    fn refuses(&mut self, ctx: &Context, partition: Partition) -> bool {
+        let now = ctx.rt.now;
         let refusals = self.refusals.entry(partition).or_insert(Refusals { first_at: now, last_at: now });
-        if refusals.last_at.since(refusals.first_at) >= REFUSAL_TIME_MAX {
+        if refusals.last_at.since(refusals.first_at) >= naming_time(ctx) + TIME_TO_MOVE {
             return false;
         }
         if now.since(refusals.last_at) > REFUSAL_GAP_MAX {
@@ -125,11 +131,13 @@ impl Sessions {
         let mut sessions = self.connections.values().flatten();
         let is_granting = self.fetches.values().any(|fetch| fetch.has_grants);
         is_granting
-            || sessions.any(|(member, entry)| {
-                let lock_duration = ctx.meta.share_config(&member.group).lock_duration;
-                let mut deliveries = entry.departure.deliveries.values();
-                entry.jobs > 0 || deliveries.any(|delivery| delivery.is_locked(ctx.rt.now, lock_duration))
-            })
+            || sessions.any(|(member, entry)| entry.jobs > 0 || entry.departure.has_locks(ctx, member))
+    }
+
+    /// Whether a session of an ordered group has records that it has not acknowledged.
+    pub(in crate::share_groups) fn holds_keys(&self, ctx: &Context) -> bool {
+        let mut ordered = self.connections.values().flatten().filter(|(_, entry)| entry.is_ordered);
+        ordered.any(|(member, entry)| entry.departure.has_locks(ctx, member))
     }
 
     /// Call before the session's claim is taken for the call.
@@ -143,7 +151,6 @@ impl Sessions {
         let mut screened = Screened::default();
         let members = self.connections.get_mut(&key.connection);
         let Some(entry) = members.and_then(|members| members.get_mut(&key.member)) else { return screened };
-        let now = ctx.rt.now;
         let mut leads_all = true;
         for readable in all {
             let partition = Partition { topic, number: readable.partition };
@@ -155,7 +162,7 @@ impl Sessions {
             let has_moved =
                 is_elsewhere && self.led.0.get(&topic).is_some_and(|it| it.contains(&partition.number));
             let is_withheld =
-                ctx.rt.is_shutting_down() || has_moved && entry.departure.refuses(partition, now);
+                ctx.rt.is_shutting_down() || has_moved && entry.departure.refuses(ctx, partition);
             if !is_withheld {
                 leads_all &= !is_elsewhere;
                 screened.granted.push(readable);

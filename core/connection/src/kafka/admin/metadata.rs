@@ -86,8 +86,8 @@ pub(in crate::kafka) async fn metadata(
     Ok(response)
 }
 
-/// The brokers that wait for acknowledgements of ordered groups, by topic and partition. One that is stopping has had
-/// its time for that.
+/// The brokers that wait for acknowledgements of ordered groups, by topic and partition. One that is stopping counts
+/// only for librdkafka, because other producers would use up their retries there.
 async fn find_deliverers(
     cx: &Call,
     cluster: &Cluster,
@@ -99,10 +99,11 @@ async fn find_deliverers(
     }
     let request = share::Request::Deliverers(found.iter().flatten().map(|it| it.topic.id).collect());
     let Ok(share::Reply::Deliverers(topics)) = cx.send(request).await else { return deliverers };
+    let is_librdkafka = cx.state(|state| state.is_librdkafka);
     for (topic, partitions) in topics {
         for (number, broker) in partitions {
             let broker = broker.cast_signed();
-            if cluster.brokers.contains_key(&broker) && !cluster.is_slow(broker) {
+            if cluster.brokers.contains_key(&broker) && (is_librdkafka || !cluster.is_slow(broker)) {
                 deliverers.insert((topic, number), BrokerId(broker));
             }
         }

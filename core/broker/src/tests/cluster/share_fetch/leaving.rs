@@ -105,7 +105,7 @@ fn former_leader_grants_nothing_and_stays_named_until_the_job_is_acknowledged() 
 fn client_that_cannot_move_is_served_again_but_does_not_keep_the_leader() {
     let mut it = Fixture::with_running_job(3);
     assign(&mut it.cluster, &[1, 2, 0], When::Now);
-    it.cluster.advance(4 * SECOND);
+    it.cluster.advance(6 * SECOND);
     assert_eq!(it.nodes_that_wait(), 0);
     let refusals = (0..20).take_while(|_| it.lock("b", 0, 1).locked.is_empty()).count();
     assert!((1..20).contains(&refusals), "{refusals}");
