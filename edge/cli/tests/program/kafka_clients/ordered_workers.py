@@ -1,6 +1,8 @@
-"""Runs librdkafka's share consumers in an ordered group, and checks the order from their own log.
+"""Runs share consumers in an ordered group, and checks the order from their own log.
 
-Each worker is a process. It takes a random time, releases some records, and now and then kills itself.
+Each worker is a process with librdkafka. It takes a random time, releases some records, and now and then
+kills itself. With --java, the workers are those of OrderedWorkers.java, which never fail.
+
 The records count up for each key. They are written until standard input ends, or for --seconds. The program
 then waits for the rest, prints a summary as JSON, and exits with 1 if the log shows a violation.
 
@@ -15,6 +17,7 @@ Kafka's producers cannot write to a topic that splits. Add --producer 'malachi p
 import argparse
 import contextlib
 import ctypes
+import itertools
 import json
 import multiprocessing
 import os
@@ -33,7 +36,7 @@ from pathlib import Path
 from confluent_kafka import AcknowledgeType, KafkaException, Producer, ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
-# The run ends if no record is processed for this long after its lock must have ended.
+# The run ends if no record is processed for this long. Only after a crash does it also wait for a lock.
 PATIENCE_SECONDS = 60
 # A node retries an acknowledgement for 4 s. One that took nearly as long has met a stalled machine.
 SLOW_COMMIT_SECONDS = 3
@@ -117,18 +120,22 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
     add("bootstrap")
-    add("topic", help="also the name of the group")
+    add("topics", type=lambda names: names.split(","), help="with commas. The first also names the group")
     add("--log", type=Path, required=True, help="the workers' log, which is overwritten")
     add("--seconds", type=float, help="how long to write (default: until standard input ends)")
     add("--producer", help="a command that writes lines of KEY, a tab and VALUE (default: librdkafka)")
     add("--workers", type=int, default=32)
     add("--keys", type=int, default=500)
+    add("--partition", type=int, default=-1, help="the one that gets all records (default: by key)")
+    add("--poll-records", type=int, default=8, help="the highest max.poll.records of a worker")
     add("--lock-seconds", type=float, default=4)
     add("--delay-seconds", type=float, default=0.6, help="the longest time for the records of one poll")
     add("--releases", type=float, default=0.05, help="the chance that a record fails")
     add("--crashes", type=float, default=0.02, help="the chance that a poll's records kill their worker")
     add("--unordered", action="store_true", help="use a plain share group, which must fail the check")
     add("-X", dest="settings", action="append", default=[], metavar="NAME=VALUE", help="for librdkafka")
+    add("--long-seconds", type=float, default=0, help="with --java, the time of two jobs of one worker")
+    add("--java", nargs=argparse.REMAINDER, help="the command for a JVM with Kafka's client")
     return parser.parse_args()
 
 
@@ -150,7 +157,7 @@ def configure_group(options: argparse.Namespace) -> None:
         configs["malachi.key.order"] = "true"
     operation = AlterConfigOpType.SET
     entries = [ConfigEntry(name, value, incremental_operation=operation) for name, value in configs.items()]
-    group = ConfigResource(ResourceType.GROUP, options.topic, incremental_configs=entries)
+    group = ConfigResource(ResourceType.GROUP, options.topics[0], incremental_configs=entries)
     admin = AdminClient(client_settings(options))
     admin.incremental_alter_configs([group])[group].result()
 
@@ -161,8 +168,10 @@ def run(options: argparse.Namespace, log: Log) -> Counter[str]:
     threading.Thread(target=await_end, args=(options.seconds, is_over), daemon=True).start()
     written = Counter()
     progress_at = time.monotonic()
-    with Workers(options) as workers, open_producer(options) as send:
-        while time.monotonic() - progress_at < options.lock_seconds + PATIENCE_SECONDS:
+    patience = PATIENCE_SECONDS + (options.lock_seconds if options.crashes else 0)
+    workers = JavaWorkers(options) if options.java else Workers(options)
+    with workers, open_producer(options) as send:
+        while time.monotonic() - progress_at < patience:
             workers.replace_crashed()
             before = len(log.processed)
             log.read_on()
@@ -219,7 +228,8 @@ def open_producer(options: argparse.Namespace) -> Iterator[Callable[[list[tuple[
 
     def produce(records: list[tuple[str, int]]) -> None:
         for key, number in records:
-            producer.produce(options.topic, key=key, value=str(number))
+            topic = options.topics[hash(key) % len(options.topics)]
+            producer.produce(topic, key=key, value=str(number), partition=options.partition)
         producer.poll(0)
 
     yield produce
@@ -260,23 +270,40 @@ class Workers(contextlib.AbstractContextManager):
             process.kill()
 
 
+class JavaWorkers(contextlib.AbstractContextManager):
+    def __init__(self, options: argparse.Namespace):
+        source = Path(__file__).with_name("OrderedWorkers.java")
+        seconds = [options.delay_seconds, TRUSTED_PART_OF_LOCK * options.lock_seconds, options.long_seconds]
+        words = [source, options.bootstrap, ",".join(options.topics), options.log, options.workers, *seconds]
+        command = [*options.java, *map(str, words)]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=sys.stderr)
+
+    def stop_crashes(self) -> None:
+        """They have none."""
+
+    def replace_crashed(self) -> None:
+        if self.process.poll() is not None:
+            sys.exit(f"the JVM has exited with {self.process.returncode}")
+
+    def __exit__(self, *_) -> None:
+        self.process.communicate()
+
+
 def work(options: argparse.Namespace, crashes: ctypes.c_double) -> None:
     """Polls until SIGTERM, or until the program has gone. It then leaves the group."""
     signals = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     log = Log(options.log)
     settings = {
-        "group.id": options.topic,
+        "group.id": options.topics[0],
         "share.acknowledgement.mode": "explicit",
-        "max.poll.records": random.randint(1, 8),
+        "max.poll.records": random.randint(1, options.poll_records),
         # Only errors. Each consumer would warn that it is a preview.
         "log_level": 3,
-        # A split adds a partition.
-        "topic.metadata.refresh.interval.ms": 5000,
     }
     asked_at = time.monotonic()
     with ShareConsumer(settings | client_settings(options)) as consumer:
-        consumer.subscribe([options.topic])
+        consumer.subscribe(options.topics)
         while not signals and multiprocessing.parent_process().is_alive():
             records = poll(consumer)
             if not records:
@@ -354,17 +381,13 @@ def summarize(log: Log, written: Counter[str]) -> dict:
         "never_written": sorted(log.processed - sent),
     }
     repeats = len(log.holds) - len({(hold.key, hold.number) for hold in log.holds if hold.delivery == 1})
-    # The client gives this error when the partition's leader has moved since its fetch. A node gives it
-    # rarely, when it cannot resolve the topic again.
-    dropped = sum(it.records for it in log.commits if "NOT_LEADER_FOR_PARTITION" in "".join(it.errors))
     return {
         "records": len(sent),
         "partitions": len({hold.partition for hold in log.holds}),
         "releases": sum(not hold.is_processed and not hold.is_crash for hold in log.holds),
         "crashes": len({(hold.worker, hold.start) for hold in log.holds if hold.is_crash}),
-        "acknowledgements_dropped_by_clients": dropped,
-        # Apart from those.
-        "redeliveries": max(0, repeats - dropped),
+        "redeliveries": repeats,
+        "run_after_a_later_record": sum(count_stale(holds) for holds in by_key.values()),
         "failed_commits": Counter(error for commit in log.commits for error in commit.errors),
         "slow_commits": sum(commit.seconds >= SLOW_COMMIT_SECONDS for commit in log.commits),
         "possible_overruns": sum(hold.end > hold.locked_until for hold in log.holds),
@@ -390,6 +413,12 @@ def premature(holds: list[Hold]) -> Iterator[Hold]:
     for hold in holds:
         if hold.start < processed_at.get(hold.number - 1, float("inf")):
             yield hold
+
+
+def count_stale(holds: list[Hold]) -> int:
+    """How many of one key's holds, sorted by their start, follow one of a later record."""
+    newest = itertools.accumulate((hold.number for hold in holds), max)
+    return sum(hold.number < number for hold, number in zip(holds, newest, strict=True))
 
 
 def overlaps(holds: list[Hold]) -> Iterator[tuple[Hold, Hold]]:
