@@ -54,6 +54,7 @@ pub(crate) use group::{is_share_group, splits_of};
 use leadership::{Coordinated, TopicOwner};
 use machine::{Effects, Machine, Step};
 pub(crate) use offsets::COMMIT_METADATA_BYTES_MAX;
+pub(crate) use share::stored_assignment;
 pub(crate) use splits::Splits;
 pub(crate) use subscribers::Subscribers;
 

@@ -12,8 +12,10 @@ use types::codec::Codec;
 use super::beyond_start::InspectBeyondStart;
 use super::deliverers::FindDeliverers;
 use super::ordered::calls::{
-    AcquireDelayed, AcquireInOrder, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake, Withdraw,
+    AcquireDelayed, AcquireInOrder, AcquireInTurn, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake,
+    WakeMember, Withdraw,
 };
+use super::sessions::FindAssignment;
 use super::skip::{GiveUp, ListSkippable};
 use super::{Job, ShareGroups, queues};
 pub(crate) use crate::api::kafka::share::{Action, Item, Readable, Settlement, Stretch};
@@ -37,6 +39,9 @@ pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         Inspect::KIND => serve::<Inspect>(&job, body).await,
         AcquireInOrder::KIND => serve::<AcquireInOrder>(&job, body).await,
         AcquireDelayed::KIND => serve::<AcquireDelayed>(&job, body).await,
+        AcquireInTurn::KIND => serve::<AcquireInTurn>(&job, body).await,
+        WakeMember::KIND => serve::<WakeMember>(&job, body).await,
+        FindAssignment::KIND => serve::<FindAssignment>(&job, body).await,
         SettleInOrder::KIND => serve::<SettleInOrder>(&job, body).await,
         Withdraw::KIND => serve::<Withdraw>(&job, body).await,
         MemberLeft::KIND => serve::<MemberLeft>(&job, body).await,

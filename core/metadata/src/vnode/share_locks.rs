@@ -264,6 +264,13 @@ impl ShareLocks {
         self.holders.len()
     }
 
+    /// Those of one member that have at least one lock.
+    #[must_use]
+    pub fn sessions_of(&self, user: &Arc<str>, member: &Arc<str>) -> Vec<u64> {
+        let holder = |session| Arc::new(LockHolder { user: user.clone(), member: member.clone(), session });
+        self.holders.range(holder(0)..=holder(u64::MAX)).map(|(holder, _)| holder.session).collect()
+    }
+
     /// Sorted by place.
     pub fn iter(&self) -> impl Iterator<Item = (LockPlace, &Lock)> {
         self.spans.iter().flat_map(|(&span, locks)| {

@@ -1,7 +1,7 @@
 //! The members of a share group (KIP-932), as a pure machine.
 //!
-//! Every member reads every partition of its topics, so nothing is divided or revoked. A member's assignment catches
-//! up with its topics at each of its heartbeats.
+//! Every member may read every partition of its topics, so nothing is divided or revoked. A member's assignment catches
+//! up with its topics at each of its heartbeats. librdkafka is told of fewer partitions, by its [`Place`].
 //!
 //! Invariants:
 //! - A member gets a topic only after its connection has reported that the group's row on it exists.
@@ -23,14 +23,18 @@ use std::time::Duration;
 use metadata::vnode::StoredGroup;
 use types::codec::Codec;
 use types::collections::SortedMap;
-use types::{Instant, TopicName};
+use types::{GroupName, Instant, TopicName};
 
 use super::machine::Step;
 use super::roster::Roster;
 use crate::api::event::RequestId;
 use crate::api::kafka::consumer_groups::LEAVING;
 use crate::api::kafka::groups::{Cause, Change, GroupError, GroupReply};
-use crate::api::kafka::share_groups::{HOLD_TIMEOUT, Heartbeat, Membership, Profile, Topic, Topics};
+use crate::api::kafka::share_groups::{HOLD_TIMEOUT, Heartbeat, Membership, Place, Profile, Topic, Topics};
+use crate::metadata::Catalog;
+
+/// A member whose heartbeat is this late may have crashed, and no partition is left to it alone.
+const LATENESS_MAX: Duration = Duration::from_secs(2);
 
 /// The settings of a group that concern its members.
 #[derive(Clone, Copy, Debug)]
@@ -154,12 +158,26 @@ impl Share {
         }
         let epoch = member.epoch.cast_signed();
         let interval = rules.heartbeat_interval;
-        let reply = GroupReply::ShareMember(Membership { epoch, interval, assigned, withheld });
+        let place = self.place_of(&beat.member, &assigned, step.now, rules);
+        let reply = GroupReply::ShareMember(Membership { epoch, interval, assigned, withheld, place });
         if epoch == beat.epoch {
             step.reply(request, reply);
         } else {
             step.announce(request, reply);
         }
+    }
+
+    fn place_of(&self, id: &str, topics: &Topics, now: Instant, rules: Rules) -> Place {
+        let mut place = Place::default();
+        for (other, member) in &self.members {
+            let is_late =
+                member.heard_at.is_some_and(|at| at.plus(rules.heartbeat_interval + LATENESS_MAX) < now);
+            if !is_late && member.assigned == *topics {
+                place.peers += 1;
+                place.rank += u32::from(**other < *id);
+            }
+        }
+        place
     }
 
     fn leave(&mut self, step: &mut Step<'_>, request: RequestId, id: &str) -> Result<(), GroupError> {
@@ -172,6 +190,7 @@ impl Share {
             interval: Duration::ZERO,
             assigned: Topics::new(),
             withheld: Topics::new(),
+            place: Place::default(),
         };
         step.announce(request, GroupReply::ShareMember(left));
         Ok(())
@@ -274,6 +293,16 @@ impl Member {
         self.previous_epoch = beat.epoch.cast_unsigned();
         self.epoch = epoch;
     }
+}
+
+/// The topics of one of the user's members. Only the replicas of the coordinator's vnode know them.
+pub(crate) fn stored_assignment(meta: &Catalog, group: &GroupName, id: &str, user: &str) -> Vec<Topic> {
+    let vnode = meta.vnode(super::coordinator_vnode(meta, group));
+    let stored = vnode.and_then(|vnode| vnode.coordinator(&group.coordinator_topic())?.1.group(group));
+    let row = stored.filter(|stored| super::is_share_group(stored)).and_then(|stored| stored.members.get(id));
+    let member = row.and_then(|row| Member::from_bytes(row.clone()).ok());
+    let own = member.filter(|member| *member.profile.client.user == *user);
+    own.map_or_else(Vec::new, |member| member.assigned.values().copied().collect())
 }
 
 /// The topic that has this name, given the one that the member has now.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use metadata::vnode::Claim;
 use peer::message::group::GroupKey;
 use types::codec::Codec;
-use types::{KeySpan, WallTime};
+use types::{GroupName, KeySpan, WallTime};
 
-use super::{leader, scan};
+use super::{leader, scan, turns};
+use crate::api::kafka::share::{Member, Purpose};
 use crate::api::kafka::share_config::Delay;
 use crate::jobs::calls::Call;
 use crate::metadata::leader_calls::Retry;
@@ -63,6 +64,58 @@ impl Call for AcquireDelayed {
             Some(claim) => AcquireInOrder { acquire, claim }.serve(job).await,
             None => Some(acquire.serve(job).await),
         }
+    }
+}
+
+/// Like [`AcquireInOrder`], for a member that may have only one batch at a time. Sent from machine version 7 on.
+#[derive(Clone, Debug, Codec)]
+pub(crate) struct AcquireInTurn {
+    pub(crate) request: AcquireInOrder,
+    /// See [`AcquireDelayed`].
+    pub(crate) delay: Option<Delay>,
+    pub(crate) purpose: Purpose,
+    /// Whether the session's client has yet to acknowledge some of its last delivery.
+    pub(crate) is_holding: bool,
+    /// Since the fetch began.
+    pub(crate) waited_ms: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub(crate) enum TurnReply {
+    Answered(Option<AcquireReply>) = 0,
+    /// Nothing was locked. A [`WakeMember`] follows when the member is free.
+    Wait = 1,
+}
+
+impl Call for AcquireInTurn {
+    const KIND: u8 = 110;
+    const CONCURRENT_MAX: usize = SERVED_MAX;
+    type Host = ShareGroups;
+    type Reply = TurnReply;
+
+    async fn serve(self, job: &Job) -> TurnReply {
+        turns::acquire(job, self).await
+    }
+}
+
+/// Has the member's fetch ask again, after a [`TurnReply::Wait`].
+#[derive(Clone, Debug, Codec)]
+pub(crate) struct WakeMember {
+    pub(crate) group: GroupName,
+    pub(crate) member: Arc<str>,
+}
+
+impl Call for WakeMember {
+    const KIND: u8 = 111;
+    const CONCURRENT_MAX: usize = SERVED_MAX;
+    type Host = ShareGroups;
+    type Reply = ();
+
+    async fn serve(self, job: &Job) {
+        let member = Member { group: self.group, id: self.member };
+        job.with_env(move |env| env.share.sessions.wake_member(&mut env.deps, &mut env.share.jobs, &member))
+            .await;
     }
 }
 

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use metadata::vnode::{Command, EndLocks, LockHolder, LockPlace, LockRecords, PartitionOutcomes, Run};
 use peer::message::group::GroupKey;
+use types::collections::SortedSet;
 
 use super::calls::{AcquireInOrder, KeysReply, MemberLeft, SettleInOrder, Wake, Withdraw};
 use super::deadlines::Leaver;
 use super::delay::{Clock, Schedule};
 use super::queue::{Acquisition, Ends, Memory, OrderedQueue, Read, Room, stored_locks};
 use super::scan::READ_WAIT;
+use super::turns;
 use crate::budget::Table;
 use crate::context::Context;
 use crate::probe::probe;
@@ -30,7 +32,7 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(100);
 /// so that a slow node gets through a huge batch.
 const READ_TIMEOUT: Duration = READ_WAIT.saturating_add(Duration::from_secs(1));
 const READ_DOUBLINGS_MAX: u32 = 4;
-const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Like [`queues::Queues::update`]. It also wakes the nodes that wait, and has the queue swept when that is due.
 fn update<T>(
@@ -57,7 +59,7 @@ fn update<T>(
 }
 
 /// An [`update`] without a fetch and without outcomes.
-fn change<T>(
+pub(super) fn change<T>(
     share: &mut ShareGroups,
     ctx: &mut Context,
     key: &GroupKey,
@@ -348,16 +350,19 @@ struct Ending {
     ends: Ends,
     /// Each with the hash of its key, which is no longer stored afterwards.
     locks: Vec<(LockPlace, Option<u64>)>,
+    members: SortedSet<Leaver>,
 }
 
 impl Ending {
     fn new(view: View<'_>, ends: Ends) -> Self {
         let key_at = |place| stored_locks(view).get(place).and_then(|lock| lock.key);
-        Self { locks: ends.keys().map(|place| (*place, key_at(*place))).collect(), ends }
+        let held = ends.keys().filter_map(|place| stored_locks(view).get(*place));
+        let members = held.map(|lock| Leaver::of(&lock.holder)).collect();
+        Self { locks: ends.keys().map(|place| (*place, key_at(*place))).collect(), members, ends }
     }
 }
 
-async fn end_locks(job: &Job, key: GroupKey, Ending { ends, locks }: Ending) -> Proposed {
+async fn end_locks(job: &Job, key: GroupKey, Ending { ends, locks, members }: Ending) -> Proposed {
     if ends.is_empty() {
         return Proposed::Stored;
     }
@@ -368,6 +373,7 @@ async fn end_locks(job: &Job, key: GroupKey, Ending { ends, locks }: Ending) -> 
         _ = change(env.share, env.deps.ctx, &key, |queue, view| {
             queue.on_locks_ended(view, &locks, proposed == Proposed::Stored)
         });
+        turns::on_locks_ended(env.share, env.deps.ctx, &key, members);
     })
     .await;
     proposed

@@ -35,5 +35,6 @@ mod lookahead;
 mod queue;
 mod scan;
 mod status;
+pub(super) mod turns;
 
 pub(super) use self::queue::OrderedQueue;

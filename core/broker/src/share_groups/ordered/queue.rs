@@ -17,6 +17,7 @@ use super::deadlines::{Deadlines, Leaver};
 use super::delay::{Arrivals, Clock, Schedule, Timing};
 use super::lookahead::{Lookahead, State, holes_in};
 use super::status::FAILURES_REPORTED_MIN;
+use super::turns::Turns;
 use crate::budget::{Account, Charge};
 use crate::metadata::positions::InFlight;
 use crate::probe::probe;
@@ -54,6 +55,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(in crate::share_groups) struct OrderedQueue {
     pub(super) partitions: SortedMap<u32, Partition>,
     pub(super) deadlines: Deadlines,
+    pub(super) turns: Turns,
     /// Counts fetches.
     turn: u64,
     /// When each has last fetched.
@@ -482,6 +484,7 @@ impl OrderedQueue {
         }
         for (place, lock) in renewals {
             self.deadlines.renew(place, lock, view.step);
+            self.turns.on_renewed(Leaver::of(&lock.holder), view.step.now);
         }
         self.restart_backoffs(view, &ends);
         Ok(ends)
@@ -573,6 +576,7 @@ impl OrderedQueue {
         for number in Vec::from_iter(self.partitions.keys().copied()) {
             self.refresh(view, number, Lookahead::sweep);
         }
+        self.turns.sweep(stored_locks(view), now);
         let run_out = self.deadlines.sweep(stored_locks(view), view.step);
         if self.is_timing_out {
             return Ends::new();

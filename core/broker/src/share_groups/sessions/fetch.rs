@@ -2,16 +2,19 @@
 //!
 //! Topics are asked for in turn, because they share one limit on records. If a leader is slow, the next topic is asked
 //! for meanwhile. The slow one's offsets are then returned, unless they still fit.
+//!
+//! A fetch that has found nothing also asks whether the partitions that its member has *elsewhere* have a record.
 
 use std::time::Duration;
 
 use types::Instant;
 
 use super::Key;
-use crate::api::kafka::share::{self, Error, Locked, Partition, Wanted};
+use crate::api::kafka::share::{self, Error, Locked, Partition, Purpose, Turn, Wanted};
 use crate::api::session::Session;
 use crate::budget::Charge;
 use crate::share_groups::calls::{Acquired, Grant, Readable};
+use crate::share_groups::ordered::turns::TURN;
 use crate::share_groups::queue::count;
 
 /// How long one leader may hold up the other topics. Shorter, a distant leader's offsets would always come too late.
@@ -20,6 +23,11 @@ const PATIENCE: Duration = Duration::from_millis(200);
 const OVERTIME: Duration = Duration::from_secs(2);
 /// How long an error waits for the offsets of other topics. A client that got it at once would retry without a pause.
 const ERROR_WAIT: Duration = Duration::from_millis(500);
+/// A client's acknowledgements wait behind its fetch. While it owes some, a fetch waits for this fraction of the time
+/// that the job has taken, within these bounds.
+const HOLDING_DIVISOR: u32 = 8;
+const HOLDING_WAIT_MIN: Duration = Duration::from_millis(2);
+const HOLDING_WAIT_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Fetch {
@@ -31,7 +39,10 @@ pub(super) struct Fetch {
     pub(super) has_grants: bool,
     /// See [`share::Acquired::locked_after`].
     pub(super) locked_after: Option<Instant>,
+    pub(super) began_at: Instant,
     pub(super) deadline: Instant,
+    /// See [`share::Sharing::turn`].
+    pub(super) member_turn: Option<Turn>,
     /// The topic after the one that was last asked for.
     pub(super) turn: usize,
     pub(super) _slot: Charge,
@@ -45,6 +56,14 @@ pub(super) struct Topic {
     pub(super) is_woken: bool,
     pub(super) error: Option<Error>,
     pub(super) grants: Vec<Grant>,
+    /// See [`share::Sharing::elsewhere`].
+    pub(super) is_elsewhere: bool,
+    /// Whether those partitions have a record.
+    has_record_elsewhere: bool,
+    /// Set while its leader has the member wait: when it asks again without a wake-up.
+    retry_at: Option<Instant>,
+    /// Whether the member has become free since the last call began.
+    pub(super) is_member_free: bool,
     is_new: bool,
     /// Set while a call is in progress.
     asked_at: Option<Instant>,
@@ -70,6 +89,10 @@ impl Topic {
             is_woken: false,
             error: None,
             grants: Vec::new(),
+            is_elsewhere: false,
+            has_record_elsewhere: false,
+            retry_at: None,
+            is_member_free: false,
             is_new: true,
             asked_at: None,
             readable: Vec::new(),
@@ -77,43 +100,81 @@ impl Topic {
         }
     }
 
+    pub(super) fn elsewhere(wanted: Wanted) -> Self {
+        Self { is_elsewhere: true, ..Self::new(wanted) }
+    }
+
+    /// Whether a wake-up of its line is of use to it.
+    pub(super) fn heeds_line(&self) -> bool {
+        self.error.is_none() && self.retry_at.is_none() && !self.has_record_elsewhere
+    }
+
     fn can_be_asked(&self) -> bool {
-        self.error.is_none() && self.asked_at.is_none()
+        self.error.is_none() && self.asked_at.is_none() && !self.has_record_elsewhere
+    }
+
+    fn has_news(&self, now: Instant) -> bool {
+        match self.retry_at {
+            Some(at) => self.is_member_free || at <= now,
+            None => self.is_woken,
+        }
+    }
+
+    /// When it asks again without a wake-up.
+    fn next_retry(&self) -> Option<Instant> {
+        self.retry_at.filter(|_| self.can_be_asked())
     }
 }
 
 impl Fetch {
     pub(super) fn next_step(&self, now: Instant) -> Step {
         let give_up_at = self.deadline.plus(OVERTIME);
-        if self.records_left == 0 || now >= give_up_at || self.topics.iter().all(|it| it.error.is_some()) {
+        if self.records_left == 0 || now >= give_up_at || self.own().all(|it| it.error.is_some()) {
             return Step::Reply;
         }
         let last_asked = self.last_asked();
-        if let Some(until) = last_asked.map(|at| at.plus(PATIENCE)).filter(|until| *until > now) {
+        if let Some(until) = last_asked.map(|at| at.plus(PATIENCE)).filter(|until| *until > now)
+            && self.takes_records()
+        {
             return Step::WaitUntil(until);
         }
-        let waits = !self.has_grants && now < self.deadline;
+        let is_held_up = self.topics.iter().any(|it| it.error.is_none() && it.retry_at.is_some());
+        let waits = !self.has_grants && now < self.deadline && (self.takes_records() || is_held_up);
         let is_due = |index: &usize| {
             let topic = &self.topics[*index];
-            topic.can_be_asked() && (topic.is_new || (topic.is_woken && waits))
+            let is_wanted = !topic.is_elsewhere || (waits && !is_held_up);
+            is_wanted && topic.can_be_asked() && (topic.is_new || (waits && topic.has_news(now)))
         };
+        let retries = self.topics.iter().filter_map(Topic::next_retry);
         match (self.turn..self.topics.len()).chain(0..self.turn).find(is_due) {
             Some(index) => Step::Ask(index),
-            None if waits => Step::WaitUntil(self.deadline),
+            None if waits => Step::WaitUntil(retries.fold(self.deadline, Instant::min)),
             None if !self.has_grants && last_asked.is_some() => Step::WaitUntil(give_up_at),
             None => Step::Reply,
         }
     }
 
-    /// When the newest of the calls in progress began.
+    /// Otherwise it only asks whether its member is free.
+    pub(super) fn takes_records(&self) -> bool {
+        self.member_turn.is_none_or(|turn| turn.purpose == Purpose::Take)
+    }
+
+    fn own(&self) -> impl Iterator<Item = &Topic> {
+        self.topics.iter().filter(|topic| !topic.is_elsewhere)
+    }
+
+    /// When the newest of the calls in progress for its own partitions began.
     fn last_asked(&self) -> Option<Instant> {
-        self.topics.iter().filter_map(|topic| topic.asked_at).max()
+        self.own().filter_map(|topic| topic.asked_at).max()
     }
 
     /// Whether a wake-up for this topic would lead to a call at once.
     pub(super) fn is_idle(&self, index: usize, now: Instant) -> bool {
         let topic = &self.topics[index];
-        topic.can_be_asked() && !topic.is_woken && self.last_asked().is_none_or(|at| at.plus(PATIENCE) <= now)
+        topic.heeds_line()
+            && topic.can_be_asked()
+            && !topic.is_woken
+            && self.last_asked().is_none_or(|at| at.plus(PATIENCE) <= now)
     }
 
     pub(super) fn on_asked(&mut self, index: usize, readable: Vec<Readable>, now: Instant) {
@@ -121,16 +182,39 @@ impl Fetch {
         let topic = &mut self.topics[index];
         topic.is_new = false;
         topic.is_woken = false;
+        topic.is_member_free = false;
         topic.asked_at = Some(now);
         let is_missing = |it: &u32| readable.binary_search_by_key(it, |known| known.partition).is_err();
         topic.stale = topic.wanted.partitions.iter().copied().filter(is_missing).collect();
         topic.readable = readable;
     }
 
+    /// The leader has the member wait.
+    pub(super) fn on_held_up(&mut self, index: usize, now: Instant) {
+        let topic = &mut self.topics[index];
+        topic.asked_at = None;
+        topic.retry_at = Some(now.plus(TURN));
+        if let Some(held) = self.member_turn.and_then(|turn| turn.holding_for) {
+            let wait = (held / HOLDING_DIVISOR).clamp(HOLDING_WAIT_MIN, HOLDING_WAIT_MAX);
+            self.deadline = self.deadline.min(now.plus(wait));
+        }
+    }
+
+    /// `leave_at` is set if the member's other partitions have a record.
+    pub(super) fn on_looked_elsewhere(&mut self, index: usize, leave_at: Option<Instant>) {
+        let topic = &mut self.topics[index];
+        topic.asked_at = None;
+        if let Some(at) = leave_at {
+            topic.has_record_elsewhere = true;
+            self.deadline = self.deadline.min(at);
+        }
+    }
+
     /// Returns the grants that the fetch cannot use.
     pub(super) fn on_acquired(&mut self, index: usize, mut acquired: Acquired, now: Instant) -> Vec<Grant> {
         let topic = &mut self.topics[index];
         topic.asked_at = None;
+        topic.retry_at = None;
         topic.stale.append(&mut acquired.stale);
         if !topic.stale.is_empty() {
             self.deadline = self.deadline.min(now.plus(ERROR_WAIT));
@@ -160,8 +244,11 @@ impl Fetch {
             locked_after: self.locked_after,
             ..share::Acquired::default()
         };
-        for topic in &self.topics {
+        for topic in self.own() {
             let id = topic.wanted.topic;
+            if topic.error.is_none() && topic.retry_at.is_some() {
+                result.busy.push(id);
+            }
             let is_overdue = topic.asked_at.is_some() && !self.has_grants;
             let error = topic.error.or(is_overdue.then_some(Error::Unavailable));
             let failed = if error.is_some() { &topic.wanted.partitions[..] } else { &topic.stale[..] };
@@ -205,6 +292,8 @@ mod tests {
             records_left: 10,
             has_grants: false,
             locked_after: None,
+            began_at: START,
+            member_turn: None,
             deadline: START.plus(Duration::from_secs(60)),
             turn: 0,
             _slot: Charge::default(),

@@ -16,7 +16,7 @@ use crate::share_groups::calls::{
     Acquire, AcquireReply, Acquired, EndSession, Readable, Refusal, Settle, Verdict,
 };
 use crate::share_groups::ordered::calls::{
-    AcquireDelayed, AcquireInOrder, MemberLeft, SettleInOrder, Withdraw,
+    AcquireDelayed, AcquireInOrder, AcquireInTurn, MemberLeft, SettleInOrder, TurnReply, Withdraw,
 };
 use crate::share_groups::{Deps, Job};
 
@@ -74,6 +74,18 @@ pub(super) async fn acquire(job: &Job, request: Acquire, claim: Option<Claim>) -
         }
         (None, None) => call(job, topic, request, ACQUIRE_TIMEOUT).await?,
     };
+    result_of_acquire(reply)
+}
+
+/// `None` if the member must wait.
+pub(super) async fn acquire_in_turn(job: &Job, request: AcquireInTurn) -> Result<Option<Acquired>, Error> {
+    match call(job, request.request.acquire.key.topic, request, ACQUIRE_TIMEOUT).await? {
+        TurnReply::Answered(reply) => result_of_acquire(reply.ok_or(Error::Unknown)?).map(Some),
+        TurnReply::Wait => Ok(None),
+    }
+}
+
+fn result_of_acquire(reply: AcquireReply) -> Result<Acquired, Error> {
     match reply {
         AcquireReply::Acquired(acquired) => Ok(acquired),
         AcquireReply::Refused(refusal) => Err(error_of_refusal(refusal)),

@@ -9,10 +9,12 @@
 //!   `malachi.key.order` would deliver records out of order.
 //! - The end of a session leaves the delivered records of an ordered group locked, because its worker may still run.
 
+mod assignment;
 mod fetch;
 mod leader;
 mod leaving;
 mod lines;
+mod narrowing;
 mod waiting;
 
 use std::collections::VecDeque;
@@ -21,12 +23,14 @@ use futures_util::future::join_all;
 use metadata::vnode::Claim;
 use peer::message::group::GroupKey;
 use types::collections::{SortedMap, SortedSet};
-use types::{GroupName, TopicId, TopicName};
+use types::{GroupName, Instant, TopicId, TopicName};
 use wire::Reason;
 
+pub(super) use self::assignment::FindAssignment;
 use self::fetch::Fetch;
 use self::leaving::{Departure, Led};
 use self::lines::Lines;
+use self::narrowing::Narrowing;
 use super::calls::{Action, EndSession, Holder, Settle, Settlement};
 use super::ordered::calls::MemberLeft;
 use super::{Deps, Job, ShareGroups, deliverers};
@@ -51,6 +55,8 @@ const SESSION_BYTES: usize = 2048;
 pub(super) struct Sessions {
     connections: SortedMap<ConnectionId, SortedMap<Member, Entry>>,
     fetches: SortedMap<RequestId, Fetch>,
+    /// Those that take turns with their member's other sessions.
+    in_turn: SortedMap<Member, SortedSet<RequestId>>,
     lines: Lines,
     led: Led,
     /// The fetches that may be able to go on.
@@ -83,6 +89,9 @@ struct Entry {
     /// Where its reads of keys have met lost records since its last fetch, which the next one reports.
     stopped: SortedSet<Partition>,
     departure: Departure,
+    /// When a fetch last ended because its member had records elsewhere.
+    sent_away_at: Option<Instant>,
+    narrowing: Narrowing,
     /// Those in progress.
     jobs: usize,
     is_ending: bool,
@@ -97,6 +106,7 @@ impl Default for Sessions {
         Self {
             connections: SortedMap::new(),
             fetches: SortedMap::new(),
+            in_turn: SortedMap::new(),
             lines: Lines::default(),
             led: Led::default(),
             due: VecDeque::new(),
@@ -122,6 +132,8 @@ impl Sessions {
                 check_name(&deps.ctx.meta, &name, topic)
                     .and_then(|()| self.acknowledge(deps.ctx, jobs, id, &key(member), topic, partitions))
             }
+            Request::Assignment(member) => self.find_assignment(deps.ctx, jobs, id, &key(member)),
+            Request::Narrow(request) => self.narrow(deps.ctx, jobs, id, login, request),
             Request::Acquire(request) => self.start_fetch(deps, id, login, request),
             Request::Conclude { member, unused } => self.conclude(deps.ctx, jobs, id, &key(member), unused),
             Request::Close(member) => self.close(jobs, &key(member), Some(id)),
@@ -272,6 +284,8 @@ impl Sessions {
             undelivered: Vec::new(),
             stopped: SortedSet::new(),
             departure: Departure::default(),
+            sent_away_at: None,
+            narrowing: Narrowing::default(),
             jobs: 0,
             is_ending: false,
             closer: None,

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use metadata::machine::Version;
 use metadata::vnode::Claim;
 use peer::message::group::GroupKey;
 use types::{Instant, limits};
@@ -12,19 +13,24 @@ use types::{Instant, limits};
 use super::fetch::{Fetch, Step, Topic};
 use super::leaving::Screened;
 use super::lines::{Demand, Seat};
+use super::narrowing::CLIENT_TIMEOUT;
 use super::{Jobs, Key, Sessions, leader};
 use crate::api::event::{ConnectionId, RequestId, requests_of};
-use crate::api::kafka::share::{self, Error, Reply};
+use crate::api::kafka::share::{self, Error, Member, Reply, Sharing};
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::probe::probe;
 use crate::runtime::tags::share_groups::ShareTimer;
+use crate::share_groups::Deps;
 use crate::share_groups::calls::{Acquire, Acquired, Grant};
-use crate::share_groups::ordered::calls::Withdraw;
+use crate::share_groups::ordered::calls::{AcquireInOrder, AcquireInTurn, Withdraw};
 use crate::share_groups::queues::returning;
-use crate::share_groups::{Deps, Job};
 
 const WAIT_MAX: Duration = Duration::from_millis(limits::FETCH_WAIT_MS_MAX as u64);
+/// The least time between two fetches of a session that end for records elsewhere. Its client may not reach them.
+const SEND_AWAY_INTERVAL: Duration = Duration::from_millis(2);
+/// The same after a node has gone down, whose partitions the member may not be assigned for a while.
+const SEND_AWAY_INTERVAL_IN_OUTAGE: Duration = Duration::from_millis(50);
 
 /// Who has made a call to a leader. The fetch may end before the call does.
 struct Caller {
@@ -34,6 +40,8 @@ struct Caller {
     /// Set if the group is ordered.
     claim: Option<Claim>,
     asked_at: Instant,
+    /// Whether the call uses a wake-up of the line.
+    is_woken: bool,
 }
 
 impl Sessions {
@@ -46,11 +54,16 @@ impl Sessions {
     ) -> Result<(), Error> {
         let key = Key { connection: id.connection, member: request.member };
         let slot = self.admit(&key)?.slots.take(1);
+        let is_finalized = deps.ctx.meta.cluster().version() >= Version::RELEASE_0_7;
+        let sharing = if is_finalized { request.sharing } else { Sharing::default() };
+        let own = request.topics.into_iter().map(Topic::new);
         let mut topics = Vec::new();
-        for (index, wanted) in request.topics.into_iter().enumerate() {
-            let demand = Demand { key: key.on(wanted.topic), partitions: wanted.partitions.clone() };
-            let mut topic = Topic::new(wanted);
-            if let Ok(live) = leader::check(deps.ctx, login, &demand.key) {
+        for (index, mut topic) in own.chain(sharing.elsewhere.into_iter().map(Topic::elsewhere)).enumerate() {
+            let demand =
+                Demand { key: key.on(topic.wanted.topic), partitions: topic.wanted.partitions.clone() };
+            if !demand.partitions.is_empty()
+                && let Ok(live) = leader::check(deps.ctx, login, &demand.key)
+            {
                 let line = self.lines.join(live, demand, Seat { fetch: id, topic: index });
                 self.lines.watch(deps, line);
                 topic.line = Some(line);
@@ -60,6 +73,9 @@ impl Sessions {
             }
             topics.push(topic);
         }
+        if sharing.turn.is_some() {
+            self.in_turn.entry(key.member.clone()).or_default().insert(id);
+        }
         let fetch = Fetch {
             login: login.clone(),
             topics,
@@ -68,6 +84,8 @@ impl Sessions {
             records_left: request.records_max,
             has_grants: false,
             locked_after: None,
+            began_at: deps.ctx.rt.now,
+            member_turn: sharing.turn,
             deadline: deps.ctx.rt.now.plus(request.wait.min(WAIT_MAX)),
             turn: 0,
             _slot: slot,
@@ -112,10 +130,25 @@ impl Sessions {
         self.advance_due(deps, jobs);
     }
 
+    pub(in crate::share_groups) fn wake_member(
+        &mut self,
+        deps: &mut Deps<'_>,
+        jobs: &mut Jobs,
+        member: &Member,
+    ) {
+        for id in self.in_turn.get(member).into_iter().flatten() {
+            for topic in &mut self.fetches.get_mut(id).expect("removed together").topics {
+                topic.is_member_free = true;
+            }
+            self.due.push_back(*id);
+        }
+        self.advance_due(deps, jobs);
+    }
+
     /// Wakes the line's oldest idle fetch. If all are busy, the oldest asks again afterwards.
     fn wake(&mut self, line: u64, now: Instant) {
         let is_idle = |seat: &Seat| self.fetches[&seat.fetch].is_idle(seat.topic, now);
-        let is_sound = |seat: &Seat| self.fetches[&seat.fetch].topics[seat.topic].error.is_none();
+        let is_sound = |seat: &Seat| self.fetches[&seat.fetch].topics[seat.topic].heeds_line();
         let found = self.lines.seats(line).find(is_idle).or_else(|| self.lines.seats(line).find(is_sound));
         let Some(seat) = found else { return };
         self.fetches.get_mut(&seat.fetch).expect("a seat has its fetch").topics[seat.topic].is_woken = true;
@@ -208,27 +241,102 @@ impl Sessions {
         if let Err(error) = leader::check(deps.ctx, &fetch.login, &key) {
             return self.fail(seat, error, now);
         }
-        if let Some(line) = topic.line {
+        if let Some(line) = topic.line.filter(|_| topic.heeds_line()) {
             self.lines.restart_timer(deps.ctx, line);
         }
+        let is_woken = topic.is_woken;
+        let is_elsewhere = topic.is_elsewhere;
+        let turn = fetch.member_turn.filter(|_| !is_elsewhere);
+        let waited_ms = now.since(fetch.began_at).as_millis().try_into().unwrap_or(u32::MAX);
         let partitions = leader::readable(deps, &topic.wanted, fetch.is_committed);
-        let Screened { kept, granted: partitions, is_any_withheld } =
-            self.screen(deps.ctx, &session, key.topic, partitions);
+        let records_max = if is_elsewhere || !fetch.takes_records() { 0 } else { fetch.records_left };
+        let Screened { kept, granted: partitions, is_any_withheld } = if records_max > 0 {
+            self.screen(deps.ctx, &session, key.topic, partitions)
+        } else {
+            Screened { kept: partitions.clone(), granted: partitions, is_any_withheld: false }
+        };
         let fetch = self.fetches.get_mut(&seat.fetch).expect("the caller has found it");
         fetch.on_asked(seat.topic, kept, now);
-        if is_any_withheld && partitions.is_empty() {
+        // The leader must go on hearing from a session that has a job.
+        let is_holding = turn.is_some_and(|turn| turn.holding_for.is_some());
+        if is_any_withheld && partitions.is_empty() && !is_holding {
             fetch.on_acquired(seat.topic, Acquired::default(), now);
             return;
         }
-        let records_max = fetch.records_left;
         let may_be_alone = !fetch.has_grants;
         let Some(entry) = self.entry(&session) else { return self.fail(seat, Error::Unavailable, now) };
         let holder = entry.holder.clone();
         let claim = entry.claim();
         entry.next_claim.number += 1;
         let request = Acquire { key: key.clone(), holder, records_max, may_be_alone, partitions };
-        let caller = Caller { seat, session: session.clone(), group: key, claim, asked_at: now };
-        self.spawn(jobs, &session, move |job| call(job, caller, request));
+        let caller = Caller { seat, session: session.clone(), group: key, claim, asked_at: now, is_woken };
+        self.spawn(jobs, &session, move |job| async move {
+            let answer = match claim.zip(turn) {
+                Some((claim, turn)) => {
+                    let group = request.key.group.clone();
+                    let request = AcquireInTurn {
+                        request: AcquireInOrder { acquire: request, claim },
+                        delay: job.with(move |ctx| ctx.meta.share_config(&group).delay).await,
+                        purpose: turn.purpose,
+                        is_holding,
+                        waited_ms,
+                    };
+                    leader::acquire_in_turn(&job, request).await
+                }
+                None => leader::acquire(&job, request, claim).await.map(Some),
+            };
+            job.with_env(move |env| {
+                let share = &mut *env.share;
+                let now = env.deps.ctx.rt.now;
+                match answer.transpose() {
+                    Some(answer) if is_elsewhere => {
+                        share.sessions.on_looked_elsewhere(
+                            env.deps.ctx,
+                            &caller,
+                            answer.is_ok_and(|it| it.has_more),
+                        );
+                    }
+                    Some(answer) => share.sessions.on_answer(env.deps.ctx, &mut share.jobs, &caller, answer),
+                    None => share.sessions.on_held_up(&caller, now),
+                }
+                share.sessions.advance_due(&mut env.deps, &mut share.jobs);
+            })
+            .await;
+        });
+    }
+
+    /// The line's wake-ups go to the fetches of other members meanwhile.
+    fn on_held_up(&mut self, caller: &Caller, now: Instant) {
+        let seat = caller.seat;
+        let Some(fetch) = self.fetches.get_mut(&seat.fetch) else { return };
+        fetch.on_held_up(seat.topic, now);
+        self.due.push_back(seat.fetch);
+        let topic = &mut fetch.topics[seat.topic];
+        let has_wakeup = std::mem::take(&mut topic.is_woken) || caller.is_woken;
+        if has_wakeup && let Some(line) = topic.line {
+            self.wake(line, now);
+        }
+    }
+
+    fn on_looked_elsewhere(&mut self, ctx: &Context, caller: &Caller, has_record: bool) {
+        let now = ctx.rt.now;
+        let seat = caller.seat;
+        let mut leave_at = None;
+        if has_record && let Some(entry) = self.entry(&caller.session) {
+            let mut nodes = ctx.meta.cluster().nodes();
+            let is_outage =
+                nodes.any(|(node, _)| ctx.rt.liveness.went_down_within(node, now, CLIENT_TIMEOUT));
+            let interval = if is_outage { SEND_AWAY_INTERVAL_IN_OUTAGE } else { SEND_AWAY_INTERVAL };
+            let earliest = entry.sent_away_at.map_or(now, |at| at.min(now).plus(interval));
+            leave_at = Some(earliest.max(now));
+            entry.sent_away_at = leave_at;
+        }
+        let Some(fetch) = self.fetches.get_mut(&seat.fetch) else { return };
+        fetch.on_looked_elsewhere(seat.topic, leave_at);
+        self.due.push_back(seat.fetch);
+        if has_record && let Some(line) = fetch.topics[seat.topic].line {
+            self.wake(line, now);
+        }
     }
 
     fn on_answer(
@@ -238,7 +346,7 @@ impl Sessions {
         caller: &Caller,
         answer: Result<Acquired, Error>,
     ) {
-        let Caller { seat, session, group, claim, asked_at } = caller;
+        let Caller { seat, session, group, claim, asked_at, .. } = caller;
         let may_hold = answer.as_ref().map_or_else(|it| *it == Error::Unknown, |it| !it.grants.is_empty());
         if may_hold
             && claim.is_none()
@@ -280,6 +388,12 @@ impl Sessions {
     fn remove_fetch(&mut self, deps: &mut Deps<'_>, jobs: &mut Jobs, id: RequestId) {
         let Some(fetch) = self.fetches.remove(&id) else { return };
         deps.ctx.rt.timers.cancel(ShareTimer::Fetch(id));
+        if let Some(ids) = self.in_turn.get_mut(&fetch.key.member) {
+            ids.remove(&id);
+            if ids.is_empty() {
+                self.in_turn.remove(&fetch.key.member);
+            }
+        }
         for (index, topic) in fetch.topics.iter().enumerate() {
             if let Some(line) = topic.line {
                 self.lines.leave(deps, line, Seat { fetch: id, topic: index });
@@ -300,7 +414,7 @@ impl Sessions {
                 undelivered.push(returning(key, entry.holder.clone(), &topic.grants));
             }
         }
-        if let Some(entry) = self.entry(&fetch.key) {
+        if let Some(entry) = self.entry(&fetch.key).filter(|_| fetch.takes_records()) {
             entry.undelivered = undelivered;
         }
     }
@@ -320,14 +434,4 @@ impl Sessions {
             leader::withdraw(&job, request).await;
         });
     }
-}
-
-async fn call(job: Job, caller: Caller, request: Acquire) {
-    let answer = leader::acquire(&job, request, caller.claim).await;
-    job.with_env(move |env| {
-        let share = &mut *env.share;
-        share.sessions.on_answer(env.deps.ctx, &mut share.jobs, &caller, answer);
-        share.sessions.advance_due(&mut env.deps, &mut share.jobs);
-    })
-    .await;
 }

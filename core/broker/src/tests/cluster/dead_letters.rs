@@ -385,7 +385,13 @@ fn record_that_has_expired_gets_a_dead_letter_that_says_so() {
     let member = share::Member { group: group_name("g"), id: "worker".into() };
     it.call(share::Request::Begin { member: member.clone(), opens: true });
     let topics = vec![share::Wanted { topic: it.id("t"), partitions: [0].into() }];
-    it.call(share::Request::Acquire(share::Acquire { member, topics, records_max: 1, wait: Duration::ZERO }));
+    it.call(share::Request::Acquire(share::Acquire {
+        member,
+        topics,
+        records_max: 1,
+        wait: Duration::ZERO,
+        sharing: share::Sharing::default(),
+    }));
     it.cluster.advance(SECOND);
     it.cluster.nodes[0].holds_tasks = false;
     it.cluster.nodes[0].step(Event::Timer);

@@ -4,6 +4,7 @@ mod delayed;
 mod leaving;
 mod ordered;
 mod reports;
+mod sharing;
 
 use metadata::vnode::SetShareStarts;
 use peer::Message;
@@ -43,7 +44,13 @@ fn wanted(topic: TopicId, partition: u32) -> Wanted {
 }
 
 fn acquire(id: &str, topics: Vec<Wanted>, records_max: u32, wait: Duration) -> share::Request {
-    share::Request::Acquire(share::Acquire { member: member(id), topics, records_max, wait })
+    share::Request::Acquire(share::Acquire {
+        member: member(id),
+        topics,
+        records_max,
+        wait,
+        sharing: share::Sharing::default(),
+    })
 }
 
 fn as_acquired(reply: Reply) -> Acquired {

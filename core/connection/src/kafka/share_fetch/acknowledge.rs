@@ -11,6 +11,8 @@ use super::failure::{Failure, error_of};
 use super::session::Session;
 use super::topics::Topics;
 
+const RENEW: i8 = 4;
+
 /// The partitions that a request names, each with its acknowledgements, if any.
 pub(super) type Listed<'a> = SortedMap<Partition, Vec<Batch<'a>>>;
 pub(super) type Verdicts = SortedMap<Partition, Result<(), Failure>>;
@@ -23,6 +25,15 @@ pub(super) struct Batch<'a> {
     pub(super) last: i64,
     /// One for all offsets, or one for each.
     pub(super) types: &'a [i8],
+}
+
+impl Batch<'_> {
+    /// The number of offsets that the client is done with. The batch need not be valid.
+    pub(super) fn ended(&self) -> u64 {
+        let ends_lock = |code: &&i8| **code != RENEW;
+        let count = self.types.iter().filter(ends_lock).count() as u64;
+        if self.types.len() == 1 { count * self.last.abs_diff(self.first).saturating_add(1) } else { count }
+    }
 }
 
 /// Acknowledgements that are in flight.
@@ -133,8 +144,8 @@ fn action(code: i8, may_renew: bool) -> Result<Action, Failure> {
         1 => Ok(Action::Accept),
         2 => Ok(Action::Release),
         3 => Ok(Action::Reject),
-        4 if may_renew => Ok(Action::Renew),
-        4 => Err(Failure::invalid("a renewal needs version 2 of the request, and IsRenewAck")),
+        RENEW if may_renew => Ok(Action::Renew),
+        RENEW => Err(Failure::invalid("a renewal needs version 2 of the request, and IsRenewAck")),
         _ => Err(Failure::invalid("an acknowledge type is unknown")),
     }
 }

@@ -25,6 +25,7 @@ use types::{Instant, KeySpan, TopicId};
 use super::Call;
 use super::divide::{Division, Scan, divide};
 use super::failure::{Failure, error_of};
+use super::member;
 use super::narrow::Narrowing;
 use super::session::Session;
 use super::topics::Topics;
@@ -107,10 +108,20 @@ impl<'a> Fetching<'a> {
     }
 
     pub(super) async fn run(&mut self, session: &mut Session) {
+        if !self.wanted.is_empty() && !member::await_own_jobs(self.cx, session, self.limits.deadline).await {
+            return;
+        }
         while !self.wanted.is_empty() {
             let acquired = self.acquire(session).await;
             if acquired.locked.is_empty() {
                 break;
+            }
+            let rivals = member::rivals(self.cx, session, &acquired).await;
+            if !rivals.is_empty() {
+                if member::give_way(self.cx, session, &acquired, rivals, self.limits.deadline).await {
+                    continue;
+                }
+                return;
             }
             let mut round = self.read(session, &acquired).await;
             if round.divisions.values().any(|division| !division.acquired.is_empty()) {
@@ -163,6 +174,7 @@ impl<'a> Fetching<'a> {
         }
         drop(self.cx.send(round.conclusion(session)));
         self.cx.hold(round.memory);
+        let mut counts: SortedMap<Partition, u64> = SortedMap::new();
         for (partition, Division { batches, acquired, count, .. }) in round.divisions {
             let Some(last) = acquired.last() else { continue };
             let parts = batches.into_iter().flat_map(|batch| batch.parts).collect();
@@ -170,7 +182,11 @@ impl<'a> Fetching<'a> {
             let records = Bytes::from(kafka::batch::with_leader_epoch(parts, topic.leader_epoch).concat());
             session.on_delivered(partition, round.spans[&partition], last.end);
             self.cx.count_consumed(&topic.name, count, records.len() as u64);
+            counts.insert(partition, acquired.iter().map(|it| it.end - it.start).sum());
             deliveries.insert(partition, Ok(Delivery { records, acquired }));
+        }
+        if !counts.is_empty() {
+            session.expect_acknowledgements(counts, self.cx.now());
         }
         deliveries
     }
@@ -211,6 +227,7 @@ impl<'a> Fetching<'a> {
             topics,
             records_max: self.limits.records_max,
             wait: self.limits.deadline.since(self.cx.now()),
+            sharing: member::sharing(self.cx, session),
         };
         let acquired = match self.cx.send(Request::Acquire(request)).await {
             Ok(Reply::Acquired(acquired)) => acquired,

@@ -10,6 +10,7 @@ mod acknowledge;
 mod deliver;
 mod divide;
 mod failure;
+mod member;
 mod narrow;
 mod session;
 #[cfg(test)]
@@ -26,7 +27,7 @@ use kafka::messages::{
     share_acknowledge_response, share_fetch_response,
 };
 use kafka::{ErrorCode, StrBytes, Uuid};
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, TopicId};
 
 use self::acknowledge::{Acknowledging, Batch, Listed, Verdicts};
@@ -92,6 +93,7 @@ async fn fetch(cx: &Call, sessions: &mut Sessions, request: &ShareFetchRequest) 
     let mut session = sessions.begin(cx, member, request.share_session_epoch, true).await?;
     let forgotten = request.forgotten_topics_data.iter();
     let forgotten = forgotten.flat_map(|it| it.partitions.iter().map(|index| partition(it.topic_id, *index)));
+    session.on_acknowledged(&listed);
     let fits = session.edit(listed.keys().copied(), forgotten);
     if !fits && !has_acknowledgements {
         session.close(cx).await;
@@ -109,8 +111,12 @@ async fn fetch(cx: &Call, sessions: &mut Sessions, request: &ShareFetchRequest) 
     let has_room = limits.records_max > 0 && limits.bytes_max > 0;
     let fetched = if has_room { session.fetched() } else { Vec::new() };
     let acknowledged = listed.iter().filter(|(_, batches)| !batches.is_empty()).map(|(it, _)| *it);
-    let topics =
-        Topics::resolve(cx, &mut sessions.known, acknowledged.chain(fetched.clone()).collect()).await;
+    let mut named: SortedSet<Partition> = acknowledged.chain(fetched.clone()).collect();
+    if has_room {
+        member::learn_habits(cx, &mut session, request.share_acquire_mode).await;
+        named.extend(member::assigned_topics(&session));
+    }
+    let topics = Topics::resolve(cx, &mut sessions.known, named).await;
 
     let acknowledging = Acknowledging::start(cx, &session, &topics, &listed, request.is_renew_ack);
     let mut fetching = Fetching::new(cx, &topics, limits, fetched);
@@ -135,7 +141,8 @@ async fn acknowledge(
 ) -> Result<Outcome, Failure> {
     let member = member_of(request.group_id.as_ref(), request.member_id.as_ref())?;
     let listed = listed_in_acknowledge(request);
-    let session = sessions.begin(cx, member, request.share_session_epoch, false).await?;
+    let mut session = sessions.begin(cx, member, request.share_session_epoch, false).await?;
+    session.on_acknowledged(&listed);
     let topics = Topics::resolve(cx, &mut sessions.known, listed.keys().copied().collect()).await;
     let acknowledging = Acknowledging::start(cx, &session, &topics, &listed, request.is_renew_ack);
     let mut verdicts = acknowledging.finish().await;

@@ -9,11 +9,13 @@ use interface::api::kafka::share::{Member, Partition, Reply, Request};
 use interface::budget::Charge;
 use kafka::ErrorCode;
 use types::collections::SortedMap;
-use types::{KeySpan, TopicId};
+use types::{Instant, KeySpan, TopicId};
 use wire::Reason;
 
 use super::Call;
+use super::acknowledge::Listed;
 use super::failure::Failure;
+use super::member::Habits;
 use crate::kafka::fetch::progress::Progress;
 use crate::kafka::fetch::try_resize;
 
@@ -37,6 +39,10 @@ pub(super) struct Session {
     pub(super) is_ordered: bool,
     /// Counts its requests for offsets, so that each begins with another topic.
     pub(super) turn: usize,
+    pub(super) habits: Habits,
+    /// How many offsets of its last delivery the client has yet to acknowledge. None is 0.
+    unacknowledged: SortedMap<Partition, u64>,
+    delivered_at: Option<Instant>,
     /// Counts the partitions of its responses that had records.
     deliveries: u64,
     next_epoch: i32,
@@ -103,6 +109,9 @@ impl Sessions {
             lock_duration: Duration::ZERO,
             is_ordered: false,
             turn: 0,
+            habits: Habits::default(),
+            unacknowledged: SortedMap::new(),
+            delivered_at: None,
             deliveries: 0,
             next_epoch: OPENING_EPOCH,
             topics: SortedMap::new(),
@@ -164,6 +173,8 @@ impl Session {
     }
 
     fn forget(&mut self, partition: Partition) {
+        // Java drops the acknowledgements of a partition that it now fetches elsewhere, or in a new session.
+        self.unacknowledged.remove(&partition);
         let Some(entries) = self.topics.get_mut(&partition.topic) else { return };
         match entries.get_mut(&partition.number) {
             Some(entry) if entry.delivered.end > 0 => entry.is_fetched = false,
@@ -178,6 +189,35 @@ impl Session {
             partitions.extend(numbers.map(|number| Partition { topic, number }));
         }
         partitions
+    }
+
+    pub(super) fn fetches(&self, partition: Partition) -> bool {
+        let entry = self.topics.get(&partition.topic).and_then(|entries| entries.get(&partition.number));
+        entry.is_some_and(|entry| entry.is_fetched)
+    }
+
+    /// The time of its last delivery, unless the client has acknowledged all of that.
+    pub(super) fn holding_since(&self) -> Option<Instant> {
+        self.delivered_at.filter(|_| !self.unacknowledged.is_empty())
+    }
+
+    /// `counts` are the offsets of a response that has records.
+    pub(super) fn expect_acknowledgements(&mut self, counts: SortedMap<Partition, u64>, now: Instant) {
+        self.unacknowledged = counts;
+        self.delivered_at = Some(now);
+    }
+
+    /// The client is done with these offsets, also if their acknowledgement fails.
+    pub(super) fn on_acknowledged(&mut self, listed: &Listed<'_>) {
+        for (partition, batches) in listed {
+            let Some(left) = self.unacknowledged.get_mut(partition) else { continue };
+            for batch in batches {
+                *left = left.saturating_sub(batch.ended());
+            }
+            if *left == 0 {
+                self.unacknowledged.remove(partition);
+            }
+        }
     }
 
     pub(super) fn delivered(&self, partition: Partition) -> Delivered {

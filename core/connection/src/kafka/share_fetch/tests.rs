@@ -22,6 +22,7 @@ use wire::request::{Acl, SettingChanges};
 use crate::kafka::testing::Broker;
 
 mod bytes_sent;
+mod members;
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
@@ -79,15 +80,19 @@ impl Fixture {
 
     /// The group's first assignment creates its positions.
     fn assign(&mut self) {
+        self.assign_topics(&["t"]);
+    }
+
+    fn assign_topics(&mut self, names: &[&str]) {
         let mut epoch = 0;
         for _ in 0..20 {
             let request = ShareGroupHeartbeatRequest::default()
                 .with_group_id(string("g").into())
                 .with_member_id(string("m"))
                 .with_member_epoch(epoch)
-                .with_subscribed_topic_names(Some(vec![string("t").into()]));
+                .with_subscribed_topic_names(Some(names.iter().map(|name| string(*name).into()).collect()));
             let response = self.broker.call(self.admin, 1, request);
-            if response.assignment.is_some_and(|it| !it.topic_partitions.is_empty()) {
+            if response.assignment.is_some_and(|it| it.topic_partitions.len() == names.len()) {
                 return;
             }
             epoch = if response.error_code == 0 { response.member_epoch } else { 0 };
@@ -107,8 +112,13 @@ impl Fixture {
     }
 
     fn produce_batch(&mut self, partition: i32, batch: Bytes) {
+        self.produce_to("t", partition, batch);
+    }
+
+    fn produce_to(&mut self, topic: &str, partition: i32, batch: Bytes) {
         let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
-        let topic = TopicProduceData::default().with_name(string("t").into()).with_partition_data(vec![data]);
+        let topic =
+            TopicProduceData::default().with_name(string(topic).into()).with_partition_data(vec![data]);
         let request =
             ProduceRequest::default().with_acks(-1).with_timeout_ms(5000).with_topic_data(vec![topic]);
         let response = self.broker.call(self.admin, 9, request);

@@ -14,6 +14,7 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use interface::api::kafka::consumer_groups::{JOINING, LEAVING};
 use interface::api::kafka::groups::{GroupError, GroupReply};
+use interface::api::kafka::share::{self, Member, Narrow, Wanted};
 use interface::api::kafka::share_groups::{Evidence, Heartbeat, Membership, Op};
 use interface::api::kafka::share_offsets::{Error, Row};
 use kafka::messages::share_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -34,6 +35,10 @@ const CHECKS_MAX: usize = 32;
 const PATIENCE: Duration = Duration::from_millis(500);
 /// How long it waits for the first new topic, which may have many partitions, but never more than its interval.
 const LONG_PATIENCE: Duration = Duration::from_secs(5);
+/// The longest interval of a member that is told of only some partitions. A backlog elsewhere waits this long for it.
+const NARROWED_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a heartbeat waits for the choice of those partitions.
+const NARROWING_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(in crate::kafka) async fn share_group_heartbeat(
     cx: &Call,
@@ -66,19 +71,53 @@ pub(in crate::kafka) async fn share_group_heartbeat(
     // A client sends its subscription when it joins, and after a request has failed.
     let may_lack_assignment =
         membership.epoch != request.member_epoch || request.subscribed_topic_names.is_some();
-    let assignment = (may_lack_assignment && membership.epoch != LEAVING).then(|| assignment(&membership));
+    let mut assigned =
+        (may_lack_assignment && membership.epoch != LEAVING).then(|| all_partitions(&membership));
+    let mut interval = membership.interval;
+    if membership.epoch != LEAVING && cx.state(|state| state.is_librdkafka) {
+        // librdkafka follows a new assignment also without a new epoch.
+        match narrow(cx, &request, &membership).await {
+            Some(share::Reply::Narrowed(None)) => assigned = Some(all_partitions(&membership)),
+            reply => {
+                interval = interval.min(NARROWED_INTERVAL);
+                if let Some(share::Reply::Narrowed(narrowed)) = reply {
+                    assigned = narrowed;
+                }
+            }
+        }
+    }
     response
         .with_member_id(Some(request.member_id))
         .with_member_epoch(membership.epoch)
-        .with_heartbeat_interval_ms(membership.interval.as_millis() as i32)
-        .with_assignment(assignment)
+        .with_heartbeat_interval_ms(interval.as_millis() as i32)
+        .with_assignment(assigned.as_deref().map(assignment))
 }
 
-fn assignment(membership: &Membership) -> Assignment {
-    let topics = membership.assigned.values().map(|topic| {
+/// `None` if it fails or takes too long. The member then keeps what it has.
+async fn narrow(
+    cx: &Call,
+    request: &ShareGroupHeartbeatRequest,
+    membership: &Membership,
+) -> Option<share::Reply> {
+    let member = Member { group: rows::group_name(&request.group_id).ok()?, id: text(&request.member_id) };
+    let topics = membership.assigned.values().copied().collect();
+    let reply = cx.send(share::Request::Narrow(Narrow { member, topics, place: membership.place }));
+    match select(reply, cx.sleep_until(cx.now().plus(NARROWING_PATIENCE))).await {
+        Either::Left((reply, _)) => reply.ok(),
+        Either::Right(_) => None,
+    }
+}
+
+fn all_partitions(membership: &Membership) -> Vec<Wanted> {
+    let topics = membership.assigned.values();
+    topics.map(|topic| Wanted { topic: topic.id, partitions: (0..topic.partitions).collect() }).collect()
+}
+
+fn assignment(topics: &[Wanted]) -> Assignment {
+    let topics = topics.iter().map(|wanted| {
         TopicPartitions::default()
-            .with_topic_id(Uuid::from_u128(topic.id.0))
-            .with_partitions((0..topic.partitions.cast_signed()).collect())
+            .with_topic_id(Uuid::from_u128(wanted.topic.0))
+            .with_partitions(wanted.partitions.iter().map(|number| number.cast_signed()).collect())
     });
     Assignment::default().with_topic_partitions(topics.collect())
 }

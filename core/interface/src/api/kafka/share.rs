@@ -14,6 +14,7 @@ use types::codec::Codec;
 use types::collections::SortedMap;
 use types::{GroupName, Instant, KeySpan, TopicId, TopicName};
 
+use super::share_groups::{Place, Topic};
 use super::{Access, Needs};
 use crate::api::session::{Operation, Resource};
 use crate::budget::Charge;
@@ -31,6 +32,10 @@ pub enum Request {
     Begin { member: Member, opens: bool },
     /// Replies once the outcomes are committed. The partitions ascend.
     Acknowledge { member: Member, name: TopicName, topic: TopicId, partitions: Vec<Settlement> },
+    /// Asks the coordinator for all of the member's topics.
+    Assignment(Member),
+    /// Opens a session for the member's heartbeats if it needs one. Fails while the last request is in progress.
+    Narrow(Narrow),
     /// The connection must have resolved its topics.
     Acquire(Acquire),
     /// Says which offsets of the last `Acquire` do not go to the client, by topic and ascending partition. From then on
@@ -47,7 +52,7 @@ impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Begin { member, .. } => {
+            Self::Begin { member, .. } | Self::Narrow(Narrow { member, .. }) => {
                 Needs::on(Operation::Read, Resource::Group(member.group.as_bytes()))
             }
             Self::Acknowledge { member, name, .. } => Needs {
@@ -56,8 +61,10 @@ impl Request {
                 leader: true,
                 ..Needs::default()
             },
-            // An `Acquire` is authorized for each topic. The others only give up what it has locked.
-            Self::Acquire(_) | Self::Conclude { .. } | Self::Close(_) => Needs::default(),
+            // An `Acquire` is authorized for each topic. The others need a session that `Begin` has opened.
+            Self::Assignment(_) | Self::Acquire(_) | Self::Conclude { .. } | Self::Close(_) => {
+                Needs::default()
+            }
             Self::Deliverers(_) => Needs::default(),
         }
     }
@@ -74,11 +81,22 @@ pub enum Reply {
     },
     /// In the order of the request.
     Acknowledged(Vec<Result<(), Error>>),
+    Assignment(Vec<Topic>),
+    /// `None` if the member has all partitions for as long as the members and the leaders stay the same.
+    Narrowed(Option<Vec<Wanted>>),
     Acquired(Acquired),
     /// The ids of the brokers that have just delivered records of ordered groups, by topic and partition.
     Deliverers(SortedMap<TopicId, SortedMap<u32, u32>>),
     Done,
     Refused(Error),
+}
+
+/// Chooses the partitions that a member is told of, if its client asks one node at a time.
+#[derive(Clone, Debug)]
+pub struct Narrow {
+    pub member: Member,
+    pub topics: Vec<Topic>,
+    pub place: Place,
 }
 
 /// Locks offsets, and waits if there are none. It replies early, but not at once, if only some of its topics fail.
@@ -90,6 +108,34 @@ pub struct Acquire {
     /// For all topics together. At least 1.
     pub records_max: u32,
     pub wait: Duration,
+    pub sharing: Sharing,
+}
+
+/// How a fetch shares its member with the member's other sessions. Ignored until the cluster is finalized at 0.7.
+#[derive(Clone, Debug, Default)]
+pub struct Sharing {
+    /// The member's partitions on other nodes. The wait ends when they have a record, which is not locked.
+    pub elsewhere: Vec<Wanted>,
+    /// Set if the member of an ordered group may have only one batch of records at a time.
+    pub turn: Option<Turn>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Turn {
+    pub purpose: Purpose,
+    /// The time since the session's last delivery, unless the client has acknowledged all of that.
+    pub holding_for: Option<Duration>,
+}
+
+/// Why a session asks whether its member is free. Except for `Take`, it names no partitions, and waits only for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum Purpose {
+    /// To lock records of this topic.
+    Take = 0,
+    /// To lock records of another topic afterwards.
+    Await = 1,
+    /// To deliver the records of another topic that it has locked.
+    Confirm = 2,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,6 +162,8 @@ pub struct Acquired {
     pub is_committed: bool,
     /// The time of none of the locks has begun before this.
     pub locked_after: Option<Instant>,
+    /// The topics on which the member has another batch, or it is the turn of another node.
+    pub busy: Vec<TopicId>,
 }
 
 /// The offsets that a fetch has locked in one partition.

@@ -102,11 +102,20 @@ pub struct Membership {
     pub assigned: Topics,
     /// Its other topics that exist. Each is assigned once it is in [`Heartbeat::ready`].
     pub withheld: Topics,
+    pub place: Place,
+}
+
+/// A member among its *peers*: those that have the same topics and have not missed a heartbeat, including itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    /// From 0.
+    pub rank: u32,
+    pub peers: u32,
 }
 
 pub type Topics = SortedMap<TopicName, Topic>;
 
-/// A topic, all of whose partitions a member reads.
+/// A topic, any of whose partitions a member may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct Topic {
     pub id: TopicId,

@@ -147,6 +147,25 @@ fn backlog_in_one_of_six_partitions_keeps_every_worker_busy() {
     }
 }
 
+/// librdkafka waits a minute for a frozen node, and asks no other meanwhile.
+#[test]
+#[ignore = "needs java, python"]
+fn frozen_node_leaves_some_workers_of_librdkafka_at_work() {
+    let cluster = Cluster::with_defaults();
+    cluster.create_on_three_leaders("frozen");
+    // With its default timeout, a stuck worker would come back just before the test gives up.
+    let options =
+        "--workers=3 --backlog=130 --delay-seconds=0.1 --lock-seconds=600 -Xsocket.timeout.ms=300000";
+    let mut workers = Workers::start_steady(&cluster, "frozen", Library::Librdkafka, options);
+    // These take longer than the time for which a new member has all partitions.
+    workers.await_jobs_of_each(3, 80);
+    let frozen = cluster.brokers[(cluster.vnode_leader() + 1) % 3].as_ref().unwrap();
+    frozen.signal("-STOP");
+    workers.await_lines("jobs beside the frozen node", HOLD, 60);
+    frozen.signal("-CONT");
+    assert_once_and_in_order(&workers.finish());
+}
+
 /// The locks outlast the test, so a key whose acknowledgement is lost never finishes.
 #[test]
 #[ignore = "needs java, python"]

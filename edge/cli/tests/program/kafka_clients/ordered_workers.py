@@ -42,8 +42,6 @@ PATIENCE_SECONDS = 60
 SLOW_COMMIT_SECONDS = 3
 # A busy broker's idea of the time is a little old, so a worker relies on only this part of its lock.
 TRUSTED_PART_OF_LOCK = 0.8
-# A worker has enough to do while this many records are unfinished.
-BACKLOG_PER_WORKER = 10
 KEYS_PER_WRITE = 50
 EXAMPLES_MAX = 5
 
@@ -125,6 +123,7 @@ def parse_options() -> argparse.Namespace:
     add("--seconds", type=float, help="how long to write (default: until standard input ends)")
     add("--producer", help="a command that writes lines of KEY, a tab and VALUE (default: librdkafka)")
     add("--workers", type=int, default=32)
+    add("--backlog", type=int, default=10, help="the unfinished records for each worker")
     add("--keys", type=int, default=500)
     add("--partition", type=int, default=-1, help="the one that gets all records (default: by key)")
     add("--poll-records", type=int, default=8, help="the highest max.poll.records of a worker")
@@ -182,7 +181,7 @@ def run(options: argparse.Namespace, log: Log) -> Counter[str]:
                 workers.stop_crashes()
                 if backlog <= 0:
                     break
-            elif backlog < BACKLOG_PER_WORKER * options.workers:
+            elif backlog < options.backlog * options.workers:
                 send(next_records(written, options.keys))
             time.sleep(0.05)
     return written
