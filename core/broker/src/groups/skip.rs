@@ -16,6 +16,8 @@ use std::task::Poll;
 
 use metadata::machine::Version;
 use metadata::vnode::{Command, Live, Refusal, SkipRecord};
+use peer::Message;
+use peer::message::JobReply;
 use peer::message::group::GroupKey;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::cursor::SpanPosition;
@@ -136,9 +138,6 @@ impl Skips {
             return Err(Reason::Overloaded);
         }
         let is_share = deps.ctx.positions.is_share_group(&deps.ctx.meta, &key);
-        if is_share && deps.ctx.meta.cluster().version() < Version::RELEASE_0_7 {
-            return Err(Reason::UpgradePending);
-        }
         let mut job = PendingSkip {
             is_share,
             committed: positions_of(deps.ctx, &key).to_vec(),
@@ -167,6 +166,10 @@ impl Skips {
     pub(super) fn on_leader_reply(&mut self, deps: &mut Deps<'_>, id: RequestId, result: CallResult) {
         let (mut job, skipped) = self.asking.remove(&id).expect("a call has one outcome");
         let reply = result.map(|(_, reply)| reply);
+        let may_be_old = deps.ctx.meta.cluster().version() < Version::RELEASE_0_7;
+        if may_be_old && matches!(reply, Ok(Message::JobReply(JobReply::Overloaded))) {
+            return deps.ctx.reply(id, Err(Reason::UpgradePending));
+        }
         let Some(mut skipped) = skipped else {
             let Ok(Some(partitions)) = reply.and_then(calls::decode::<ListSkippable>) else {
                 return deps.ctx.reply(id, Err(Reason::Unavailable));

@@ -3,7 +3,8 @@
 //! A skip rejects the record as a worker would. So it gets its dead letter, or is counted and logged as discarded. A
 //! lock that it has meanwhile still holds its key, because that worker may be running.
 //!
-//! The calls go to the leader of the topic's vnode, and only at machine version 7.
+//! The calls go to the leader of the topic's vnode. They propose only commands that release 0.6 has, because a key can
+//! be stuck before an upgrade is finalized. A leader of that release answers that it is overloaded.
 
 use metadata::vnode::{DeadCause, Live, PartitionOutcomes, Run, RunState, SharePartition, StoreOutcomes};
 use peer::message::group::GroupKey;

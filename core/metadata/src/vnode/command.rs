@@ -173,6 +173,8 @@ pub enum Command {
     EndLocks(super::EndLocks) = 243,
     /// Makes finished records available again to one share group: all of them, or none if one has an obstacle.
     Redeliver(super::Redeliver) = 247,
+    /// Makes records available again that have used their deliveries, and still wait for their dead letters.
+    RetryDead(super::RetryDead) = 248,
     /// Raises the epoch of a coordinator topic, which it creates if necessary.
     OpenCoordinator(super::OpenCoordinator) = 110,
     /// Creates, changes or deletes a Kafka group in a coordinator topic.
@@ -266,9 +268,10 @@ impl Command {
             | Self::LockRecords(_)
             | Self::EndLocks(_)
             | Self::ReleaseAssignments(_) => Version::RELEASE_0_6,
-            Self::ChangeLosses { .. } | Self::CommitStarts { .. } | Self::Redeliver(_) => {
-                Version::RELEASE_0_7
-            }
+            Self::ChangeLosses { .. }
+            | Self::CommitStarts { .. }
+            | Self::Redeliver(_)
+            | Self::RetryDead(_) => Version::RELEASE_0_7,
             _ => Version::FIRST,
         }
     }

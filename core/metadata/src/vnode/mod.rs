@@ -142,7 +142,7 @@ pub use producer_pages::{PageEnd, ProducerPage};
 pub use producers::{AdvanceProducers, ForgetProducers, ProducerRow, ProducerRows, ProducerSnapshot};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
-pub use redelivery::{Obstacle, Redeliver, Redelivery};
+pub use redelivery::{Obstacle, Redeliver, Redelivery, RetryDead};
 pub use refusal::Refusal;
 pub use release::ReleaseAssignments;
 pub use remote::{AttachRemote, Remote, RemoteChange, Span, TierTotals, UploadName};
@@ -475,6 +475,7 @@ impl Vnode {
             Command::LockRecords(request) => self.lock_records(&request),
             Command::EndLocks(request) => self.end_locks(&request),
             Command::Redeliver(request) => self.redeliver(&request),
+            Command::RetryDead(request) => self.retry_dead(&request),
             Command::SetShareStarts(set) => self.set_share_starts(&set),
             Command::OpenCoordinator(open) => self.open_coordinator(open),
             Command::StoreGroup(store) => self.store_group(store),

@@ -15,7 +15,7 @@ use types::{GroupName, KeySpan, Offset, RangeSeq, TopicId, WallTime, limits};
 use super::share::Progress;
 use super::share_runs::SpanRuns;
 use super::tables::Tables;
-use super::{Chain, Export, Live, Refusal, Reply, RunState, StoreOutcomes, Vnode};
+use super::{Chain, DeadCause, Export, Live, Refusal, Reply, Run, RunState, StoreOutcomes, Vnode};
 
 /// The restores in a row after which the first topic's letters still count.
 const ORIGINALS_MAX: usize = 8;
@@ -29,6 +29,18 @@ pub struct Redeliver {
     /// The proposer's clock.
     pub at: WallTime,
     pub records: Vec<Redelivery>,
+}
+
+/// Arguments of [`Command::RetryDead`](super::Command::RetryDead).
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct RetryDead {
+    pub topic: TopicId,
+    pub group: GroupName,
+    /// The proposer's clock.
+    pub at: WallTime,
+    pub partition: u32,
+    /// The runs that begin below this offset are meant. They keep their delivery counts.
+    pub end: u64,
 }
 
 /// One record, as its dead letter names it.
@@ -198,6 +210,28 @@ impl<'a> Live<'a> {
 }
 
 impl Vnode {
+    pub(super) fn retry_dead(&mut self, request: &RetryDead) -> Result<Reply, Refusal> {
+        let topic = request.topic;
+        let group = &request.group;
+        self.writable_tables(topic)?;
+        let chain = self.tables.chain(topic, request.partition).ok_or(Refusal::InvalidPosition)?;
+        let stored = self.tables.share_partition(topic, group, chain).ok_or(Refusal::NoSuchGroup)?;
+        let mut runs = stored.runs.clone();
+        for &run in stored.runs.dead().take_while(|run| run.start < request.end) {
+            if let RunState::Dead { deliveries, cause: DeadCause::DeliveryLimit } = run.state {
+                runs.remove(run);
+                runs.record(stored.start, Run { state: RunState::Available { deliveries }, ..run });
+            }
+        }
+        let mut progress = Progress::default();
+        progress.set(chain, SpanRuns { span: chain.span(), start: stored.start, runs });
+        self.count_expired_in(topic, group, &progress.spans(), request.at, |vnode| {
+            vnode.tables.store_progress(topic, group, progress, request.at)
+        })?;
+        self.tables.update_redelivered(topic, group, |it| it.commands = it.commands.saturating_add(1));
+        Ok(Reply::OutcomesStored)
+    }
+
     pub(super) fn redeliver(&mut self, request: &Redeliver) -> Result<Reply, Refusal> {
         let topic = request.topic;
         let group = &request.group;

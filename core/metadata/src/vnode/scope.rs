@@ -118,6 +118,7 @@ impl Command {
             Self::StoreOutcomes(outcomes) => Scope::Positions(Some(outcomes.topic)),
             Self::LockRecords(request) => Scope::Positions(Some(request.topic)),
             Self::EndLocks(request) => Scope::Positions(Some(request.topic)),
+            Self::RetryDead(request) => Scope::Positions(Some(request.topic)),
             Self::Redeliver(request) => Scope::Positions(Some(request.topic)),
 
             Self::BeginMigration(migration)

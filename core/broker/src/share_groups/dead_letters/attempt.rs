@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use metadata::machine::Version;
-use metadata::vnode::{DeadCause, Live, PartitionOutcomes, Run, RunState, StoreOutcomes};
+use metadata::vnode::{Command, DeadCause, Live, PartitionOutcomes, RetryDead, Run, RunState, StoreOutcomes};
 use peer::message::group::GroupKey;
 use types::{GroupName, KeySpan, ResetEpoch, TopicId, TopicName};
 
@@ -22,7 +22,7 @@ use crate::budget::Charge;
 use crate::kafka::fetch::start_of;
 use crate::metadata::{CLUSTER, Catalog};
 use crate::payload::{Built, DeadRecords, Frames, Holes, Incomplete, MalformedBatch};
-use crate::runtime::ProposalError;
+use crate::runtime::{ProposalError, VnodeResult};
 use crate::share_groups::{Job, queues};
 
 /// The size of a read, and of a batch of dead letters, unless a single one is larger.
@@ -175,6 +175,12 @@ async fn discard(job: &Job, work: &Work) -> Result<(), Cause> {
     if config.keeps_failed() {
         let is_spent =
             |run: &Run| matches!(run.state, RunState::Dead { cause: DeadCause::DeliveryLimit, .. });
+        let topic = work.key.topic;
+        let can_retry =
+            job.with(move |ctx| ctx.meta.state_for(topic).version() >= Version::RELEASE_0_7).await;
+        if can_retry && work.runs.iter().any(is_spent) {
+            return retry_spent(job, work).await;
+        }
         given_up.runs.retain(|run| !is_spent(run) || run.end <= work.log_start);
     }
     if given_up.runs.is_empty() {
@@ -188,6 +194,19 @@ async fn discard(job: &Job, work: &Work) -> Result<(), Cause> {
     })
     .await;
     Ok(())
+}
+
+/// Makes the records available again that have used their deliveries. The next attempt finds the other dead ones.
+async fn retry_spent(job: &Job, work: &Work) -> Result<(), Cause> {
+    let command = Command::RetryDead(RetryDead {
+        topic: work.key.topic,
+        group: work.key.group.clone(),
+        at: job.with(|ctx| ctx.rt.wall).await,
+        partition: work.partition,
+        end: work.end(),
+    });
+    let result: VnodeResult = job.wait(move |env, tag| env.deps.ctx.propose_as_leader(&command, tag)).await;
+    result.map(drop).map_err(|_| Cause::Unconfirmed)
 }
 
 enum Copied {

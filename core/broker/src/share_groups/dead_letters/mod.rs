@@ -79,7 +79,8 @@ enum Cause {
     #[error("the dead-letter topic does not exist")]
     NoTarget,
     #[error(
-        "the group no longer has a dead-letter topic; set one, or give them up with `malachi group skip`"
+        "the group has no dead-letter topic. They are retried once the upgrade is finalized, and \
+         `malachi group skip` gives one up"
     )]
     TargetUnset,
     #[error("the dead-letter topic lacks errors.deadletterqueue.group.enable=true")]

@@ -45,8 +45,12 @@ impl Rules {
     pub(super) fn backoff_after(self, deliveries: u16) -> Duration {
         let doublings = deliveries.saturating_sub(1).min(31);
         let pause = self.backoff.saturating_mul(1 << doublings).min(BACKOFF_MAX);
-        let is_endless = self.keeps_failed && deliveries >= self.delivery_limit;
-        if is_endless { pause.max(ENDLESS_BACKOFF_MIN) } else { pause }
+        if self.is_spent(deliveries) { pause.max(ENDLESS_BACKOFF_MIN) } else { pause }
+    }
+
+    /// Whether a record with this many deliveries has used them all, and is retried without end.
+    pub(super) fn is_spent(self, deliveries: u16) -> bool {
+        self.keeps_failed && deliveries >= self.delivery_limit
     }
 
     /// The count of an ordered group's next delivery. It stops at the limit, and so does the backoff.

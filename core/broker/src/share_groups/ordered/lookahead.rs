@@ -47,6 +47,11 @@ pub(super) struct Lookahead {
     /// See [`Schedule::rest_due`].
     rest_due: WallTime,
     ready: SortedSet<u64>,
+    /// The ready heads that have used their deliveries, which are not in `ready`. They take turns, or the lowest
+    /// offsets would get every fetch.
+    spent: SortedSet<u64>,
+    /// The next turn is that of the first of them from here on.
+    spent_from: u64,
     blocked: SortedSet<u64>,
     /// The heads that wait only for their time, with that time.
     scheduled: SortedSet<(WallTime, u64)>,
@@ -93,6 +98,11 @@ impl Lookahead {
     }
 
     pub(super) fn ready(&self) -> u64 {
+        self.ready_unspent() + self.spent.len() as u64
+    }
+
+    /// The ready records that have deliveries left.
+    pub(super) fn ready_unspent(&self) -> u64 {
         self.ready.len() as u64
     }
 
@@ -200,7 +210,23 @@ impl Lookahead {
         true
     }
 
-    /// The first record below `end` that can be delivered now.
+    /// The record below `end` whose turn it is, among those that have used their deliveries.
+    pub(super) fn next_spent(&mut self, end: u64, state: &State<'_>) -> Option<RecordToLock> {
+        loop {
+            let next = self.spent.range(self.spent_from..).next().filter(|offset| **offset < end);
+            let offset = next.or(self.spent.first()).copied().filter(|offset| *offset < end)?;
+            let key = self.records[&offset];
+            let stored = state.stored.state_at(offset);
+            if self.is_free(offset, key, stored, state) && self.time_ahead(offset, state.step).is_none() {
+                self.spent_from = offset + 1;
+                let deliveries = state.step.rules.next_delivery(deliveries_of(stored));
+                return Some(RecordToLock { offset, key, deliveries });
+            }
+            self.refresh(offset, state);
+        }
+    }
+
+    /// The first other record below `end` that can be delivered now.
     pub(super) fn first_ready(&mut self, end: u64, state: &State<'_>) -> Option<RecordToLock> {
         loop {
             let offset = self.ready.first().copied().filter(|offset| *offset < end)?;
@@ -219,7 +245,7 @@ impl Lookahead {
 
     /// `offset` must be ready. It is blocked until [`Self::end_grant`], and from then on by its lock.
     pub(super) fn begin_grant(&mut self, offset: u64) {
-        assert!(self.ready.remove(&offset), "only a ready record is granted");
+        assert!(self.ready.remove(&offset) || self.spent.remove(&offset), "only a ready record is granted");
         self.blocked.insert(offset);
         self.granting.insert(offset);
     }
@@ -267,7 +293,8 @@ impl Lookahead {
     pub(super) fn sweep(&mut self, state: &State<'_>) {
         self.first_backoff_end = None;
         self.backoffs.retain(|offset, _| state.stored.is_deliverable(*offset));
-        for offset in Vec::from_iter(self.ready.range(..state.stored.start).copied()) {
+        let expired = self.ready.range(..state.stored.start).chain(self.spent.range(..state.stored.start));
+        for offset in Vec::from_iter(expired.copied()) {
             self.refresh(offset, state);
         }
         self.refresh_scheduled(0..state.stored.start, state);
@@ -307,7 +334,7 @@ impl Lookahead {
 
     /// Afterwards the record is neither ready, blocked nor scheduled.
     fn unlist(&mut self, offset: u64) {
-        if self.blocked.remove(&offset) || self.ready.remove(&offset) {
+        if self.blocked.remove(&offset) || self.ready.remove(&offset) || self.spent.remove(&offset) {
             return;
         }
         if let Some(time) = self.times.get(&offset)
@@ -347,6 +374,8 @@ impl Lookahead {
         } else if let Some(time) = self.time_ahead(offset, state.step) {
             self.scheduled.insert((time, offset));
             self.behind_scheduled += self.followers_of(key);
+        } else if state.step.rules.is_spent(deliveries_of(stored)) {
+            self.spent.insert(offset);
         } else {
             self.ready.insert(offset);
         }

@@ -73,6 +73,10 @@ pub(in crate::share_groups) struct OrderedQueue {
     counts: Counts,
     /// Set if the group has a delay.
     timing: Option<Timing>,
+    /// While other records are ready, those that have used their deliveries get at most every other fetch. After one
+    /// has failed again, they also rest for as long as it was held.
+    has_retried: bool,
+    retries_rest_until: Instant,
 }
 
 #[derive(Debug)]
@@ -185,6 +189,9 @@ struct Visit<'a> {
     topic_room: Room,
     memory_room: Room,
     reads_left: usize,
+    /// Whether the fetch may get a record that has used its deliveries, and whether it has.
+    may_retry: bool,
+    has_retried: bool,
     result: Acquisition,
 }
 
@@ -308,7 +315,12 @@ impl OrderedQueue {
         let records = self.records();
         let reads = self.partitions.values().filter(|partition| partition.reading.is_some()).count();
         let base_records = BASE_RECORDS_PER_TOPIC / view.topic.partition_count().max(1) as u64;
+        let mut asked = request.partitions.iter().filter_map(|it| self.partitions.get(&it.partition));
+        let has_other_work = asked.any(|partition| partition.lookahead.ready_unspent() > 0);
+        let is_turn_of_retries = !self.has_retried && self.retries_rest_until <= view.step.now;
         let mut visit = Visit {
+            may_retry: is_turn_of_retries || !has_other_work,
+            has_retried: false,
             request,
             timing: self.timing.clone(),
             members: self.members.len().max(stored_locks(view).holder_count()) as u64,
@@ -323,6 +335,7 @@ impl OrderedQueue {
         for readable in in_turn(&request.partitions, self.turn, last_turn) {
             self.visit(view, readable, &mut visit);
         }
+        self.has_retried = visit.has_retried;
         let mut result = visit.result;
         result.borrowed = (visit.memory_room.used - records).saturating_sub(memory.free());
         result.acquired.grants.shared_sort_by_key(|grant| (grant.partition, grant.stretch.start));
@@ -495,6 +508,13 @@ impl OrderedQueue {
         for (place, end) in ends {
             if !matches!(end.outcome, Some(RunState::Available { .. })) {
                 continue;
+            }
+            if let Some(lock) = stored_locks(view).get(*place)
+                && view.step.rules.is_spent(lock.deliveries)
+                && let Some(since) = self.deadlines.since(*place, lock)
+            {
+                let rest_end = view.step.now.plus(view.step.now.since(since));
+                self.retries_rest_until = self.retries_rest_until.max(rest_end);
             }
             for inside in view.topic.partitions_in(place.span) {
                 if let Some(partition) = self.partitions.get_mut(&inside.number) {
@@ -686,6 +706,22 @@ impl Partition {
             + self.lookahead.granting();
         let share = (self.lookahead.ready() + locked).div_ceil(visit.members);
         let acquired = &mut visit.result.acquired;
+        let may_retry = visit.may_retry && locked < locks_max;
+        let is_alone = visit.request.may_be_alone && acquired.grants.is_empty() && visit.records_left > 0;
+        if may_retry
+            && is_alone
+            && let Some(record) = self.lookahead.next_spent(readable.end, state)
+            && add_grant(&mut acquired.grants, readable.partition, record)
+        {
+            self.lookahead.begin_grant(record.offset);
+            acquired.is_alone = true;
+            acquired.has_more |= self.lookahead.ready() > 0;
+            visit.records_left = 0;
+            visit.has_retried = true;
+            return vec![record];
+        }
+        acquired.has_more |=
+            may_retry && !is_alone && self.lookahead.ready() > self.lookahead.ready_unspent();
         let mut records = Vec::new();
         while locked + (records.len() as u64) < locks_max
             && let Some(record) = self.lookahead.first_ready(readable.end, state)
@@ -719,7 +755,7 @@ impl Partition {
             // Retention may have removed what could not be read.
             self.failures = 0;
         }
-        if start >= readable.end || self.lookahead.ready() >= wanted {
+        if start >= readable.end || self.lookahead.ready_unspent() >= wanted {
             return;
         }
         if self.reading.is_some() || self.read_at > state.step.now || visit.reads_left == 0 {

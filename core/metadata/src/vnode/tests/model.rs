@@ -210,6 +210,7 @@ impl Model {
             | Command::LockRecords(_)
             | Command::EndLocks(_)
             | Command::Redeliver(_)
+            | Command::RetryDead(_)
             | Command::SetShareStarts(_)
             | Command::PoliciesChanged => return Err(Refusal::UnknownCommand),
             Command::Upgrade { .. } => Reply::Upgraded(Version::FIRST),

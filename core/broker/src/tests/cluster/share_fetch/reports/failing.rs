@@ -108,8 +108,34 @@ fn skipped_record_holds_its_key_while_a_worker_has_it() {
 }
 
 #[test]
-fn record_is_not_discarded_when_its_dead_letter_topic_is_unset() {
-    let mut it = Fixture::ordered(&[X, X]);
+fn records_that_keep_failing_take_turns_and_leave_every_other_fetch_to_the_rest() {
+    let mut it = Fixture::ordered(&[None; 3]);
+    it.configure(RETRY_BACKOFF_MS, "0");
+    it.configure(SHARE_DELIVERY_LIMIT, "2");
+    let work = |it: &mut Fixture, time: Duration| {
+        let delivered = it.deliver("a", 1);
+        let [(offset, end, _)] = delivered[..] else { panic!("{delivered:?}") };
+        let has_failed = offset < 3;
+        it.cluster.advance(if has_failed { time } else { 2 * SECOND });
+        let action = if has_failed { Ack::Release } else { Ack::Accept };
+        assert_eq!(it.acknowledge("a", &[(offset, end, action)]), Ok(()));
+        offset
+    };
+    for _ in 0..6 {
+        work(&mut it, Duration::ZERO);
+    }
+    it.produce(20);
+    it.cluster.advance(2 * SECOND);
+    let order = Vec::from_iter((0..8).map(|_| work(&mut it, Duration::ZERO)));
+    assert_eq!(order, [0, 3, 1, 4, 2, 5, 0, 6]);
+
+    // A slow failure leaves as much time to the others.
+    let order = Vec::from_iter((0..5).map(|_| work(&mut it, 5 * SECOND)));
+    assert_eq!(order, [1, 7, 8, 9, 2]);
+}
+
+/// Has offset 0 die while the group has a dead-letter topic, and then unsets that.
+fn unset_topic_under_a_dead_record(it: &mut Fixture) {
     it.configure(SHARE_DELIVERY_LIMIT, "2");
     it.fail_first();
     it.fail_first();
@@ -117,6 +143,25 @@ fn record_is_not_discarded_when_its_dead_letter_topic_is_unset() {
     assert_eq!(it.fail_first().0, 2);
     it.configure(DEAD_LETTER_TOPIC, "");
     it.cluster.advance(15 * SECOND);
+}
+
+#[test]
+fn dead_record_is_retried_when_its_dead_letter_topic_is_unset() {
+    let mut it = Fixture::ordered(&[X, X]);
+    unset_topic_under_a_dead_record(&mut it);
+    assert_eq!(it.fail_first().0, 2);
+    assert_eq!(it.discarded(), 0);
+}
+
+#[test]
+fn dead_record_is_kept_and_can_be_skipped_before_the_upgrade_is_finalized() {
+    let cluster = Cluster::with_configured_nodes(InMemory, 3, |config| {
+        config.machine_version_pin = Some(metadata::machine::Version::RELEASE_0_6);
+    });
+    let mut it = Fixture::new(cluster, create("t"));
+    it.configure(KEY_ORDER, "true");
+    assert_eq!(it.cluster.call(it.node, produce_keyed("t", &[("x", "v"), ("x", "v")])), produced(2));
+    unset_topic_under_a_dead_record(&mut it);
     assert_eq!(it.deliver("a", 10), []);
     assert!(text(&it.expect_cause("dead_letters_failing").text).contains("group skip"));
 
