@@ -183,7 +183,9 @@ test("an ordered group is marked in the list, and shows the records that block i
   await page.getByRole("link", { name: "bookers" }).click();
   await expect(page.getByText("Ordered share group")).toBeVisible();
   await expect(page.getByText("Dead records in total").locator("..")).toContainText(/total6.*holds its key/);
-  await expect(page.getByText("Waiting for their time").locator("..")).toContainText(/12.*not counted as lag/);
+  await expect(page.getByText("Waiting for their time").locator("..")).toContainText(
+    /12.*not counted as lag/,
+  );
   await expect(page.getByText("Too many records wait for their time")).toBeVisible();
   await expect(page.getByText("Waiting for their key").locator("..")).toContainText(
     /104.*look-ahead is full/,

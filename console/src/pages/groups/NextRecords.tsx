@@ -105,9 +105,7 @@ export function NextRecords({ path, unit, disabledReason, isShare = false }: Pro
       <Panel
         title={title}
         description={
-          query.data?.more
-            ? `Only the ${unit}s with the largest lag. “malachi group skip” lists all.`
-            : scope
+          query.data?.more ? `Only the ${unit}s with the largest lag. “malachi group skip” lists all.` : scope
         }
         flush
         query={query}
@@ -123,22 +121,21 @@ export function NextRecords({ path, unit, disabledReason, isShare = false }: Pro
               )}
               {records.length + unknown.length === 0 && (
                 <Text size="sm" c="dimmed">
-                  {isShare ? "No record can be skipped." : "The group has committed every record that it can read."}
+                  {isShare
+                    ? "No record can be skipped."
+                    : "The group has committed every record that it can read."}
                 </Text>
               )}
             </div>
             {records.length > 0 && (
-              <DataTable
-                label={title}
-                columns={columns}
-                rows={records}
-                rowId={({ id }) => id}
-              />
+              <DataTable label={title} columns={columns} rows={records} rowId={({ id }) => id} />
             )}
           </>
         )}
       </Panel>
-      {skipping && <SkipRecord path={path} record={skipping} isShare={isShare} onClose={() => setSkipping(undefined)} />}
+      {skipping && (
+        <SkipRecord path={path} record={skipping} isShare={isShare} onClose={() => setSkipping(undefined)} />
+      )}
     </>
   );
 }
