@@ -491,9 +491,60 @@ fn replay_waits_for_the_upgrade() {
 }
 
 #[test]
-fn long_replay_goes_on_as_room_appears_and_after_a_restart() {
-    // The room of a topic's only user is 131,072.
-    const LETTERS: u32 = 133_000;
+fn replay_goes_on_as_room_appears() {
+    /// The unfinished offsets that a topic's only user may have.
+    const ROOM: i64 = 131_072;
+    let scene = Scene::start(Fixture::new(), "--partitions 1");
+    let fixture = &scene.fixture;
+    ok(fixture, "topic create jobs --partitions 14");
+    ok(
+        fixture,
+        "config set --group g share.partition.max.record.locks=10000 share.record.lock.duration.ms=3600000",
+    );
+    scene.produce("jobs", Some(0), &jobs(&["a", "b", "c"]));
+    scene.reject("g", "jobs", 3);
+    let blanks = vec![record(None, "", &[]); 10_000];
+    for partition in 0..14 {
+        scene.produce("jobs", Some(partition), &blanks);
+    }
+    let (mut worker, mut fetch) = scene.subscribe("g", &["jobs"]);
+    let mut held = Vec::new();
+    let mut count = 0;
+    wait_for("the locks", || {
+        let response = worker.call(fetch.clone().with_max_records(100_000)).unwrap();
+        fetch.share_session_epoch += 1;
+        for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
+            for acquired in &answer.acquired_records {
+                count += acquired.last_offset + 1 - acquired.first_offset;
+                held.push((answer.partition_index, acquired.first_offset));
+            }
+        }
+        count >= ROOM
+    });
+
+    let admin = scene.admin();
+    let end = admin.post(REPLAY, json!({ "dry_run": true })).ok()["end"].clone();
+    let send = || admin.post(REPLAY, json!({ "end": end })).ok();
+    let full = send();
+    assert_eq!((rows(&full).len(), full["waiting"].as_bool()), (0, Some(true)), "{full}");
+
+    let mut replay = fixture.cli("group replay g --yes --json");
+    let replay = std::thread::spawn(move || replay.output().unwrap());
+    let (partition, first) = held[0];
+    let accepted = AcknowledgementBatch::default()
+        .with_first_offset(first)
+        .with_last_offset(first + 2)
+        .with_acknowledge_types(vec![ACCEPT]);
+    let asked = fetch.topics[0].partitions.iter_mut().find(|asked| asked.partition_index == partition);
+    asked.unwrap().acknowledgement_batches.push(accepted);
+    worker.call(fetch.with_max_records(0)).unwrap();
+    wait_for("the replay", || replay.is_finished());
+    assert_eq!(rows(&serde_json::from_slice(&replay.join().unwrap().stdout).unwrap()), ["jobs sent 3"]);
+}
+
+#[test]
+fn long_replay_follows_splits_and_resumes_after_a_restart() {
+    const LETTERS: u32 = 22_000;
     let mut scene = Scene::start(Fixture::new(), "--ranges 1");
     ok(&scene.fixture, "topic create jobs --partitions 1");
     ok(&scene.fixture, "config set --group g share.auto.offset.reset=latest");
@@ -520,25 +571,19 @@ fn long_replay_goes_on_as_room_appears_and_after_a_restart() {
     assert_eq!(send().error(), "409 errors.group.group_active");
     drop(rival);
     let mut sent = 0;
-    while sent < 131_072 {
-        wait_for("further letters", || {
-            let response = send();
-            let letters = (response.status != 409).then(|| response.ok()["sent"][0]["letters"].as_u64());
-            sent += letters.flatten().unwrap_or(0);
-            letters.flatten().is_some()
-        });
-    }
-    assert_eq!((sent, &send().ok()["waiting"]), (131_072, &Value::Bool(true)));
+    wait_for("the rival to be gone", || {
+        let response = send();
+        if response.status != 409 {
+            sent = response.ok()["sent"][0]["letters"].as_u64().unwrap();
+        }
+        sent > 0
+    });
 
     scene.broker.kill();
     scene.broker = scene.fixture.start();
-    let values = std::thread::scope(|scope| {
-        let mut replay = scene.fixture.cli("group replay g --yes");
-        let status = scope.spawn(move || replay.output().unwrap().status);
-        let values = scene.work("g", "jobs", ACCEPT, LETTERS as usize);
-        assert!(status.join().unwrap().success());
-        values
-    });
+    let rest = u64::from(LETTERS) - sent;
+    assert_eq!(rows(&json(&scene.fixture, "group replay g --yes")), [format!("jobs sent {rest}")]);
+    let values = scene.work("g", "jobs", ACCEPT, LETTERS as usize);
     let mut numbers = Vec::from_iter(values.iter().map(|value| value.parse::<u32>().unwrap()));
     numbers.sort_unstable();
     assert!(numbers.iter().copied().eq(0..LETTERS), "{} jobs are not each letter's once", numbers.len());
