@@ -79,6 +79,8 @@ pub(super) struct Entry {
     is_passing_expired: bool,
     /// The group's count of redeliveries, when the keys were read.
     redeliveries: u64,
+    /// The keys of the next redelivery, if only one can come next.
+    pub(super) reopening: Option<Vec<types::KeySpan>>,
 }
 
 /// Outcomes whose offsets stay locked until [`commit`] ends.
@@ -173,8 +175,9 @@ impl Queues {
         }
         let redeliveries = live.share_redeliveries(&key.group);
         if entry.redeliveries != redeliveries {
+            let keys = entry.reopening.take().filter(|_| redeliveries == entry.redeliveries + 1);
             entry.redeliveries = redeliveries;
-            entry.ordered.read_keys_again();
+            entry.ordered.read_keys_again(keys.as_deref());
         }
         entry.stored = live.share_unfinished(&key.group);
         let room = topic.room(&entry, live.share_unfinished_total());
@@ -369,6 +372,7 @@ impl Entry {
             locked: 0,
             is_passing_expired: false,
             redeliveries: 0,
+            reopening: None,
         }
     }
 

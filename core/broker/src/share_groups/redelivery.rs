@@ -16,6 +16,9 @@ use crate::metadata::leader_calls::Retry;
 use crate::payload::FoundRecord;
 use crate::runtime::{ProposalError, VnodeResult};
 
+/// A redelivery waits for this much room, unless it has fewer letters. Each one has a look-ahead read again.
+const ROOM_MIN: usize = 256;
+
 /// See [`wire::redelivery::Redeliver`].
 #[derive(Clone, Debug, Codec)]
 pub(crate) struct Reopen {
@@ -81,6 +84,9 @@ impl Reopen {
     fn plan(&self, share: &mut ShareGroups, ctx: &mut Context) -> Result<(Vec<Verdict>, Redeliver), Refusal> {
         let group = &self.key.group;
         let (mut room, _) = share.queues.update(ctx, &self.key, None, |access, _, _| access.room)?;
+        if room < self.letters.len().min(ROOM_MIN) as u64 {
+            room = 0;
+        }
         let topic = ctx.meta.resolve(self.key.topic).map_err(|_| Refusal::NoTopic)?;
         if topic.vnode().version() < Version::RELEASE_0_7 {
             return Err(Refusal::Unavailable);
@@ -122,6 +128,12 @@ impl Reopen {
                 command.records.push(record);
             }
             verdicts.push(verdict);
+        }
+        if !self.dry_run && !command.records.is_empty() {
+            let is_alone = !ctx.positions.redelivering.contains_key(&self.key.topic);
+            let keys =
+                is_alone.then(|| Vec::from_iter(command.records.iter().filter_map(|record| record.keys)));
+            share.queues.update(ctx, &self.key, None, |access, _, _| access.entry.reopening = keys)?;
         }
         Ok((verdicts, command))
     }

@@ -207,6 +207,10 @@ impl<'a, B: Requester + Timer> Walk<'a, B> {
                 if cause.blocks() && !self.sender.replay.consent.is_some_and(|consent| consent.skip_blocked) {
                     return Hold::Blocked;
                 }
+                // Without its record, a letter may be that of another key.
+                if cause.blocks() && self.sender.replay.selection.key.is_some() {
+                    return Hold::Unselected;
+                }
             }
         }
         Hold::None

@@ -24,7 +24,7 @@ use metadata::vnode::{DeadCause, Run, RunState, SharePartition};
 use types::collections::SortedMap;
 use types::{Instant, WallTime};
 
-use super::calls::{Action, Holder, Item, Stretch};
+use super::calls::{Action, GRANTS_MAX, Holder, Item, Stretch};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
 /// A record that is retried without end must not keep a worker busy.
@@ -119,7 +119,8 @@ pub(super) struct Held {
 /// What can be delivered of a partition.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Free {
-    /// Those below the frontier, in order, with the number of their earlier deliveries.
+    /// Those below the frontier, in order, with the number of their earlier deliveries. It may leave out the
+    /// later ones, once it has more than one fetch can get.
     pub(super) stretches: Vec<Stretch>,
     /// No offset from here on is locked or stored.
     pub(super) frontier: u64,
@@ -168,17 +169,18 @@ impl Locks {
         let last_run = stored.runs.last().map_or(0, |run| run.end);
         let last_lock = self.entries.last_key_value().map_or(0, |(_, lock)| lock.end);
         let frontier = stored.start.max(last_run).max(last_lock);
-        let mut free = Free { stretches: Vec::new(), frontier, unfinished: frontier - stored.start };
+        let unfinished = frontier - stored.start - stored.runs.counts_from(stored.start).finished;
+        let mut free = Free { stretches: Vec::new(), frontier, unfinished };
         let mut next = stored.start;
         for run in stored.runs.ending_after(stored.start) {
+            // A replay can leave 100,000 of them.
+            if free.stretches.len() > GRANTS_MAX {
+                return free;
+            }
             let start = run.start.max(stored.start);
             self.add_unlocked(next..start, 0, &mut free.stretches);
-            match run.state {
-                RunState::Finished => free.unfinished -= run.end - start,
-                RunState::Available { deliveries } => {
-                    self.add_unlocked(start..run.end, deliveries, &mut free.stretches);
-                }
-                RunState::Dead { .. } => {}
+            if let RunState::Available { deliveries } = run.state {
+                self.add_unlocked(start..run.end, deliveries, &mut free.stretches);
             }
             next = run.end;
         }

@@ -150,3 +150,11 @@ fn backoff_doubles_and_a_new_leader_starts_it_again() {
         assert_eq!(locks.free(stored).stretches, [stretch(0..10, 2)]);
     }
 }
+
+#[test]
+fn fetch_visits_only_the_first_gaps_that_a_replay_has_left() {
+    let finished =
+        |number: u64| Run { start: 10 * number + 1, end: 10 * number + 10, state: RunState::Finished };
+    let free = Locks::default().free(SharePartition { start: 0, runs: &(0..10_000).map(finished).collect() });
+    assert_eq!((free.stretches.len(), free.unfinished), (GRANTS_MAX + 1, 10_000));
+}

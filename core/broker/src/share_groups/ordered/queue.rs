@@ -270,9 +270,11 @@ impl OrderedQueue {
         backoffs.chain(self.deadlines.first()).chain(delay).min()
     }
 
-    /// Offsets that the look-ahead has passed are unfinished again.
-    pub(in crate::share_groups) fn read_keys_again(&mut self) {
-        for partition in self.partitions.values_mut() {
+    /// Offsets that the look-ahead has passed are unfinished again, in the partitions with these `keys` or else in any.
+    pub(in crate::share_groups) fn read_keys_again(&mut self, keys: Option<&[KeySpan]>) {
+        let has_keys =
+            |span: KeySpan| keys.is_none_or(|keys| keys.iter().any(|it| it.intersection(span).is_some()));
+        for partition in self.partitions.values_mut().filter(|partition| has_keys(partition.span)) {
             partition.reading = None;
             partition.lookahead.forget_keys();
         }
