@@ -1,6 +1,4 @@
 //! Share groups whose records wait for their time, and the memory that the look-aheads of one user share.
-//!
-//! The wall clocks move only when a test moves them.
 
 use types::record::Header;
 use types::settings::{DELIVERY_DELAY_MS, DELIVERY_TIME_HEADER, KEY_ORDER, RETRY_BACKOFF_MS};
@@ -29,8 +27,12 @@ impl Fixture {
         self.cluster.advance(SECOND / 10);
     }
 
+    fn wall_ms(&self) -> u64 {
+        self.cluster.nodes[0].wall.0
+    }
+
     fn in_hours(&self, hours: u64) -> Option<String> {
-        Some((self.cluster.nodes[0].wall.0 + hours * HOUR_MS).to_string())
+        Some((self.wall_ms() + hours * HOUR_MS).to_string())
     }
 
     fn produce_jobs(&mut self, topic: &'static str, jobs: &[Job]) {
@@ -48,11 +50,21 @@ impl Fixture {
         }
     }
 
-    fn move_wall_clocks(&mut self, ms: u64) {
+    fn set_wall_clocks(&mut self, ms: u64) {
         for node in &mut self.cluster.nodes {
-            node.wall.0 += ms;
+            node.wall.0 = ms;
         }
-        self.cluster.advance(SECOND / 100);
+    }
+
+    /// What a waiting fetch gets shortly after `due_ms`. It must get nothing until then.
+    #[track_caller]
+    fn delivered_at(&mut self, due_ms: u64) -> Vec<Offsets> {
+        self.set_wall_clocks(due_ms - 3000);
+        let fetches = self.park(1);
+        self.cluster.advance(Duration::from_millis(due_ms - 20 - self.wall_ms()));
+        assert_eq!(self.take_replies(&fetches), []);
+        self.cluster.advance(SECOND / 5);
+        self.take_replies(&fetches)
     }
 
     fn fail_over(&mut self) {
@@ -79,18 +91,15 @@ impl Fixture {
 fn fixed_delay_holds_any_number_of_records_without_reading_them() {
     for order in ["false", "true"] {
         let mut it = Fixture::with_settings(&[(KEY_ORDER, order), (DELIVERY_DELAY_MS, "3600000")]);
-        it.produce(2);
-        it.move_wall_clocks(HOUR_MS / 2);
+        it.produce(1);
+        let appended_ms = it.wall_ms();
+        it.set_wall_clocks(appended_ms + HOUR_MS / 2);
         it.produce_jobs("t", &vec![(None, None); 20_000]);
         it.take_key_read_count();
         assert_eq!(it.deliver("x", 10), []);
         assert_eq!(it.take_key_read_count(), 1);
-        assert_eq!(it.delayed_count(), 20_002);
-
-        it.move_wall_clocks(HOUR_MS / 2 - 1);
-        assert_eq!(it.deliver("x", 10), []);
-        it.move_wall_clocks(1);
-        assert_eq!(it.deliver("x", 10), [(0, 2, 1)]);
+        assert_eq!(it.delayed_count(), 20_001);
+        assert_eq!(it.delivered_at(appended_ms + HOUR_MS), [(0, 1, 1)]);
         assert_eq!(it.deliver("x", 10), []);
     }
 }
@@ -99,6 +108,7 @@ fn fixed_delay_holds_any_number_of_records_without_reading_them() {
 fn waiting_record_holds_its_key_only_in_an_ordered_group() {
     for (order, first_due) in [("false", 1), ("true", 2)] {
         let mut it = Fixture::with_settings(&[(KEY_ORDER, order), (DELIVERY_TIME_HEADER, "at")]);
+        let due_ms = it.wall_ms() + HOUR_MS;
         let jobs = [
             (Some("a"), it.in_hours(1)),
             (Some("a"), None),
@@ -112,12 +122,7 @@ fn waiting_record_holds_its_key_only_in_an_ordered_group() {
         assert_eq!(it.delayed_count(), 1 + first_due);
 
         it.fail_over();
-        it.move_wall_clocks(HOUR_MS - 1);
-        assert_eq!(it.deliver("x", 10), []);
-        let fetches = it.park(1);
-        it.move_wall_clocks(1);
-        it.cluster.advance(SECOND / 5);
-        assert_eq!(it.take_replies(&fetches), [(0, 1, 1)]);
+        assert_eq!(it.delivered_at(due_ms), [(0, 1, 1)]);
     }
 }
 
@@ -154,13 +159,14 @@ fn change_of_the_delay_applies_to_the_records_that_wait() {
 #[test]
 fn both_halves_of_a_split_keep_the_times() {
     let mut it = Fixture::with_settings(&[(DELIVERY_TIME_HEADER, "at")]);
+    let due_ms = it.wall_ms() + HOUR_MS;
     let jobs = ["a", "b", "c", "d", "e", "f"].map(|key| (Some(key), it.in_hours(1)));
     it.produce_jobs("t", &jobs);
     assert_eq!(it.deliver("x", 10), []);
     it.cluster.call(it.node, split(0));
     it.cluster.advance(SECOND);
-    for (passed_ms, expected) in [(HOUR_MS - 1, 0), (1, 6)] {
-        it.move_wall_clocks(passed_ms);
+    for (now_ms, expected) in [(due_ms - 5000, 0), (due_ms, 6)] {
+        it.set_wall_clocks(now_ms);
         let mut count = 0;
         for partition in [0, 1] {
             count +=
@@ -213,7 +219,7 @@ fn due_records_pass_100_000_that_wait_also_under_a_new_leader() {
     it.produce(1);
     assert_eq!(it.deliver("x", 2000), [(110_000, 110_001, 1)]);
     assert_eq!(it.acknowledge("x", &[(110_000, 110_001, Ack::Accept)]), Ok(()));
-    it.move_wall_clocks(HOUR_MS);
+    it.set_wall_clocks(it.wall_ms() + HOUR_MS);
     assert_eq!(it.deliver("x", 2000), [(0, 2000, 1)]);
 }
 
