@@ -40,7 +40,7 @@ pub enum DeadCause {
     DeliveryLimit = 1,
     /// The header that should have its time of delivery is no number.
     MalformedTime = 2,
-    /// Its time of delivery is later than its topic keeps it.
+    /// The time in its header is later than its topic keeps it.
     TimeTooLate = 3,
 }
 

@@ -199,8 +199,16 @@ impl Evidence<'_> {
             let dead_letters = self.share.and_then(share_group::failing_dead_letters);
             let unreadable = || key_order::unreadable_record(self.share?);
             let delayed = || share_group::delayed_fill_lookahead(self.share?);
-            dead_letters.or_else(unreadable).or_else(|| self.unordered_locks()).or_else(delayed)
+            let stopped = self.delay_beyond_retention().or(dead_letters).or_else(unreadable);
+            stopped.or_else(|| self.unordered_locks()).or_else(delayed)
         }
+    }
+
+    fn delay_beyond_retention(&self) -> Option<Cause> {
+        let meta = &self.view.ctx.meta;
+        let delay = meta.share_config(&self.key.group).delay.filter(|_| self.is_share)?;
+        let kept_ms = delay.outlasted_limit_ms(&meta.config(self.key.topic))?;
+        Some(share_group::delay_beyond_retention(delay.after_append_ms, kept_ms))
     }
 
     fn unordered_locks(&self) -> Option<Cause> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use types::limits::UNFINISHED_OFFSETS_PER_TOPIC_MAX;
-use types::settings::{DEAD_LETTER_TOPIC, KEY_ORDER, RETRY_BACKOFF_MS, SHARE_LOCKS};
+use types::settings::{DEAD_LETTER_TOPIC, DELIVERY_DELAY_MS, KEY_ORDER, RETRY_BACKOFF_MS, SHARE_LOCKS};
 use wire::response::{DeadLetterTopic, GroupType, RecordLock, ShareDetails, ShareGroup};
 
 use super::cause::{Cause, Facts};
@@ -87,6 +87,18 @@ pub(super) fn failing_dead_letters(share: &ShareGroup) -> Option<Cause> {
          retention deletes it"
     );
     Some(Cause::stalled("dead_letters_failing", text, next))
+}
+
+pub(super) fn delay_beyond_retention(delay_ms: u64, kept_ms: u64) -> Cause {
+    let text = format!(
+        "the group gets its records after {}, but the topic keeps them for only {}, so they may expire undelivered",
+        types::readable::millis(delay_ms),
+        types::readable::millis(kept_ms)
+    );
+    let next = format!(
+        "lower `{DELIVERY_DELAY_MS}`, or extend the topic's retention. The records that are left are then delivered"
+    );
+    Cause::stalled("delay_beyond_retention", text, next)
 }
 
 /// This holds back due records even while others flow.

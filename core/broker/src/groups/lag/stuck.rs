@@ -1,4 +1,5 @@
-//! Finds what stops a part of a share group until someone acts: a dead record without its letter, or a stuck key.
+//! Finds what stops a part of a share group until someone acts: a dead record without its letter, a stuck key, or a
+//! delay that its records do not survive.
 //!
 //! The lag shows neither. On a quiet topic nothing else waits, and on a busy one the other records progress.
 
@@ -48,6 +49,10 @@ impl Watch {
         let Some(topic) = topic else { return stuck };
         let config = ctx.meta.share_config(&key.group);
         let in_flight = ctx.positions.in_flight.get(key);
+        let outlasts_records = config
+            .delay
+            .as_ref()
+            .is_some_and(|delay| delay.outlasted_limit_ms(&ctx.meta.config(key.topic)).is_some());
         let mut overdue = |suspect: Suspect| {
             let since = before.get(&suspect).copied().unwrap_or(ctx.rt.now);
             self.since.insert(suspect, since);
@@ -64,10 +69,11 @@ impl Watch {
                 failed.and_then(|it| overdue(Suspect { partition, offset: it.offset, is_dead: false }));
             let is_spent = failed.is_some_and(|it| it.deliveries >= config.delivery_limit);
             let is_hung = in_flight.is_some_and(|it| it.hung.contains(&chain.span().start()));
-            if lacks_letter || is_spent || is_hung || failing_for.is_some() {
+            let needs_operator = lacks_letter || is_spent || is_hung || outlasts_records;
+            if needs_operator || failing_for.is_some() {
                 stuck.ranges.insert(chain.leaf().seq.0);
             }
-            stuck.needs_operator |= lacks_letter || is_spent || is_hung;
+            stuck.needs_operator |= needs_operator;
             stuck.failing_for = stuck.failing_for.max(failing_for);
         }
         self.stuck_since = (!stuck.ranges.is_empty()).then(|| self.stuck_since.unwrap_or(ctx.rt.now));

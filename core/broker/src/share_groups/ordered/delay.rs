@@ -147,11 +147,12 @@ impl Timing {
     ) -> Result<WallTime, DeadCause> {
         let requested = time.requested.ok_or(DeadCause::MalformedTime)?;
         let appended_at = time.appended_at.max(clock.latest_moment_of(time.appended_at));
-        let is_too_late = self.delay.after_append_ms > self.kept_ms
-            || requested.0 > appended_at.0.saturating_add(self.kept_ms);
-        let due = requested.max(delay_end);
         // Retention deletes whole segments, so a record may have lasted until its time after all.
-        if is_too_late && due > clock.wall { Err(DeadCause::TimeTooLate) } else { Ok(due) }
+        if requested.0 > appended_at.0.saturating_add(self.kept_ms) && requested > clock.wall {
+            return Err(DeadCause::TimeTooLate);
+        }
+        // A fixed delay that is too long kills nothing: the config can be corrected, and a header cannot.
+        Ok(requested.max(delay_end))
     }
 }
 

@@ -93,6 +93,14 @@ impl ShareConfig {
     }
 }
 
+impl Delay {
+    /// The topic's age limit, if retention may delete records before their fixed delay is over.
+    #[must_use]
+    pub fn outlasted_limit_ms(&self, topic: &settings::TopicConfig) -> Option<u64> {
+        topic.unread_age_limit().filter(|kept_ms| self.after_append_ms >= (*kept_ms).max(1))
+    }
+}
+
 impl Default for ShareConfig {
     /// That of a group without settings, in a cluster without any.
     fn default() -> Self {

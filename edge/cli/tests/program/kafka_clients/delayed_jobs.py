@@ -76,9 +76,12 @@ def main() -> None:
             assert min(seen[group]["soon"], seen[group]["keyless"]) >= soon, (group, soon, seen[group])
             equal(letters(group, 3), [(4, MALFORMED), (5, MALFORMED), (6, TOO_LATE)])
         assert seen["ordered"]["behind-soon"] >= seen["ordered"]["soon"], seen
-        equal(letters("outlasting", len(jobs)), [(offset, TOO_LATE) for offset in range(len(jobs))])
-        described = json.loads(malachi("group describe jobs outlasting --json"))
-        equal(described["share"]["dead_records_total"], len(jobs))
+        described = json.loads(malachi("group describe jobs unordered --json"))
+        equal(described["share"]["dead_records_total"], 3)
+
+        # A delay above the retention has kept its jobs.
+        malachi(f"config set --group outlasting {DELAY}=2000")
+        take_jobs({"outlasting": workers["outlasting"]}, {"outlasting": expected["fixed"]})
 
 
 def take_jobs(workers: dict[str, ShareConsumer], expected: dict[str, set[str]]) -> dict[str, dict[str, int]]:

@@ -53,7 +53,7 @@ fn record_waits_for_the_later_of_its_two_times_unless_it_would_not_last() {
         (0, NOW, Some(NOW + 24 * HOUR), Ok(24 * HOUR)),
         (0, NOW - 1, Some(NOW + 24 * HOUR), Err(DeadCause::TimeTooLate)),
         (0, NOW, Some(u64::MAX), Err(DeadCause::TimeTooLate)),
-        (25 * HOUR, NOW, Some(0), Err(DeadCause::TimeTooLate)),
+        (25 * HOUR, NOW, Some(0), Ok(25 * HOUR)),
         (25 * HOUR, NOW - 26 * HOUR, Some(NOW - 1), Ok(0)),
     ] {
         let found = wait_ms(&timing(delay), &confirmed(), &Arrivals::default(), appended_at, requested);

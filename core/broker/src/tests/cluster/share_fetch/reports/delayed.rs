@@ -1,7 +1,7 @@
-//! What the tools say of records that wait for their time. The wall clocks stand still.
+//! What the tools say of records that wait for their time.
 
 use types::record::Header;
-use types::settings::{DELIVERY_DELAY_MS, DELIVERY_TIME_HEADER, KEY_ORDER};
+use types::settings::{DELIVERY_DELAY_MS, DELIVERY_TIME_HEADER, KEY_ORDER, RETENTION_MS};
 
 use super::*;
 
@@ -43,6 +43,22 @@ fn waiting_records_are_no_lag_on_any_node_and_no_trouble() {
             assert_eq!(it.cluster.nodes[leader].node.group_lags().groups[0].delayed, Some(30));
         }
     }
+}
+
+#[test]
+fn delay_that_outlasts_the_records_is_trouble_and_keeps_them_until_it_is_corrected() {
+    let mut it = Fixture::new(Cluster::with_nodes(3), create("t"));
+    it.cluster.succeed(it.node, set(ConfigScope::Topic(name("t")), RETENTION_MS, "3600000"));
+    it.configure(DELIVERY_DELAY_MS, "7200000");
+    it.produce(3);
+    assert_eq!(it.deliver("a", 10), []);
+    it.cluster.advance(2 * SECOND);
+    assert_eq!(it.measured_state(), GroupState::Stalled);
+    it.expect_cause("delay_beyond_retention");
+
+    it.configure(DELIVERY_DELAY_MS, "1000");
+    assert_eq!(it.deliver("a", 10), [(0, 3, 1)]);
+    assert!(!it.measured_state().is_trouble());
 }
 
 #[test]
