@@ -173,7 +173,7 @@ impl Sessions {
             screened.is_any_withheld |= is_withheld;
         }
         // Otherwise a client that cannot move would keep Metadata from ever naming the leader.
-        if leads_all {
+        if leads_all && !screened.granted.is_empty() {
             entry.next_claim.stamp(ctx.rt.wall);
         }
         screened
