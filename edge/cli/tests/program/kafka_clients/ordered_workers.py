@@ -38,6 +38,8 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 
 # The run ends if no record is processed for this long. Only after a crash does it also wait for a lock.
 PATIENCE_SECONDS = 60
+# Until the first job. On a busy machine, a JVM alone takes over a minute to start.
+START_SECONDS = 300
 # A node retries an acknowledgement for 4 s. One that took nearly as long has met a stalled machine.
 SLOW_COMMIT_SECONDS = 3
 # A busy broker's idea of the time is a little old, so a worker relies on only this part of its lock.
@@ -75,8 +77,15 @@ class Commit:
     errors: list[str]
 
 
+@dataclass(frozen=True)
+class Starting:
+    """Shows those who watch the log that the run goes on, although no worker has had a job yet."""
+
+    seconds: int
+
+
 class Log:
-    """One line of JSON for each hold or commit. A line is one append, so it survives its worker's crash."""
+    """One line of JSON for each entry. A line is one append, so it survives its worker's crash."""
 
     def __init__(self, path: Path):
         self.output = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
@@ -86,20 +95,21 @@ class Log:
         self.commits: list[Commit] = []
         self.processed: set[tuple[str, int]] = set()
 
-    def write(self, entries: list[Hold] | list[Commit]) -> None:
+    def write(self, entries: list[Hold] | list[Commit] | list[Starting]) -> None:
         lines = [json.dumps({"kind": type(entry).__name__} | vars(entry)) + "\n" for entry in entries]
         os.write(self.output, "".join(lines).encode())
 
     def read_on(self) -> None:
         *lines, self.unread = (self.unread + self.input.read()).split("\n")
         for fields in map(json.loads, lines):
-            if fields.pop("kind") == "Commit":
-                self.commits.append(Commit(**fields))
-                continue
-            hold = Hold(**fields)
-            self.holds.append(hold)
-            if hold.is_processed:
-                self.processed.add((hold.key, hold.number))
+            match fields.pop("kind"):
+                case "Commit":
+                    self.commits.append(Commit(**fields))
+                case "Hold":
+                    hold = Hold(**fields)
+                    self.holds.append(hold)
+                    if hold.is_processed:
+                        self.processed.add((hold.key, hold.number))
 
 
 def main() -> int:
@@ -166,10 +176,12 @@ def run(options: argparse.Namespace, log: Log) -> Counter[str]:
     is_over = threading.Event()
     threading.Thread(target=await_end, args=(options.seconds, is_over), daemon=True).start()
     written = Counter()
-    progress_at = time.monotonic()
     patience = PATIENCE_SECONDS + (options.lock_seconds if options.crashes else 0)
     workers = JavaWorkers(options) if options.java else Workers(options)
     with workers, open_producer(options) as send:
+        send(next_records(written, options.keys))
+        await_first_job(workers, log)
+        progress_at = time.monotonic()
         while time.monotonic() - progress_at < patience:
             workers.replace_crashed()
             before = len(log.processed)
@@ -177,7 +189,7 @@ def run(options: argparse.Namespace, log: Log) -> Counter[str]:
             if len(log.processed) > before:
                 progress_at = time.monotonic()
             backlog = written.total() - len(log.processed)
-            if written and is_over.is_set():
+            if is_over.is_set():
                 workers.stop_crashes()
                 if backlog <= 0:
                     break
@@ -185,6 +197,17 @@ def run(options: argparse.Namespace, log: Log) -> Counter[str]:
                 send(next_records(written, options.keys))
             time.sleep(0.05)
     return written
+
+
+def await_first_job(workers: Workers | JavaWorkers, log: Log) -> None:
+    for seconds in range(START_SECONDS):
+        workers.replace_crashed()
+        log.read_on()
+        if log.holds:
+            return
+        log.write([Starting(seconds)])
+        time.sleep(1)
+    sys.exit("no worker has had a job")
 
 
 def await_end(seconds: float | None, is_over: threading.Event) -> None:
