@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::machine::Version;
+use metadata::vnode::{Chain, Live};
 use types::collections::{SortedMap, SortedSet};
 use wire::redelivery::{Letter, Purpose, Redeliver};
 use wire::{Payload, Reason};
@@ -73,6 +74,40 @@ struct Read {
     end: u64,
 }
 
+/// Where the offsets from a given one up to `end` can be read.
+struct Source {
+    /// `None` if they have expired.
+    partition: Option<u32>,
+    end: u64,
+}
+
+impl Source {
+    /// A split may have moved the record to another partition, which keeps it after the letter's own has passed it.
+    fn of(topic: Live<'_>, partition: u32, offset: u64) -> Option<Self> {
+        let chain = topic.chain(partition)?;
+        let start = start_of(topic, chain);
+        if start <= offset {
+            return Some(Self { partition: Some(partition), end: u64::MAX });
+        }
+        let Some(link) = chain.locate(offset) else {
+            let end = chain.links().map(|link| link.base).find(|base| *base > offset).unwrap_or(start);
+            return Some(Self { partition: None, end });
+        };
+        let shares_link =
+            |other: &Chain<'_>| other.link(link.range.seq).is_some_and(|own| own.base == link.base);
+        let mut end = link.end.map_or(start, |end| end.min(start));
+        for other in topic.row().partitions_in(topic.range(link.range.seq)?.span) {
+            let Some(chain) = topic.chain(other.number).filter(shares_link) else { continue };
+            let start = start_of(topic, chain);
+            if start <= offset {
+                return Some(Self { partition: Some(other.number), end });
+            }
+            end = end.min(start);
+        }
+        Some(Self { partition: None, end })
+    }
+}
+
 impl Search<'_> {
     /// Returns as many of the first letters as it has time for, and at least one.
     async fn run(&self, letters: &[Letter]) -> Result<Vec<Sought>, Reason> {
@@ -110,19 +145,15 @@ impl Search<'_> {
         let topic = self.key.topic;
         let first = offsets[0];
         let nothing_below = |end: u64| Ok(Read { records: Vec::new(), end });
-        let start = self.job.with(move |ctx| {
-            let live = ctx.meta.resolve(topic).ok()?;
-            Some(start_of(live, live.chain(partition)?))
-        });
-        if let Some(start) = start.await.filter(|start| first < *start) {
-            return nothing_below(start);
-        }
+        let source = self.job.with(move |ctx| Source::of(ctx.meta.resolve(topic).ok()?, partition, first));
+        let source = source.await.unwrap_or(Source { partition: Some(partition), end: u64::MAX });
+        let Some(partition) = source.partition else { return nothing_below(source.end) };
         // Kafka's offsets are signed.
         if i64::try_from(first).is_err() {
             return nothing_below(u64::MAX);
         }
         let bytes_max = (offsets.len() * READ_BYTES_PER_OFFSET).min(READ_BYTES_MAX);
-        let until = offsets[offsets.len() - 1].saturating_add(1);
+        let until = offsets[offsets.len() - 1].saturating_add(1).min(source.end);
         let part = PartitionFetch {
             topic,
             partition,
@@ -156,7 +187,7 @@ impl Search<'_> {
                 Some(Err(fetch::Error::NoSuchPartition)) => return nothing_below(u64::MAX),
                 Some(Err(_)) | None => break,
             };
-            let end = data.next.min(data.frames.end_within(DECODED_BYTES_MAX));
+            let end = data.next.min(data.frames.end_within(DECODED_BYTES_MAX)).min(source.end);
             if end > first {
                 fetched.memory.resize(fetched.memory.amount() + data.frames.decoded_bytes_max());
                 let within: Vec<u64> = offsets.iter().copied().take_while(|it| *it < end).collect();
