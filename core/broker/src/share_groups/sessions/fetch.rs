@@ -43,6 +43,8 @@ pub(super) struct Fetch {
     pub(super) deadline: Instant,
     /// See [`share::Sharing::turn`].
     pub(super) member_turn: Option<Turn>,
+    /// See [`share::Sharing::needs_leader`].
+    pub(super) needs_leader: bool,
     /// The topic after the one that was last asked for.
     pub(super) turn: usize,
     pub(super) _slot: Charge,

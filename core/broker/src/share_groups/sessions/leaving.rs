@@ -25,7 +25,7 @@ const TIME_TO_MOVE: Duration = Duration::from_secs(1);
 const REFUSAL_GAP_MAX: Duration = Duration::from_secs(2);
 
 /// The partitions that ordered groups have fetched here while this node led them. Others are served wherever they are
-/// asked for.
+/// asked for, except to a client that needs the leader: its Metadata may be from before this node restarted.
 #[derive(Debug, Default)]
 pub(super) struct Led(SortedMap<TopicId, SortedSet<u32>>);
 
@@ -147,6 +147,7 @@ impl Sessions {
         key: &Key,
         topic: TopicId,
         all: Vec<Readable>,
+        needs_leader: bool,
     ) -> Screened {
         let mut screened = Screened::default();
         let members = self.connections.get_mut(&key.connection);
@@ -159,8 +160,8 @@ impl Sessions {
                 self.led.0.entry(topic).or_default().insert(partition.number);
                 entry.departure.refusals.remove(&partition);
             }
-            let has_moved =
-                is_elsewhere && self.led.0.get(&topic).is_some_and(|it| it.contains(&partition.number));
+            let was_led = self.led.0.get(&topic).is_some_and(|it| it.contains(&partition.number));
+            let has_moved = is_elsewhere && (was_led || needs_leader);
             let is_withheld =
                 ctx.rt.is_shutting_down() || has_moved && entry.departure.refuses(ctx, partition);
             if !is_withheld {

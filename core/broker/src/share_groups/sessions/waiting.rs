@@ -86,6 +86,7 @@ impl Sessions {
             locked_after: None,
             began_at: deps.ctx.rt.now,
             member_turn: sharing.turn,
+            needs_leader: sharing.needs_leader,
             deadline: deps.ctx.rt.now.plus(request.wait.min(WAIT_MAX)),
             turn: 0,
             _slot: slot,
@@ -245,13 +246,14 @@ impl Sessions {
             self.lines.restart_timer(deps.ctx, line);
         }
         let is_woken = topic.is_woken;
+        let needs_leader = fetch.needs_leader;
         let is_elsewhere = topic.is_elsewhere;
         let turn = fetch.member_turn.filter(|_| !is_elsewhere);
         let waited_ms = now.since(fetch.began_at).as_millis().try_into().unwrap_or(u32::MAX);
         let partitions = leader::readable(deps, &topic.wanted, fetch.is_committed);
         let records_max = if is_elsewhere || !fetch.takes_records() { 0 } else { fetch.records_left };
         let Screened { kept, granted: partitions, is_any_withheld } = if records_max > 0 {
-            self.screen(deps.ctx, &session, key.topic, partitions)
+            self.screen(deps.ctx, &session, key.topic, partitions, needs_leader)
         } else {
             Screened { kept: partitions.clone(), granted: partitions, is_any_withheld: false }
         };

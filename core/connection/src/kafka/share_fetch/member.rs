@@ -68,7 +68,11 @@ pub(super) fn sharing(cx: &Call, session: &Session) -> Sharing {
             elsewhere.push(wanted);
         }
     }
-    Sharing { elsewhere, turn: session.habits.takes_turns.then(|| turn(cx, session, Purpose::Take)) }
+    Sharing {
+        elsewhere,
+        turn: session.habits.takes_turns.then(|| turn(cx, session, Purpose::Take)),
+        needs_leader: cx.state(|state| state.is_librdkafka),
+    }
 }
 
 /// Returns whether a fetch may go on to lock records. It would be in vain while the session has a job of another topic.
@@ -133,7 +137,7 @@ async fn busy_topics(
         topics: topics.into_iter().map(|topic| Wanted { topic, partitions: [].into() }).collect(),
         records_max: 1,
         wait,
-        sharing: Sharing { elsewhere: Vec::new(), turn: Some(turn(cx, session, purpose)) },
+        sharing: Sharing { turn: Some(turn(cx, session, purpose)), ..Sharing::default() },
     };
     match cx.send(Request::Acquire(request)).await {
         Ok(Reply::Acquired(acquired)) => acquired.busy,

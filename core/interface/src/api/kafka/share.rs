@@ -118,6 +118,8 @@ pub struct Sharing {
     pub elsewhere: Vec<Wanted>,
     /// Set if the member of an ordered group may have only one batch of records at a time.
     pub turn: Option<Turn>,
+    /// Whether the client drops an acknowledgement once Metadata names another leader than the node that delivered.
+    pub needs_leader: bool,
 }
 
 #[derive(Clone, Copy, Debug)]

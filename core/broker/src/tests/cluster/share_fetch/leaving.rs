@@ -102,6 +102,19 @@ fn former_leader_grants_nothing_and_stays_named_until_the_job_is_acknowledged() 
 }
 
 #[test]
+fn client_that_needs_the_leader_is_sent_away_by_a_node_that_has_never_led() {
+    let mut it = Fixture::with_running_job(3);
+    it.node = 1;
+    it.open("b");
+    let mut request = acquire("b", vec![wanted(it.topic, 0)], 1, SECOND / 10);
+    let share::Request::Acquire(fetch) = &mut request else { unreachable!() };
+    fetch.sharing.needs_leader = true;
+    let acquired = as_acquired(it.cluster.call(1, request));
+    assert!(acquired.locked.is_empty() && !acquired.failed.is_empty());
+    assert_eq!(it.deliver("c", 1), [(1, 2, 1)]);
+}
+
+#[test]
 fn client_that_cannot_move_is_served_again_but_does_not_keep_the_leader() {
     let mut it = Fixture::with_running_job(3);
     assign(&mut it.cluster, &[1, 2, 0], When::Now);

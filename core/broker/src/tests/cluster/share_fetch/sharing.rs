@@ -19,7 +19,7 @@ impl Fixture {
             topics: vec![wanted(self.topic, 0)],
             records_max: 1,
             wait: WAIT,
-            sharing: Sharing { elsewhere: Vec::new(), turn },
+            sharing: Sharing { turn, ..Sharing::default() },
         };
         self.cluster.nodes[node].send(share::Request::Acquire(request))
     }
@@ -153,7 +153,7 @@ fn empty_fetch_waits_only_until_its_member_has_a_record_elsewhere() {
             topics: vec![wanted(empty, 0)],
             records_max: 1,
             wait: 20 * SECOND,
-            sharing: Sharing { elsewhere: vec![wanted(it.topic, 0)], turn: None },
+            sharing: Sharing { elsewhere: vec![wanted(it.topic, 0)], ..Sharing::default() },
         });
         let fetch = it.cluster.nodes[it.node].send(request);
         it.cluster.advance(2 * SECOND);
