@@ -16,10 +16,9 @@ const TARGETS: &str = "--lib --bins --tests --examples";
 
 /// Process tests that keep the processors busy against the clock of a lock, a login or a timeout. Beside others they
 /// would get too little done before it ends, so they run afterwards, one at a time.
-const RUN_ALONE: [&str; 4] = [
-    "kafka_clients::ordered_queue::keys_stay_in_order_through_crashes_failovers_handovers_and_a_split",
+const RUN_ALONE: [&str; 3] = [
+    "kafka_clients::ordered_queue::",
     "loadtest::tail_measures_end_to_end_latency",
-    "replay::long_replay_resumes_after_a_restart_and_keeps_each_keys_order_through_splits",
     "security::logins::two_hundred_consumers_from_one_address_return_after_a_restart_for_one_hash",
 ];
 
