@@ -235,6 +235,25 @@ summary! {
     /// Their acknowledgements that a later leader has confirmed, and those that were confirmed in a later session.
     ordered_acks_inherited,
     ordered_acks_reconnected,
+    /// The jobs of buffering workers, those that outlast a lock, and those that a fault has kept in the buffer.
+    buffered_jobs,
+    buffered_jobs_slow,
+    buffered_jobs_excused,
+    /// Their requests that were sent while another node had one of the same worker.
+    buffered_requests_at_once,
+    /// Deliveries of records that an ordered group has kept beyond its delivery limit.
+    ordered_retries_at_limit,
+    /// The records of redeliveries, by their verdicts, and those that a worker then got.
+    redeliveries_sent,
+    redeliveries_repeated,
+    redeliveries_removed,
+    redeliveries_run,
+    /// Deliveries that had a time to wait for, and records whose time is invalid.
+    delayed_deliveries,
+    delayed_records_invalid,
+    /// Planned stops under share groups, and the partitions that a stopping node has answered without an error.
+    queue_stops,
+    queue_fetches_while_stopping,
     /// Dead letters found on the disks, and runs in which `explain` had to say why some were not written.
     dead_letters,
     dead_letters_explained,

@@ -181,7 +181,7 @@ impl Host for World {
         ensure(was_leaving, "REPLY", || format!("node {id} left without a shutdown request"))?;
         self.clock.log(|| format!("node {id} finished its graceful shutdown"));
         self.clock.schedule_in(1, SimEvent::FinishShutdown((id, self.nodes[&id].boot_id)));
-        Ok(())
+        self.check_planned_stop(id)
     }
 
     fn suspended(&mut self, id: NodeId) -> Result<(), Violation> {

@@ -157,7 +157,14 @@ fn queues() {
     exceeds(&total, &[("ordered_tombstones", 200), ("ordered_records_waited", 500)]);
     exceeds(&total, &[("ordered_records_stuck", 10), ("ordered_locks_renewed", 20)]);
     exceeds(&total, &[("ordered_locks_split", 0), ("ordered_acks_inherited", 5)]);
-    exceeds(&total, &[("ordered_acks_reconnected", 20)]);
+    exceeds(&total, &[("ordered_acks_reconnected", 20), ("ordered_retries_at_limit", 5)]);
+    exceeds(
+        &total,
+        &[("buffered_jobs", 2000), ("buffered_jobs_slow", 20), ("buffered_requests_at_once", 1000)],
+    );
+    exceeds(&total, &[("redeliveries_run", 50), ("redeliveries_repeated", 10), ("redeliveries_removed", 10)]);
+    exceeds(&total, &[("delayed_deliveries", 500), ("delayed_records_invalid", 5)]);
+    exceeds(&total, &[("queue_stops", 2), ("queue_fetches_while_stopping", 10)]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::metadata::leader_calls::Retry;
 use crate::payload::FoundRecord;
+use crate::probe::probe;
 use crate::runtime::{ProposalError, VnodeResult};
 
 /// A redelivery waits for this much room, unless it has fewer letters. Each one has a look-ahead read again.
@@ -124,6 +125,7 @@ impl Reopen {
                 }
                 room -= 1;
             }
+            probe!("share: a record is redelivered", verdict == Verdict::Sent && delivers);
             if verdict == Verdict::Sent {
                 command.records.push(record);
             }

@@ -33,6 +33,8 @@ pub(in crate::cluster) struct Clocks {
     nodes: SortedMap<NodeId, NodeClock>,
     /// The virtual time at which each segment opened.
     pub(in crate::cluster) opened_at: SortedMap<SegmentId, u64>,
+    /// Another world needs the cluster time, and has its own retention.
+    is_only_time: bool,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +47,10 @@ struct NodeClock {
 }
 
 impl Clocks {
-    pub(super) fn configure(config: &mut Config) {
+    pub(super) fn configure(&self, config: &mut Config) {
+        if self.is_only_time {
+            return;
+        }
         config.set_limit("retention.range.bytes", None);
         config.set("retention.ms", AGE_MAX_MS);
         // The admin workload may delete a bound policy, after which the topic would keep everything.
@@ -55,6 +60,11 @@ impl Clocks {
 }
 
 impl World {
+    /// Has the nodes of another world run [`ClusterClock`]. Call it before they boot.
+    pub(super) fn use_cluster_time(&mut self) {
+        self.records.loss.clocks = Some(Clocks { is_only_time: true, ..Clocks::default() });
+    }
+
     fn true_time(&self) -> u64 {
         WALL_MS + self.clock.now / 1000
     }
@@ -113,7 +123,8 @@ impl World {
     }
 
     pub(super) fn check_expiry_time(&self, segment: SegmentId) -> Result<(), Violation> {
-        let opened_at = self.records.loss.clocks.as_ref().and_then(|clocks| clocks.opened_at.get(&segment));
+        let clocks = self.records.loss.clocks.as_ref().filter(|clocks| !clocks.is_only_time);
+        let opened_at = clocks.and_then(|clocks| clocks.opened_at.get(&segment));
         let Some(age_ms) = opened_at.map(|at| (self.clock.now - at) / 1000) else { return Ok(()) };
         ensure(age_ms + SAMPLE_ERROR_MS >= AGE_MAX_MS, "EXPIRED-EARLY", || {
             format!("{segment} expired {age_ms} ms after it opened")
@@ -159,7 +170,7 @@ impl World {
         Ok(true)
     }
 
-    fn set_clock_errors(&mut self, ids: &[NodeId], error_ms: i64) {
+    pub(super) fn set_clock_errors(&mut self, ids: &[NodeId], error_ms: i64) {
         for id in ids {
             self.clock.log(|| format!("the clock of node {id} is off by {error_ms} ms"));
             self.node_clock(*id).expect("every node has booted").error_ms = error_ms;

@@ -80,8 +80,8 @@ impl Loss {
             config.set_limit("retention.ms", self.history_ms);
             config.retention.interval = Duration::from_millis(500);
         }
-        if self.clocks.is_some() {
-            Clocks::configure(config);
+        if let Some(clocks) = &self.clocks {
+            clocks.configure(config);
         }
     }
 

@@ -4,17 +4,21 @@
 //! - `QUEUE-LOST`: a finished record was accepted, has a dead letter, was discarded or removed, or precedes the start
 //!   that the operator chose.
 //! - `QUEUE-ACK`: a confirmed acknowledgement is stored. No fetch that begins after a confirmed accept delivers the
-//!   record, unless the group was reset.
+//!   record, unless the group was reset or asked to take it again.
 //! - `QUEUE-HOLDER`: while a session certainly holds a record, nobody gets it and no other acknowledgement succeeds.
 //! - `QUEUE-COUNT`: a stored count never falls, rises by one at a time, and keeps the limit. A delivery has the next
 //!   count. Where no delivery can be lost, each stored count is that of one, so returned offsets keep theirs.
+//!   An ordered group without a dead-letter topic keeps a record at the limit, and repeats that count.
 //!
-//! A group that keeps its keys in order has further rules, in [`order`].
+//! A group that keeps its keys in order has further rules, in [`order`]. There are also those of [`delay`] and
+//! [`redelivery`].
 //!
 //! The worlds check `QUEUE-BOUND` and `QUEUE-LIVENESS` themselves. A request without a definite answer may or may not
 //! have taken effect. All times are in microseconds, and events of the same time may have had any order.
 
+mod delay;
 mod order;
+mod redelivery;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +26,9 @@ use metadata::vnode::DeadCause;
 use types::ResetEpoch;
 use types::collections::SortedMap;
 
+pub(crate) use self::delay::Due;
 pub(crate) use self::order::{Lock, first_free};
+pub(crate) use self::redelivery::{Outcome, Redelivery};
 use super::{Violation, ensure};
 
 type Checked = Result<(), Violation>;
@@ -37,6 +43,7 @@ pub(crate) struct Story {
     pub(crate) points: Vec<Point>,
     /// The stored locks on it, which only an ordered group has.
     pub(crate) locks: Vec<Lock>,
+    pub(crate) redeliveries: Vec<Redelivery>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +55,8 @@ pub(crate) struct Delivery {
     pub(crate) count: u16,
     /// When the fetch began, a follower had applied a reset that the leader had not.
     pub(crate) may_precede_reset: bool,
+    /// When the application of a buffering worker got it. `None` if it never did, or if a fault excuses the wait.
+    pub(crate) seen_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -119,6 +128,9 @@ impl State {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
     pub(crate) lock_min: u64,
+    pub(crate) backoff_min: u64,
+    /// Whether a record that has used its deliveries is tried again instead of dying.
+    pub(crate) keeps_exhausted: bool,
     pub(crate) limit_min: u16,
     pub(crate) limit_max: u16,
     /// Whether it may have lacked a dead-letter topic.
@@ -138,6 +150,7 @@ pub(crate) struct Case<'a> {
     pub(crate) rules: Rules,
     /// When the record was first sent to the cluster.
     pub(crate) sent_at: u64,
+    pub(crate) due: Due,
     /// From when the log may lack it for another reason than retention.
     pub(crate) removable_from: u64,
     /// Otherwise a record that was once delivered can be read until it expires.
@@ -166,12 +179,14 @@ impl Story {
         self.points[first..].iter().take_while(move |point| point.at <= to).map(|point| point.state)
     }
 
-    /// Whether the group may have been reset between the delivery's lock and `time`.
+    /// Whether the group may have been reset, or the record redelivered, between the delivery's lock and `time`.
     fn is_reset_since(&self, delivery: Delivery, time: u64) -> bool {
         let is_reset = |pair: &[Point]| {
             pair[0].epoch != pair[1].epoch && (delivery.asked_at..=time).contains(&pair[1].at)
         };
-        delivery.may_precede_reset || self.points.windows(2).any(is_reset)
+        delivery.may_precede_reset
+            || self.points.windows(2).any(is_reset)
+            || self.may_reopen(delivery.asked_at, time)
     }
 
     /// Whether such an acknowledgement may have taken effect between the two times.
@@ -189,9 +204,13 @@ impl Case<'_> {
     /// Takes the record's dead letters out of `letters`.
     pub(crate) fn check(&self, letters: &mut Letters) -> Checked {
         self.check_holders()?;
+        self.check_repeated_jobs()?;
+        self.check_time()?;
         if self.story.points.is_empty() {
             return Ok(());
         }
+        self.check_backoff()?;
+        self.check_redeliveries()?;
         for acknowledgement in &self.story.acknowledgements {
             if let Answer::ConfirmedAt(at) = acknowledgement.answer
                 && acknowledgement.action != Action::Renew
@@ -207,11 +226,21 @@ impl Case<'_> {
 
     /// Until when the lock of a delivery cannot have ended. That may be before it was received.
     pub(crate) fn held_until(&self, delivery: Delivery) -> u64 {
-        let mut until = delivery.asked_at + self.rules.lock_min;
+        self.held_with_credit(delivery, 0)
+    }
+
+    /// The same, if the lock's first duration were longer by `credit`.
+    fn held_with_credit(&self, delivery: Delivery, credit: u64) -> u64 {
+        let mut until = delivery.asked_at + credit + self.rules.lock_min;
         for acknowledgement in &self.story.acknowledgements {
             let Acknowledgement { action, sent_at, answer, .. } = *acknowledgement;
             // A member's request may still be in flight when the member's next session gets the record again.
-            let may_be_late = self.rules.is_ordered && answer == Answer::Unknown;
+            let is_in_flight = match answer {
+                Answer::Unknown => true,
+                Answer::Refused => false,
+                Answer::ConfirmedAt(at) => at > delivery.asked_at,
+            };
+            let may_be_late = self.rules.is_ordered && is_in_flight;
             let holder = self.story.deliveries[acknowledgement.delivery].holder;
             if holder != delivery.holder || sent_at < delivery.asked_at && !may_be_late {
                 continue;
@@ -280,7 +309,10 @@ impl Case<'_> {
 
     fn check_delivery_count(&self, delivery: Delivery) -> Checked {
         let explains = |state: State| match state {
-            State::Available(count) => count + 1 == delivery.count,
+            State::Available(count) => {
+                let may_stay = self.rules.keeps_exhausted && count >= self.rules.limit_min;
+                count + 1 == delivery.count || may_stay && count == delivery.count
+            }
             State::Expired => true,
             State::NoRow | State::Dead(..) | State::Finished => false,
         };
@@ -293,7 +325,10 @@ impl Case<'_> {
         let mut before = Point::default();
         let mut reset_at = 0;
         for &after in &self.story.points {
-            let is_reset = before.epoch != after.epoch || before.state == State::NoRow;
+            let is_reopened = after.state == State::Available(0)
+                && before.state != after.state
+                && self.story.may_reopen(after.at, after.at);
+            let is_reset = before.epoch != after.epoch || before.state == State::NoRow || is_reopened;
             match after.state {
                 _ if before.state == after.state => {}
                 State::Finished => {
@@ -335,11 +370,14 @@ impl Case<'_> {
         let State::Available(stored) = before else { return false };
         let rules = self.rules;
         let (count, has_cause) = match after.state {
-            State::Available(count) => (count, count < rules.limit_max),
-            State::Dead(count, DeadCause::DeliveryLimit) => (count, count >= rules.limit_min),
+            State::Available(count) => (count, count < rules.limit_max || rules.keeps_exhausted),
+            State::Dead(count, DeadCause::DeliveryLimit) => {
+                (count, count >= rules.limit_min && !rules.keeps_exhausted)
+            }
             State::Dead(count, DeadCause::Rejected) => {
                 (count, self.story.may_have(Action::Reject, reset_at, after.at))
             }
+            State::Dead(count, cause) => return count == stored && self.due == Due::Never(cause),
             _ => return false,
         };
         let is_seen = self.story.deliveries.iter().any(|it| it.count == count && it.asked_at <= after.at);

@@ -5,6 +5,8 @@ use super::*;
 
 const RULES: Rules = Rules {
     lock_min: 100,
+    backoff_min: 0,
+    keeps_exhausted: false,
     limit_min: 3,
     limit_max: 3,
     may_discard: false,
@@ -17,6 +19,7 @@ const NEVER: u64 = u64::MAX;
 struct Fixture {
     story: Story,
     rules: Rules,
+    due: Due,
     removable_from: u64,
     may_compact: bool,
     doubts: [u64; 2],
@@ -43,6 +46,7 @@ impl Fixture {
         let it = Self {
             story: Story::default(),
             rules: RULES,
+            due: Due::At(0),
             removable_from: NEVER,
             may_compact: true,
             doubts: [NEVER; 2],
@@ -73,6 +77,7 @@ impl Fixture {
             received_at,
             count,
             may_precede_reset: false,
+            seen_at: None,
         });
         self
     }
@@ -87,6 +92,17 @@ impl Fixture {
         self.sent(20, Action::Accept, Answer::ConfirmedAt(30))
     }
 
+    /// The application gets the last delivery.
+    fn seen(mut self, at: u64) -> Self {
+        self.story.deliveries.last_mut().expect("it was delivered").seen_at = Some(at);
+        self
+    }
+
+    fn redelivered(mut self, sent_at: u64, outcome: Outcome) -> Self {
+        self.story.redeliveries.push(Redelivery { sent_at, answered_at: sent_at + 10, outcome });
+        self
+    }
+
     fn locked(mut self, from: u64, until: u64) -> Self {
         self.story.locks.push(Lock { from, until });
         self
@@ -97,6 +113,7 @@ impl Fixture {
             story: &self.story,
             rules: self.rules,
             sent_at: 5,
+            due: self.due,
             removable_from: self.removable_from,
             may_compact: self.may_compact,
             doubts: &self.doubts,
@@ -271,6 +288,55 @@ fn slow_response_is_no_second_holder_of_a_key() {
     let mut earlier = Fixture::ordered().stored(30, Expired);
     earlier.story.deliveries[0].received_at = 160;
     assert_eq!(Fixture::successor().delivered(1, 150, 1).violation_after(&earlier), None);
+}
+
+#[test]
+fn job_that_has_waited_in_a_buffer_must_not_meet_another_of_its_key() {
+    let repeated = |seen_at| Fixture::ordered().seen(seen_at).stored(120, Available(1)).delivered(1, 150, 2);
+    assert_eq!(repeated(15).seen(155).violation(), None);
+    assert_eq!(repeated(140).seen(155).violation(), Some("QUEUE-JOB"));
+    let later = || Fixture::successor().delivered(1, 200, 1).seen(205);
+    let earlier = |seen_at| Fixture::ordered().seen(seen_at).stored(180, Finished);
+    assert_eq!(later().violation_after(&earlier(15)), None);
+    assert_eq!(later().violation_after(&earlier(400)), Some("QUEUE-JOB"));
+}
+
+#[test]
+fn finished_record_returns_only_on_request_and_must_then_run_again() {
+    let finished = || Fixture::new().accepted().stored(25, Finished);
+    let returned = || finished().redelivered(40, Outcome::Sent).stored(45, Available(0));
+    assert_eq!(returned().delivered(1, 60, 1).violation(), None);
+    assert_eq!(returned().stored(70, Finished).violation(), Some("QUEUE-LOST"));
+    let accepted_again = returned().sent(60, Action::Accept, Answer::Unknown).stored(70, Finished);
+    for broken in [
+        finished().stored(45, Available(0)),
+        finished().redelivered(40, Outcome::Sent),
+        finished().redelivered(40, Outcome::Removed),
+        accepted_again.redelivered(80, Outcome::Sent).stored(85, Available(0)),
+    ] {
+        assert_eq!(broken.violation(), Some("QUEUE-REDELIVERY"));
+    }
+}
+
+#[test]
+fn record_waits_for_its_time() {
+    let violation = |due| Fixture { due, ..Fixture::new() }.violation();
+    assert_eq!(violation(Due::At(15)), None);
+    assert_eq!(violation(Due::At(16)), Some("QUEUE-EARLY"));
+    assert_eq!(violation(Due::Never(DeadCause::MalformedTime)), Some("QUEUE-EARLY"));
+    let dead = |due| Fixture { due, ..Fixture::undelivered() }.stored(20, Dead(0, DeadCause::MalformedTime));
+    assert_eq!(dead(Due::Never(DeadCause::MalformedTime)).violation(), None);
+    assert_eq!(dead(Due::At(0)).violation(), Some("QUEUE-COUNT"));
+}
+
+#[test]
+fn ordered_group_backs_off_and_keeps_a_record_at_its_limit() {
+    let rules = Rules { backoff_min: 200, keeps_exhausted: true, limit_min: 2, limit_max: 2, ..RULES };
+    let released = || Fixture { rules, ..Fixture::new() }.stored(120, Available(1));
+    assert_eq!(released().delivered(1, 150, 2).violation(), Some("QUEUE-BACKOFF"));
+    let retried = || released().delivered(1, 250, 2);
+    assert_eq!(retried().stored(360, Available(2)).delivered(1, 600, 2).violation(), None);
+    assert_eq!(retried().stored(360, Dead(2, DeadCause::DeliveryLimit)).violation(), Some("QUEUE-COUNT"));
 }
 
 #[test]

@@ -372,6 +372,7 @@ impl Lookahead {
         if !self.is_free(offset, key, stored, state) {
             self.blocked.insert(offset);
         } else if let Some(time) = self.time_ahead(offset, state.step) {
+            probe!("share: a record waits for its time");
             self.scheduled.insert((time, offset));
             self.behind_scheduled += self.followers_of(key);
         } else if state.step.rules.is_spent(deliveries_of(stored)) {

@@ -25,6 +25,7 @@ use super::queue::stored_locks;
 use crate::api::kafka::share::Purpose;
 use crate::context::Context;
 use crate::jobs::calls::Call as _;
+use crate::probe::probe;
 use crate::share_groups::calls::{AcquireReply, Acquired};
 use crate::share_groups::{Job, ShareGroups};
 
@@ -104,6 +105,7 @@ impl Member {
         let is_busy = self.is_busy(holders);
         let must_yield =
             !is_busy && asker.purpose != Purpose::Confirm && self.offer(asker.node, now, wakeups);
+        probe!("share: a busy member gets no second batch", is_busy);
         if is_busy || must_yield {
             match self.waiters.iter_mut().find(|waiter| waiter.node == asker.node) {
                 Some(waiter) => waiter.is_woken = false,

@@ -15,6 +15,7 @@ use crate::api::kafka::Listener;
 use crate::api::kafka::share::{Action, Member, Partition, Readable, Settlement};
 use crate::context::Context;
 use crate::metadata::{assignments, brokers};
+use crate::probe::probe;
 use crate::share_groups::calls::Grant;
 use crate::share_groups::deliverers::naming_time;
 use crate::share_groups::queue::count;
@@ -164,6 +165,7 @@ impl Sessions {
             let has_moved = is_elsewhere && (was_led || needs_leader);
             let is_withheld =
                 ctx.rt.is_shutting_down() || has_moved && entry.departure.refuses(ctx, partition);
+            probe!("share: a node that stops or has lost a partition grants nothing", is_withheld);
             if !is_withheld {
                 leads_all &= !is_elsewhere;
                 screened.granted.push(readable);

@@ -235,8 +235,17 @@ impl Model {
 
     pub(super) fn identify(&self, topic: usize, record: &Record) -> Result<usize, Violation> {
         let number = (record.timestamp % NUMBERS) as usize;
+        // The Kafka readers drop the headers.
+        let is_same = |own: &Record| {
+            let has_headers =
+                own.headers == record.headers || record.headers.is_empty() && !own.is_tombstone();
+            has_headers
+                && own.key == record.key
+                && own.value == record.value
+                && own.timestamp == record.timestamp
+        };
         let is_known =
-            self.writes.get(number).is_some_and(|write| write.topic == topic && write.record == *record);
+            self.writes.get(number).is_some_and(|write| write.topic == topic && is_same(&write.record));
         ensure(is_known, "INV-3", || format!("nobody wrote {record:?} to {}", topic_name(topic)))?;
         Ok(number)
     }

@@ -101,10 +101,14 @@ impl Model {
         numbers: &[usize],
         producer: Option<batch::Producer>,
     ) -> PartitionProduceData {
-        let records = Vec::from_iter(numbers.iter().map(|number| {
+        let mut buffers = vec![Vec::new(); numbers.len()];
+        let records = Vec::from_iter(numbers.iter().zip(&mut buffers).map(|(number, buffer)| {
             let record = &self.writes[*number].record;
             let value = (!record.is_tombstone()).then_some(&record.value[..]);
-            batch::Record::new(record.timestamp.cast_signed(), record.key.as_deref(), value)
+            let plain = batch::Record::new(record.timestamp.cast_signed(), record.key.as_deref(), value);
+            let Some(header) = record.headers.first().filter(|_| value.is_some()) else { return plain };
+            let name = str::from_utf8(&header.name).expect("a writer's headers have plain names");
+            plain.with_headers(&[(name, &header.value[..])], buffer)
         }));
         let batch = kafka::client::batch(&records, Codec::None, producer);
         PartitionProduceData::default().with_index(partition).with_records(Some(batch))
@@ -232,6 +236,7 @@ impl World {
             if self.chance(0.2) && record.key.is_some() {
                 record = record.into_tombstone();
             }
+            self.schedule_record(&mut record);
             let model = &mut self.careless().model;
             let number = model.add(target.topic, record, now);
             if kind == Kind::Transactional {

@@ -1,7 +1,7 @@
 //! The end of a run with queues: they drain, and then every record's story is checked.
 //!
 //! `QUEUE-LIVENESS`: while the dead-letter topic is unusable, `explain group` says so. Once it is back, every group
-//! finishes every record. Before that, the ordered group must finish all that no dead record holds back.
+//! finishes every record that is due. Before that, the ordered group must finish all that no dead record holds back.
 
 use broker::Reply;
 use metadata::vnode::DeadCause;
@@ -9,10 +9,10 @@ use wire::Payload;
 
 use super::super::model::{Visibility, Write};
 use super::super::{SECOND, state};
-use super::{Checked, GROUPS, ORDERED, Queue, QueueId, STRICT, commands, is_consumable, queues};
+use super::{Checked, ORDERED, Queue, QueueId, STRICT, commands, is_consumable, queues};
 use crate::cluster::records::TIMEOUT;
 use crate::cluster::world::World;
-use crate::invariants::queues::{Case, Letters, Rules, State, Story, first_free};
+use crate::invariants::queues::{Case, Due, Letters, Outcome, Rules, State, Story, first_free};
 use crate::invariants::{Violation, ensure};
 
 /// A new member may have to wait for an abandoned change of offsets, and the late group reads every topic whole.
@@ -24,13 +24,23 @@ impl World {
         if queues(self).groups.is_empty() {
             return Ok(());
         }
-        self.queues_mut().is_draining = true;
+        self.queues_mut().draining_since = Some(self.clock.now);
         if self.takes_dead_letters() && self.chance(0.5) {
             self.refuse_dead_letters()?;
         }
         self.drain_free_keys()?;
         self.await_dead_letter_explanation()?;
         self.restore_dead_letter_topic()?;
+        self.finish_all_records()?;
+        if queues(self).has_redeliveries {
+            self.redeliver_everywhere()?;
+            self.finish_all_records()?;
+        }
+        self.queues_mut().draining_since = None;
+        self.seal_dead_letter_topic()
+    }
+
+    fn finish_all_records(&mut self) -> Checked {
         let deadline = self.clock.now + DRAIN_TIMEOUT;
         while let Some(unfinished) = self.find_unfinished_record() {
             ensure(self.clock.now < deadline, "QUEUE-LIVENESS", || {
@@ -38,8 +48,7 @@ impl World {
             })?;
             self.run_until(self.clock.now + SECOND / 2)?;
         }
-        self.queues_mut().is_draining = false;
-        self.seal_dead_letter_topic()
+        Ok(())
     }
 
     /// The failing keys stay stuck meanwhile, unless their dead letters can be written. No run reaches the bound of the
@@ -79,8 +88,15 @@ impl World {
                 // It need not exist, and nobody may wait for it for good.
                 Some(_) | None => State::Finished,
             };
-            for history in model.histories(topic) {
-                if let Some(index) = first_free(&Vec::from_iter(history.iter().map(state_of))) {
+            let redelivered = Vec::from_iter(queue.into_iter().flat_map(Queue::redelivered));
+            for history in model.histories(topic).filter(|it| !self.may_outwait_run(ORDERED, it[0])) {
+                let states = Vec::from_iter(history.iter().map(state_of));
+                // A redelivered record also waits for the later ones of its key.
+                let has_dead = states.iter().any(|state| matches!(state, State::Dead(..)));
+                if has_dead && history.iter().any(|number| redelivered.contains(number)) {
+                    continue;
+                }
+                if let Some(index) = first_free(&states) {
                     return Some(history[index]);
                 }
             }
@@ -131,8 +147,10 @@ impl World {
     fn find_unfinished_record(&self) -> Option<String> {
         let model = &state(self).model;
         for (number, write) in model.writes.iter().enumerate().filter(|(_, write)| self.is_owed(write)) {
-            for group in GROUPS {
-                if let Some(newest) = self.newest_state(group, write).filter(|newest| !newest.is_over()) {
+            for group in 0..queues(self).groups.len() {
+                if let Some(newest) = self.newest_state(group, write).filter(|newest| !newest.is_over())
+                    && !self.may_outwait_run(group, number)
+                {
                     let id = QueueId { group, topic: write.topic };
                     return Some(format!("{} stays {newest:?} in {id:?}", model.describe(number)));
                 }
@@ -151,9 +169,15 @@ impl World {
                 self.summary.share_locks_certain += coverage.certain;
                 self.summary.ordered_locks_renewed += coverage.renewed;
                 self.summary.ordered_records_waited += coverage.waited;
+                self.summary.ordered_retries_at_limit += coverage.retried_at_limit;
+                self.summary.redeliveries_run += coverage.run_again;
+                self.summary.delayed_deliveries += coverage.delayed;
+                self.summary.delayed_records_invalid += coverage.invalid;
             }
         }
-        Ok(())
+        // It comes last, so that a run reports the harm that a hidden lock has done.
+        let hidden = queues(self).hidden_lock.clone();
+        hidden.map_or(Ok(()), |detail| Err(Violation::new("QUEUE-HIDDEN", detail)))
     }
 
     /// Takes the numbers of one key's records.
@@ -178,6 +202,7 @@ impl World {
                 story: &stories[index],
                 rules,
                 sent_at: model.writes[number].sent_at,
+                due: self.due_time(id.group, &model.writes[number]),
                 removable_from: model.removable_from(number),
                 may_compact: model.may_compact(id.topic),
                 doubts: &queues(self).doubts,
@@ -213,12 +238,32 @@ struct Coverage {
     renewed: u64,
     /// The records of an ordered group that were sent before the previous one of their key was locked.
     waited: u64,
+    /// The deliveries of an ordered group that have followed one at the limit.
+    retried_at_limit: u64,
+    /// The records that were delivered after a confirmed redelivery.
+    run_again: u64,
+    /// The deliveries that had a time to wait for.
+    delayed: u64,
+    /// The records with an invalid time.
+    invalid: u64,
 }
 
 impl Coverage {
     fn of(cases: &[Case<'_>], rules: Rules) -> Self {
         let mut coverage = Self::default();
         for case in cases {
+            let Story { deliveries, redeliveries, .. } = case.story;
+            let at_limit =
+                deliveries.iter().filter(|it| rules.keeps_exhausted && it.count >= rules.limit_max);
+            coverage.retried_at_limit += (at_limit.count() as u64).saturating_sub(1);
+            let mut sent = redeliveries.iter().filter(|it| it.outcome == Outcome::Sent);
+            let last_delivery = deliveries.last().map_or(0, |it| it.received_at);
+            coverage.run_again += u64::from(sent.any(|it| it.sent_at < last_delivery));
+            match case.due {
+                Due::At(at) if at > case.sent_at => coverage.delayed += deliveries.len() as u64,
+                Due::At(_) => {}
+                Due::Never(_) => coverage.invalid += 1,
+            }
             for &delivery in &case.story.deliveries {
                 let until = case.held_until(delivery);
                 coverage.certain += u64::from(delivery.received_at < until);

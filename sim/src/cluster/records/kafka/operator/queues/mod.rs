@@ -10,17 +10,24 @@
 //! | [`LOOSE`] | the latest offset | all records | need one at times |
 //! | [`LATE`] | the earliest offset, once the faults have ended | committed records | do not occur |
 //! | [`ORDERED`] | the earliest offset | either | need a dead letter in most seeds |
+//! | [`BUFFERED`] | the earliest offset | either | need a dead letter in some seeds |
 //!
 //! [`ORDERED`] keeps its [`keys`] in order, and so does [`LATE`] in some seeds. Below machine version 6, neither does.
+//! Only the world `queues` has [`BUFFERED`], which is ordered too. Its workers are [`buffering`].
+//! That world also has [`delays`], [`redeliveries`] and planned [`stops`].
 
+mod buffering;
 mod commands;
 mod dead_letters;
+mod delays;
 mod doubts;
 mod heal;
 mod keys;
 mod progress;
+mod redeliveries;
 mod requests;
 mod sessions;
+mod stops;
 mod workers;
 pub mod world;
 
@@ -32,19 +39,22 @@ use metadata::vnode::{Life, Topic, Vnode};
 use types::GroupName;
 use types::collections::{SortedMap, SortedSet};
 use types::settings::{
-    DEAD_LETTER_TOPIC, KEY_ORDER, SHARE_DELIVERY_LIMIT, SHARE_HEARTBEAT_MS, SHARE_ISOLATION, SHARE_LOCK_MS,
-    SHARE_LOCKS, SHARE_OFFSET_RESET, SHARE_SESSION_MS,
+    DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, KEY_ORDER, RETRY_BACKOFF_MS, SHARE_DELIVERY_LIMIT,
+    SHARE_HEARTBEAT_MS, SHARE_ISOLATION, SHARE_LOCK_MS, SHARE_LOCKS, SHARE_OFFSET_RESET, SHARE_RENEWAL,
+    SHARE_SESSION_MS,
 };
 use wire::Request;
 use wire::request::ConfigScope;
 
 use self::dead_letters::DeadLetters;
 use self::progress::Snapshot;
+use self::requests::Slot;
+use self::stops::Stop;
 use self::workers::Worker;
 use super::super::transactions::group_id;
 use super::commands::Role;
 use super::settings::{Asked, Changes, encode};
-use super::{Checked, state};
+use super::{Checked, SECOND, state};
 use crate::cluster::world::World;
 use crate::invariants::queues::{Letters, Rules, Story};
 
@@ -52,8 +62,10 @@ const STRICT: usize = 0;
 const LOOSE: usize = 1;
 const LATE: usize = 2;
 const ORDERED: usize = 3;
+const BUFFERED: usize = 4;
+/// The groups of every run with queues.
 const GROUPS: [usize; 4] = [STRICT, LOOSE, LATE, ORDERED];
-/// The groups that have workers during the faults.
+/// The groups that the operator changes.
 const EARLY_GROUPS: [usize; 3] = [STRICT, LOOSE, ORDERED];
 /// Above the numbers of the ordinary groups.
 const FIRST_GROUP_NUMBER: usize = 100;
@@ -61,6 +73,8 @@ const FIRST_GROUP_NUMBER: usize = 100;
 const WORKERS_PER_GROUP: usize = 3;
 const SESSION_MS: &str = "3000";
 const HEARTBEAT_MS: &str = "1000";
+/// The default of an ordered group.
+const ORDERED_BACKOFF: u64 = SECOND;
 const READ_COMMITTED: &str = "read_committed";
 
 /// It has no groups in a run without queues.
@@ -75,7 +89,15 @@ pub(super) struct Queues {
     empty_key_stems: SortedMap<usize, String>,
     dead_letters: DeadLetters,
     /// Workers pause when the faults end, and go on only while this is set.
-    is_draining: bool,
+    draining_since: Option<u64>,
+    /// How many workers [`BUFFERED`] is to have.
+    buffering_count: usize,
+    has_delays: bool,
+    has_redeliveries: bool,
+    /// The last one that was planned.
+    stop: Option<Stop>,
+    /// The first lock that a member has held unseen, without a fault to excuse it.
+    hidden_lock: Option<String>,
 }
 
 struct Group {
@@ -105,6 +127,15 @@ struct Queue {
     chosen_starts: SortedSet<u64>,
     /// By partition, the offset after the highest that was delivered.
     delivered_ends: SortedMap<i32, i64>,
+    /// By record, where it was first delivered.
+    slots: SortedMap<usize, Slot>,
+}
+
+impl Queue {
+    /// The records that the operator has asked to have delivered again.
+    fn redelivered(&self) -> impl Iterator<Item = usize> {
+        self.stories.iter().filter(|(_, story)| !story.redeliveries.is_empty()).map(|(record, _)| *record)
+    }
 }
 
 impl Group {
@@ -133,7 +164,10 @@ impl Group {
 impl Queues {
     fn rules(&self, index: usize) -> Rules {
         let group = &self.groups[index];
+        let has_default_backoff = group.is_ordered() && group.asked.values(RETRY_BACKOFF_MS).next().is_none();
         Rules {
+            backoff_min: if has_default_backoff { ORDERED_BACKOFF } else { 0 },
+            keeps_exhausted: group.is_ordered() && group.asked.was_unset(DEAD_LETTER_TOPIC),
             lock_min: 1000 * group.lowest(SHARE_LOCK_MS),
             limit_min: group.lowest(SHARE_DELIVERY_LIMIT) as u16,
             limit_max: group.highest(SHARE_DELIVERY_LIMIT) as u16,
@@ -207,7 +241,14 @@ impl World {
         self.carry_out(Request::Configure { scope: ConfigScope::Cluster, settings, dry_run: false })?;
         // A node that lacks the minima would refuse the groups' values.
         self.wait(Self::convergence_blocker)?;
-        for group in GROUPS {
+        let is_current = self.newest_cluster().is_some_and(|it| it.version() >= Version::RELEASE_0_7);
+        let Queues { groups, workers, buffering_count, has_delays, .. } = self.queues_mut();
+        *has_delays &= is_current;
+        if is_current && *buffering_count > 0 {
+            groups.push(Group::new(BUFFERED));
+            workers.extend((0..*buffering_count).map(|_| Worker::new(BUFFERED)));
+        }
+        for group in 0..queues(self).groups.len() {
             let changes = self.first_share_config(group);
             self.queues_mut().groups[group].asked.add(&changes);
             let scope = ConfigScope::Group(Some(id_of(group).0.into_bytes()));
@@ -222,7 +263,7 @@ impl World {
     }
 
     fn first_share_config(&mut self, group: usize) -> Changes {
-        let reads_all = group == LOOSE || group == ORDERED && self.chance(0.4);
+        let reads_all = group == LOOSE || group >= ORDERED && self.chance(0.4);
         let isolation = if reads_all { "read_uncommitted" } else { READ_COMMITTED };
         let mut changes = Changes::from([
             (SHARE_OFFSET_RESET, Some(if group == LOOSE { "latest" } else { "earliest" })),
@@ -231,7 +272,7 @@ impl World {
             (SHARE_HEARTBEAT_MS, Some(HEARTBEAT_MS)),
         ]);
         let has_order = self.newest_cluster().is_some_and(|it| it.version() >= Version::RELEASE_0_6);
-        if has_order && (group == ORDERED || group == LATE && self.chance(0.3)) {
+        if has_order && (group >= ORDERED || group == LATE && self.chance(0.3)) {
             changes.insert(KEY_ORDER, Some("true"));
         }
         if group == LATE {
@@ -243,6 +284,11 @@ impl World {
         for (name, values) in commands::CONFIGS {
             changes.insert(name, Some(self.pick(values)));
         }
+        if group == BUFFERED {
+            changes.insert(SHARE_LOCK_MS, Some(self.pick(&["2000", "4000"])));
+            changes.retain(|name, _| ![SHARE_RENEWAL, RETRY_BACKOFF_MS, DEAD_LETTER_COPY].contains(name));
+        }
+        self.choose_delay(&mut changes);
         if group == STRICT || self.chance(if group == ORDERED { 0.8 } else { 0.3 }) {
             changes.insert(DEAD_LETTER_TOPIC, Some(dead_letters::TOPIC));
         }
@@ -252,10 +298,14 @@ impl World {
     pub(super) fn queues_tick(&mut self) -> Checked {
         self.note_doubts();
         for index in 0..queues(self).workers.len() {
-            let Queues { workers, is_draining, .. } = queues(self);
-            let is_active = if self.healing { *is_draining } else { workers[index].group != LATE };
+            let Queues { workers, draining_since, .. } = queues(self);
+            let group = workers[index].group;
+            let is_active = if self.healing { draining_since.is_some() } else { group != LATE };
             if is_active && self.chance(0.1) {
                 self.run_worker(index)?;
+            }
+            if is_active && group == BUFFERED && self.chance(0.5) {
+                self.run_buffering_worker(index)?;
             }
         }
         Ok(())
@@ -269,7 +319,7 @@ impl World {
         for topic in 0..state(self).model.topics.len() {
             let stored = state(self).model.topics[topic].stored.clone();
             let Some(stored) = stored.filter(|stored| Rc::ptr_eq(&stored.vnode, vnode)) else { continue };
-            for group in GROUPS {
+            for group in 0..queues(self).groups.len() {
                 self.observe_progress(QueueId { group, topic }, &stored)?;
             }
         }

@@ -4,7 +4,7 @@
 //! the records at the end of the run.
 //!
 //! `QUEUE-BOUND`: a partition has no more unfinished offsets than `share.partition.max.record.locks`. In an
-//! ordered group, that limits its locks instead.
+//! ordered group, that limits its locks instead. Records that are redelivered or wait for their time come on top.
 
 use metadata::vnode::{Claim, Live, LockPlace, Run, RunState};
 use types::settings::SHARE_LOCKS;
@@ -222,9 +222,13 @@ impl World {
         ensure(if is_reset { group.may_be_reset } else { keeps_row }, "QUEUE-LOST", || {
             format!("nobody has reset {id:?}, but {progress:?} follows {before:?}")
         })?;
-        for partition in &progress.partitions {
-            let count =
-                if group.is_ordered() { progress.lock_count(partition) } else { partition.unfinished() };
+        let redelivered = queues(self).by_id.get(&id).map_or(0, |queue| queue.redelivered().count() as u64);
+        for partition in progress.partitions.iter().filter(|_| group.is_ordered() || !group.has_delay()) {
+            let count = if group.is_ordered() {
+                progress.lock_count(partition)
+            } else {
+                partition.unfinished().saturating_sub(redelivered)
+            };
             ensure(count <= group.highest(SHARE_LOCKS), "QUEUE-BOUND", || {
                 format!("a partition of {id:?} has {count} offsets that count as locks: {progress:?}")
             })?;

@@ -1,12 +1,13 @@
 //! Builds ShareFetch and ShareAcknowledge requests.
 
 use kafka::messages::share_acknowledge_request::{self, AcknowledgePartition, AcknowledgeTopic};
-use kafka::messages::share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic};
+use kafka::messages::share_fetch_request::{
+    AcknowledgementBatch, FetchPartition, FetchTopic, ForgottenTopic,
+};
 use kafka::messages::{GroupId, ShareAcknowledgeRequest, ShareFetchRequest};
 use kafka::{StrBytes, Uuid};
 use types::collections::SortedMap;
 
-use super::super::super::View;
 use super::super::writers::Partition;
 use crate::invariants::queues::Action;
 
@@ -16,13 +17,22 @@ pub(super) struct Slot {
     pub(super) offset: i64,
 }
 
+/// Some partitions of one topic.
+#[derive(Clone, Debug)]
+pub(super) struct Assigned {
+    pub(super) id: Uuid,
+    pub(super) partitions: Vec<i32>,
+}
+
 /// What the two requests have in common.
 pub(super) struct Draft {
     pub(super) group: GroupId,
     pub(super) member: StrBytes,
     pub(super) epoch: i32,
     /// By topic.
-    pub(super) topics: SortedMap<usize, View>,
+    pub(super) topics: SortedMap<usize, Assigned>,
+    /// What a fetch takes out of its session.
+    pub(super) forgotten: SortedMap<usize, Assigned>,
     /// Sorted.
     pub(super) actions: Vec<(Slot, Action)>,
 }
@@ -48,7 +58,7 @@ impl Draft {
         let mut topics = Vec::new();
         for (&topic, view) in &self.topics {
             let mut batches = self.batches_of(topic);
-            for number in 0..view.partitions {
+            for &number in &view.partitions {
                 batches.entry(number).or_default();
             }
             let partitions = batches.into_iter().map(|(number, batches)| {
@@ -56,7 +66,11 @@ impl Draft {
             });
             topics.push(FetchTopic::default().with_topic_id(view.id).with_partitions(partitions.collect()));
         }
+        let forget = |it: &Assigned| {
+            ForgottenTopic::default().with_topic_id(it.id).with_partitions(it.partitions.clone())
+        };
         ShareFetchRequest::default()
+            .with_forgotten_topics_data(self.forgotten.values().map(forget).collect())
             .with_is_renew_ack(self.renews())
             .with_group_id(Some(self.group))
             .with_member_id(Some(self.member))

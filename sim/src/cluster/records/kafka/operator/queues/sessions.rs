@@ -14,14 +14,14 @@ use rand::RngExt;
 use types::NodeId;
 use types::collections::SortedMap;
 
-use super::super::super::{View, unexpected};
+use super::super::super::unexpected;
 use super::super::model::Place;
 use super::super::readers::record_of;
 use super::super::writers::Partition;
 use super::super::{Client, SECOND, state};
 use super::doubts::{Leadership, Regime};
 use super::keys::always_fails;
-use super::requests::{Draft, Limits, Slot};
+use super::requests::{Assigned, Draft, Limits, Slot};
 use super::{Checked, ORDERED, QueueId, id_of, is_progress_visible, queues};
 use crate::cluster::world::World;
 use crate::invariants::queues::{Acknowledgement, Action, Answer, Delivery, Story};
@@ -39,7 +39,7 @@ pub(super) struct Session {
     /// That of its first request.
     pub(super) connection: Option<ConnectionId>,
     /// By topic. Only their partitions may change.
-    pub(super) topics: SortedMap<usize, View>,
+    pub(super) topics: SortedMap<usize, Assigned>,
     /// That of its first topic, when it was opened.
     pub(super) regime: Option<Regime>,
     version: i16,
@@ -51,9 +51,9 @@ pub(super) struct Session {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
-    record: usize,
+    pub(super) record: usize,
     /// Its index in the record's story.
-    delivery: usize,
+    pub(super) delivery: usize,
     count: u16,
     /// The worker only renews it until then.
     busy_until: u64,
@@ -67,7 +67,19 @@ struct Pending {
     worker: usize,
     sent_at: u64,
     may_precede_reset: bool,
+    meets_stop: bool,
     acknowledged: Vec<Acknowledged>,
+}
+
+/// The fetch that has brought some records.
+#[derive(Clone, Copy)]
+pub(super) struct Grant {
+    pub(super) worker: usize,
+    pub(super) holder: usize,
+    pub(super) asked_at: u64,
+    pub(super) may_precede_reset: bool,
+    /// Whether its node was stopping when it was sent.
+    pub(super) meets_stop: bool,
 }
 
 struct Acknowledged {
@@ -91,7 +103,7 @@ impl World {
         self.worker(index).session.as_mut().expect("a response is dropped with its session")
     }
 
-    fn story(&mut self, index: usize, topic: usize, record: usize) -> &mut Story {
+    pub(super) fn story(&mut self, index: usize, topic: usize, record: usize) -> &mut Story {
         let group = self.worker(index).group;
         self.queues_mut().queue(QueueId { group, topic }).stories.entry(record).or_default()
     }
@@ -157,13 +169,19 @@ impl World {
         let group = self.worker(index).group;
         let topics = self.share_session(index).topics.clone();
         let may_precede_reset = topics.keys().any(|&topic| self.leader_lacks_reset(QueueId { group, topic }));
-        let mut pending =
-            Pending { worker: index, sent_at: now, may_precede_reset, acknowledged: Vec::new() };
+        let mut pending = Pending {
+            worker: index,
+            sent_at: now,
+            may_precede_reset,
+            meets_stop: self.is_stopping(node),
+            acknowledged: Vec::new(),
+        };
         let draft = Draft {
             group: id_of(group),
             member: kafka::string(self.worker(index).member.id.clone()),
             epoch: if closes { FINAL_EPOCH } else { epoch },
             topics,
+            forgotten: SortedMap::new(),
             actions: if epoch == 0 { Vec::new() } else { self.work_on_records(&mut pending, may_renew) },
         };
         self.share_session(index).epoch += 1;
@@ -314,13 +332,7 @@ impl World {
         }
         let mut answers = SortedMap::new();
         for (partition, result) in codes {
-            let answer = match ErrorCode::try_from_code(*result) {
-                None if is_progress_visible(self, partition.topic) => Answer::ConfirmedAt(now),
-                None => Answer::Unknown,
-                Some(ErrorCode::InvalidRecordState) => Answer::Refused,
-                Some(error) if error.is_retriable() => Answer::Unknown,
-                Some(error) => return unexpected(&(partition, error)),
-            };
+            let answer = self.answer_of(*partition, *result)?;
             if answer == Answer::Unknown {
                 self.on_share_error(index);
             }
@@ -340,6 +352,16 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn answer_of(&self, partition: Partition, code: i16) -> Result<Answer, Violation> {
+        match ErrorCode::try_from_code(code) {
+            None if is_progress_visible(self, partition.topic) => Ok(Answer::ConfirmedAt(self.clock.now)),
+            None => Ok(Answer::Unknown),
+            Some(ErrorCode::InvalidRecordState) => Ok(Answer::Refused),
+            Some(error) if error.is_retriable() => Ok(Answer::Unknown),
+            Some(error) => unexpected(&(partition, error)).map(|()| Answer::Unknown),
+        }
+    }
+
     /// Counts what the lock of an ordered group has outlived, once its acknowledgement is confirmed.
     fn count_survival(&mut self, topic: usize, held: Held) {
         let leaderships = held.leadership.zip(self.leadership(topic));
@@ -355,11 +377,30 @@ impl World {
         }
     }
 
-    /// A batch may also have records that were not acquired. A new lock replaces what the worker had at its offset.
+    /// A new lock replaces what the worker had at its offset.
     fn on_share_records(&mut self, pending: &Pending, partition: Partition, row: &PartitionData) -> Checked {
-        let index = pending.worker;
+        let Pending { worker, sent_at, may_precede_reset, meets_stop, .. } = *pending;
+        let holder = self.share_session(worker).holder;
+        let grant = Grant { worker, holder, asked_at: sent_at, may_precede_reset, meets_stop };
+        let held = self.add_deliveries(grant, partition, row)?;
+        self.share_session(worker).held.extend(held);
+        Ok(())
+    }
+
+    /// Returns the acquired offsets. A batch may also have other records.
+    pub(super) fn add_deliveries(
+        &mut self,
+        grant: Grant,
+        partition: Partition,
+        row: &PartitionData,
+    ) -> Result<SortedMap<Slot, Option<Held>>, Violation> {
+        ensure(!grant.meets_stop || row.acquired_records.is_empty(), "QUEUE-STOP", || {
+            format!("a node that is stopping grants {row:?}")
+        })?;
+        self.summary.queue_fetches_while_stopping += u64::from(grant.meets_stop);
+        let mut slots = SortedMap::new();
         let Ok(fetched) = kafka::client::fetched(row.records.as_deref().unwrap_or_default()) else {
-            return unexpected(row);
+            return unexpected(row).map(|()| slots);
         };
         let mut records: SortedMap<i64, _> = fetched.records.into_iter().map(|it| (it.offset, it)).collect();
         for acquired in &row.acquired_records {
@@ -367,18 +408,14 @@ impl World {
                 let slot = Slot { partition, offset };
                 let mut held = None;
                 if let Some(found) = records.remove(&offset) {
-                    let record = self.identify_delivered(index, slot, &record_of(found))?;
-                    held = Some(self.add_delivery(
-                        pending,
-                        slot,
-                        record,
-                        acquired.delivery_count.cast_unsigned(),
-                    ));
+                    let record = self.identify_delivered(grant.worker, slot, &record_of(found))?;
+                    held =
+                        Some(self.add_delivery(grant, slot, record, acquired.delivery_count.cast_unsigned()));
                 }
-                self.share_session(index).held.insert(slot, held);
+                slots.insert(slot, held);
             }
         }
-        Ok(())
+        Ok(slots)
     }
 
     /// Checks the record's contents and offset, and returns its number.
@@ -402,15 +439,15 @@ impl World {
         Ok(number)
     }
 
-    fn add_delivery(&mut self, pending: &Pending, slot: Slot, record: usize, count: u16) -> Held {
-        let index = pending.worker;
-        let group = self.worker(index).group;
+    fn add_delivery(&mut self, grant: Grant, slot: Slot, record: usize, count: u16) -> Held {
+        let group = self.worker(grant.worker).group;
         let delivery = Delivery {
-            holder: self.share_session(index).holder,
-            asked_at: pending.sent_at,
+            holder: grant.holder,
+            asked_at: grant.asked_at,
             received_at: self.clock.now,
             count,
-            may_precede_reset: pending.may_precede_reset,
+            may_precede_reset: grant.may_precede_reset,
+            seen_at: None,
         };
         self.summary.share_deliveries += 1;
         self.summary.share_redeliveries += u64::from(count > 1);
@@ -423,6 +460,7 @@ impl World {
         }
         let leadership = self.leadership(slot.partition.topic);
         let queue = self.queues_mut().queue(QueueId { group, topic: slot.partition.topic });
+        queue.slots.entry(record).or_insert(slot);
         let end = queue.delivered_ends.entry(slot.partition.number).or_default();
         *end = (slot.offset + 1).max(*end);
         let deliveries = &mut queue.stories.entry(record).or_default().deliveries;

@@ -10,13 +10,14 @@ use types::NodeId;
 use types::collections::SortedMap;
 
 use super::super::super::transactions::GROUP;
-use super::super::super::{View, name_of, unexpected};
+use super::super::super::{name_of, unexpected};
 use super::super::{Client, SECOND, state};
-use super::requests::Slot;
+use super::buffering::Consumer;
+use super::requests::{Assigned, Slot};
 use super::sessions::{Held, Session};
 use super::{
-    Checked, FIRST_GROUP_NUMBER, QueueId, WORKERS_PER_GROUP, id_of, is_consumable, is_progress_visible,
-    queues,
+    BUFFERED, Checked, FIRST_GROUP_NUMBER, QueueId, WORKERS_PER_GROUP, id_of, is_consumable,
+    is_progress_visible, queues,
 };
 use crate::cluster::world::World;
 use crate::invariants::ensure;
@@ -43,11 +44,13 @@ pub(super) struct Member {
     /// Empty until its first turn.
     pub(super) id: String,
     /// By topic.
-    pub(super) assignment: SortedMap<usize, View>,
+    pub(super) assignment: SortedMap<usize, Assigned>,
     /// What holds its locks in an ordered group.
     pub(super) holder: usize,
     /// The records of an ordered group that its last session has left to its next.
     pub(super) kept: SortedMap<Slot, Option<Held>>,
+    /// Takes the place of the worker's session in [`BUFFERED`].
+    pub(super) consumer: Consumer,
     /// Set while it is leaving. It then restarts, or joins again with the same id.
     leaves_until: Option<u64>,
     epoch: i32,
@@ -91,7 +94,7 @@ impl World {
             self.send_share_heartbeat(index, node, leaves)?;
         }
         let is_idle = now < self.worker(index).idle_until || is_closed && index.is_multiple_of(2);
-        if is_idle || self.requests_in_flight(Client::Worker(index)) > 0 {
+        if is_idle || group == BUFFERED || self.requests_in_flight(Client::Worker(index)) > 0 {
             return Ok(());
         }
         if self.is_unlucky(0.02) {
@@ -191,7 +194,7 @@ impl World {
             ensure(has_had_row || !is_progress_visible(self, topic), "QUEUE-LOST", || {
                 format!("{queue:?} is assigned before it has a start, and could skip the next records")
             })?;
-            views.insert(topic, View { id: assigned.topic_id, partitions: assigned.partitions.len() as i32 });
+            views.insert(topic, Assigned { id: assigned.topic_id, partitions: assigned.partitions.clone() });
         }
         self.worker(index).member.assignment = views;
         Ok(())

@@ -1,9 +1,10 @@
 //! The `queues` world: the clients and checks of `operator`, with commands and faults that matter to share groups.
 //!
 //! - The operator splits, merges, grows, reshards and deletes topics, aborts transactions, and resets the groups.
+//!   It also has records delivered again.
 //! - Half of the seeds compact their topics. A third limit their size, and another third delete records.
-//! - Three seeds in four aim faults at the leaders that hold the locks, and step the clocks. The rest have the faults
-//!   of `operator`.
+//! - Three seeds in four aim faults at the leaders that hold the locks, step the clocks, and stop nodes in good order.
+//!   Most of them delay deliveries. The rest have the faults of `operator`.
 
 use rand::RngExt;
 use types::settings::{CLEANUP_POLICY, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, RETENTION_BYTES};
@@ -11,7 +12,7 @@ use wire::ApiKey;
 
 use super::super::commands::{self, procedure};
 use super::super::{Careless, SECOND, idle_records, kafka_commands};
-use super::{Checked, LOOSE, ORDERED, STRICT, WORKERS_PER_GROUP, is_consumable};
+use super::{Checked, LOOSE, ORDERED, STRICT, WORKERS_PER_GROUP, is_consumable, queues, redeliveries};
 use crate::cluster::fault_schedule::CLOCK_STEP_MS;
 use crate::cluster::world::World;
 use crate::harness::shrink::FaultKind;
@@ -51,6 +52,16 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     }
     world.kafka().careless = Some(careless);
     world.add_queues(0.9);
+    world.queues_mut().buffering_count = world.pick(&[1, 2, 3, 5]);
+    let has_queue_faults = seed % 4 != 3;
+    if has_queue_faults && world.chance(0.6) {
+        world.queues_mut().has_delays = true;
+        world.use_cluster_time();
+    }
+    if world.chance(0.8) {
+        world.queues_mut().has_redeliveries = true;
+        world.add_command(procedure(6, redeliveries::redeliver));
+    }
     world.add_command(procedure(IDLE_WEIGHT, |_, _| Ok(())));
     for key in COMMANDS {
         if world.chance(0.8) {
@@ -60,7 +71,11 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     if seed % 3 == 2 {
         world.add_command(kafka_commands::role(kafka::ApiKey::DeleteRecords));
     }
-    world.run_with_operator(if seed % 4 == 3 { World::run_careless_faults } else { World::run_queue_faults })
+    world.run_with_operator(if has_queue_faults {
+        World::run_queue_faults
+    } else {
+        World::run_careless_faults
+    })
 }
 
 impl World {
@@ -74,6 +89,7 @@ impl World {
                 0..3 if is_whole && !scope.excludes(FaultKind::Partitions) => self.depose_lock_holder()?,
                 3 if !scope.excludes(FaultKind::Clocks) => self.step_wall_clock(),
                 4..7 => self.run_one_fault()?,
+                7..9 if is_whole && !scope.excludes(FaultKind::Crashes) => self.plan_stop(),
                 _ => {}
             }
         }
@@ -113,10 +129,16 @@ impl World {
     }
 
     fn step_wall_clock(&mut self) {
+        self.careless().model.has_clock_steps = true;
+        if queues(self).has_delays {
+            // The cluster time follows a majority, which must stay right.
+            let error_ms = self.pick(&[-CLOCK_STEP_MS, -60_000, 0, 60_000, CLOCK_STEP_MS]);
+            self.set_clock_errors(&self.ids()[..1], error_ms);
+            return;
+        }
         let id = self.pick(&self.ids());
         let skew_ms = self.records.rng.random_range(-CLOCK_STEP_MS..CLOCK_STEP_MS);
         self.clock.log(|| format!("the clock of node {id} is skewed by {skew_ms} ms"));
         self.node(id).skew_ms = skew_ms;
-        self.careless().model.has_clock_steps = true;
     }
 }
