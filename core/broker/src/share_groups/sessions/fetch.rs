@@ -296,6 +296,7 @@ mod tests {
             locked_after: None,
             began_at: START,
             member_turn: None,
+            needs_leader: false,
             deadline: START.plus(Duration::from_secs(60)),
             turn: 0,
             _slot: Charge::default(),
