@@ -8,7 +8,8 @@
 //! - `QUEUE-HOLDER`: while a session certainly holds a record, nobody gets it and no other acknowledgement succeeds.
 //! - `QUEUE-COUNT`: a stored count never falls, rises by one at a time, and keeps the limit. A delivery has the next
 //!   count. Where no delivery can be lost, each stored count is that of one, so returned offsets keep theirs.
-//!   An ordered group without a dead-letter topic keeps a record at the limit, and repeats that count.
+//!   In an ordered group, the count stays once it has reached the limit. Without a dead-letter topic, the record is
+//!   then tried again and again.
 //!
 //! A group that keeps its keys in order has further rules, in [`order`]. There are also those of [`delay`] and
 //! [`redelivery`].
@@ -310,7 +311,7 @@ impl Case<'_> {
     fn check_delivery_count(&self, delivery: Delivery) -> Checked {
         let explains = |state: State| match state {
             State::Available(count) => {
-                let may_stay = self.rules.keeps_exhausted && count >= self.rules.limit_min;
+                let may_stay = self.rules.is_ordered && count >= self.rules.limit_min;
                 count + 1 == delivery.count || may_stay && count == delivery.count
             }
             State::Expired => true,

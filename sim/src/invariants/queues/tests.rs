@@ -331,7 +331,14 @@ fn record_waits_for_its_time() {
 
 #[test]
 fn ordered_group_backs_off_and_keeps_a_record_at_its_limit() {
-    let rules = Rules { backoff_min: 200, keeps_exhausted: true, limit_min: 2, limit_max: 2, ..RULES };
+    let rules = Rules {
+        backoff_min: 200,
+        keeps_exhausted: true,
+        is_ordered: true,
+        limit_min: 2,
+        limit_max: 2,
+        ..RULES
+    };
     let released = || Fixture { rules, ..Fixture::new() }.stored(120, Available(1));
     assert_eq!(released().delivered(1, 150, 2).violation(), Some("QUEUE-BACKOFF"));
     let retried = || released().delivered(1, 250, 2);
