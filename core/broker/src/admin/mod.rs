@@ -38,6 +38,7 @@ pub(crate) mod redelivery;
 mod ring;
 pub(crate) mod segments;
 pub(crate) mod settings;
+pub(crate) mod share_assignment;
 pub(crate) mod share_offsets;
 mod summaries;
 pub(crate) mod tier;

@@ -18,6 +18,7 @@ use crate::admin::job::Job;
 use crate::admin::kafka::native_members::FindMembers;
 use crate::admin::key_order::ChangeKeyOrder;
 use crate::admin::promotion::{FenceImporter, ListFenced};
+use crate::admin::share_assignment::FindAssignment;
 use crate::admin::share_offsets::leader::AtRow;
 use crate::admin::ungrouped_readers::{FindSubscribers, ObserveReaders};
 use crate::admin::{self, Admin};
@@ -53,6 +54,7 @@ async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         IsCaughtUp::KIND => serve::<IsCaughtUp>(job, body).await,
         FindSubscribers::KIND => serve::<FindSubscribers>(job, body).await,
         ObserveReaders::KIND => serve::<ObserveReaders>(job, body).await,
+        FindAssignment::KIND => serve::<FindAssignment>(job, body).await,
         WatchStarts::KIND => serve::<WatchStarts>(job, body).await,
         ReadTraces::KIND => serve::<ReadTraces>(job, body).await,
         overview::AskNode::KIND => serve::<overview::AskNode>(job, body).await,

@@ -10,7 +10,7 @@ use wire::{Payload, Reason};
 use super::{Node, deps, freshness, operations};
 use crate::admin::{self, Outcome, PENDING, credentials, finish, leader, policies, ready, users};
 use crate::api::event::RequestId;
-use crate::api::kafka::Request as KafkaRequest;
+use crate::api::kafka::{Request as KafkaRequest, share};
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::diagnosis::overview;
@@ -127,6 +127,9 @@ fn dispatch_kafka(node: &mut Node, id: RequestId, session: &Session, request: Ka
         KafkaRequest::Groups(request) => node.kafka_groups.on_request(ctx, id, session, request),
         KafkaRequest::Transactions(request) => {
             node.transactions.on_request(ctx, &mut node.kafka.produces.kinds, (id, session), request)
+        }
+        KafkaRequest::Share(share::Request::Assignment(member)) => {
+            return node.admin.find_share_assignment(ctx, id, session, member);
         }
         KafkaRequest::Share(request) => {
             node.share_groups.on_request(deps!(node, share_groups), id, session, request)

@@ -15,7 +15,6 @@ use super::ordered::calls::{
     AcquireDelayed, AcquireInOrder, AcquireInTurn, InspectDetails, MemberLeft, ReadKeys, SettleInOrder, Wake,
     WakeMember, Withdraw,
 };
-use super::sessions::FindAssignment;
 use super::skip::{GiveUp, ListSkippable};
 use super::{Job, ShareGroups, queues};
 pub(crate) use crate::api::kafka::share::{Action, Item, Readable, Settlement, Stretch};
@@ -27,7 +26,7 @@ pub(crate) const KINDS: std::ops::Range<u8> = 96..128;
 /// One [`Acquired`] has at most this many grants, because each costs a read.
 pub(crate) const GRANTS_MAX: usize = 256;
 /// One leader serves every consumer of its topics, and each may have a call waiting for the same commit.
-pub(super) const SERVED_MAX: usize = 16_384;
+pub(crate) const SERVED_MAX: usize = 16_384;
 
 pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
     match kind {
@@ -41,7 +40,6 @@ pub(super) async fn answer(job: Job, kind: u8, body: Bytes) -> Option<Bytes> {
         AcquireDelayed::KIND => serve::<AcquireDelayed>(&job, body).await,
         AcquireInTurn::KIND => serve::<AcquireInTurn>(&job, body).await,
         WakeMember::KIND => serve::<WakeMember>(&job, body).await,
-        FindAssignment::KIND => serve::<FindAssignment>(&job, body).await,
         SettleInOrder::KIND => serve::<SettleInOrder>(&job, body).await,
         Withdraw::KIND => serve::<Withdraw>(&job, body).await,
         MemberLeft::KIND => serve::<MemberLeft>(&job, body).await,

@@ -20,6 +20,7 @@ use crate::api::kafka::share::Reply;
 use crate::context::Context;
 use crate::jobs::Jobs;
 use crate::jobs::calls::Call;
+use crate::metadata::Catalog;
 
 /// Metadata must not wait long for a vnode's leader.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
@@ -57,7 +58,10 @@ pub(super) fn on_request(ctx: &mut Context, jobs: &mut Jobs<ShareGroups>, id: Re
             remote.entry(vnode).or_default().push(topic);
         }
     }
-    if remote.is_empty() || ctx.meta.cluster().version() < Version::RELEASE_0_7 || !has_ordered_group(ctx) {
+    if remote.is_empty()
+        || ctx.meta.cluster().version() < Version::RELEASE_0_7
+        || !has_ordered_group(&ctx.meta)
+    {
         return ctx.reply(id, Reply::Deliverers(found));
     }
     jobs.spawn(move |job| async move {
@@ -69,8 +73,8 @@ pub(super) fn on_request(ctx: &mut Context, jobs: &mut Jobs<ShareGroups>, id: Re
     });
 }
 
-fn has_ordered_group(ctx: &Context) -> bool {
-    ctx.meta.cluster().group_settings().keys().any(|group| ctx.meta.share_config(group).is_ordered)
+fn has_ordered_group(meta: &Catalog) -> bool {
+    meta.cluster().group_settings().keys().any(|group| meta.share_config(group).is_ordered)
 }
 
 /// Among the locks that this node stores. A partition's oldest recent one counts.

@@ -9,7 +9,6 @@
 //!   `malachi.key.order` would deliver records out of order.
 //! - The end of a session leaves the delivered records of an ordered group locked, because its worker may still run.
 
-mod assignment;
 mod fetch;
 mod leader;
 mod leaving;
@@ -26,7 +25,6 @@ use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, Instant, TopicId, TopicName};
 use wire::Reason;
 
-pub(super) use self::assignment::FindAssignment;
 use self::fetch::Fetch;
 use self::leaving::{Departure, Led};
 use self::lines::Lines;
@@ -132,7 +130,7 @@ impl Sessions {
                 check_name(&deps.ctx.meta, &name, topic)
                     .and_then(|()| self.acknowledge(deps.ctx, jobs, id, &key(member), topic, partitions))
             }
-            Request::Assignment(member) => self.find_assignment(deps.ctx, jobs, id, &key(member)),
+            Request::Assignment(_) => unreachable!("`admin` asks the coordinator"),
             Request::Narrow(request) => self.narrow(deps.ctx, jobs, id, login, request),
             Request::Acquire(request) => self.start_fetch(deps, id, login, request),
             Request::Conclude { member, unused } => self.conclude(deps.ctx, jobs, id, &key(member), unused),

@@ -1,4 +1,4 @@
-//! Asks a group's coordinator for a member's topics. A session sees only the partitions that are fetched through it.
+//! Asks a group's coordinator for a share member's topics. A session sees only the partitions that are fetched through it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,31 +7,32 @@ use metadata::machine::Version;
 use types::GroupName;
 use types::codec::Codec;
 
-use super::{Jobs, Key, Sessions};
+use super::job::Job;
+use super::{Admin, Outcome, ready};
 use crate::api::event::RequestId;
-use crate::api::kafka::share::{Error, Reply};
+use crate::api::kafka::share::{Error, Member, Reply};
 use crate::api::kafka::share_groups::Topic;
+use crate::api::session::Session;
 use crate::context::Context;
 use crate::jobs::calls::Call;
 use crate::kafka_groups::{coordinator_vnode, stored_assignment};
 use crate::share_groups::calls::SERVED_MAX;
-use crate::share_groups::{Job, ShareGroups};
 
 /// A fetch waits for the answer, and can do with an earlier one.
 const TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Has no topics for another user's member. Sent only from [`Version::RELEASE_0_7`] on.
 #[derive(Clone, Debug, Codec)]
-pub(in crate::share_groups) struct FindAssignment {
+pub(crate) struct FindAssignment {
     group: GroupName,
     member: Arc<str>,
     user: Arc<str>,
 }
 
 impl Call for FindAssignment {
-    const KIND: u8 = 112;
+    const KIND: u8 = 175;
     const CONCURRENT_MAX: usize = SERVED_MAX;
-    type Host = ShareGroups;
+    type Host = Admin;
     type Reply = Vec<Topic>;
 
     async fn serve(self, job: &Job) -> Vec<Topic> {
@@ -39,27 +40,25 @@ impl Call for FindAssignment {
     }
 }
 
-impl Sessions {
-    pub(super) fn find_assignment(
+impl Admin {
+    /// A connection has one such request at a time, as part of its fetch.
+    pub(crate) fn find_share_assignment(
         &mut self,
         ctx: &Context,
-        jobs: &mut Jobs,
         id: RequestId,
-        key: &Key,
-    ) -> Result<(), Error> {
-        let user = self.admit(key)?.holder.user.clone();
-        let vnode = coordinator_vnode(&ctx.meta, &key.member.group);
+        session: &Session,
+        member: Member,
+    ) -> Outcome {
+        let vnode = coordinator_vnode(&ctx.meta, &member.group);
         if ctx.meta.cluster().version() < Version::RELEASE_0_7 || ctx.raft.lacks_quorum(vnode) {
-            return Err(Error::Unavailable);
+            return ready(Reply::Refused(Error::Unavailable));
         }
-        let request = FindAssignment { group: key.member.group.clone(), member: key.member.id.clone(), user };
-        self.spawn(jobs, key, move |job| async move {
-            let reply = match job.call_leader(vnode, request, TIMEOUT).await {
+        let request = FindAssignment { group: member.group, member: member.id, user: session.user.clone() };
+        self.serve_admitted(id, move |job| async move {
+            ready(match job.call_leader(vnode, request, TIMEOUT).await {
                 Some((_, topics)) => Reply::Assignment(topics),
                 None => Reply::Refused(Error::Unavailable),
-            };
-            job.with(move |ctx| ctx.reply(id, reply)).await;
-        });
-        Ok(())
+            })
+        })
     }
 }
