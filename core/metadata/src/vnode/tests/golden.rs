@@ -376,7 +376,7 @@ fn every_kind_of_command_has_golden_bytes() {
         vec![super::added_partitions::grow_mirror(3)],
         share_commands(),
         lock_commands(),
-        vec![super::redelivery::command(&[1])],
+        vec![super::redelivery::command(&[1]), super::redelivery::retry_dead()],
         assignment_commands(),
     ]
     .concat();

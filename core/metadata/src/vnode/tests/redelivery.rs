@@ -115,3 +115,13 @@ fn restored_topic_takes_the_letters_of_the_records_that_it_has() {
     assert!(!topic.has_record_of(TopicId(1), &g(), record(9)));
     assert_eq!(topic.obstacle_to(&g(), record(4)), Some(Obstacle::Marked));
 }
+
+pub(super) fn retry_dead() -> Command {
+    let group = super::kafka_offsets::g();
+    Command::RetryDead(crate::vnode::RetryDead { topic: TOPIC, group, at: WallTime(5), partition: 1, end: 9 })
+}
+
+#[test]
+fn retry_of_dead_records_matches_golden_file() {
+    assert_golden("vnode/golden/retry-dead.hex", [retry_dead().encode()]);
+}
