@@ -16,13 +16,14 @@ const TARGETS: &str = "--lib --bins --tests --examples";
 
 /// Process tests that keep the processors busy against the clock of a lock, a login or a timeout. Beside others they
 /// would get too little done before it ends, so they run afterwards, one at a time.
-const RUN_ALONE: [&str; 7] = [
+const RUN_ALONE: [&str; 8] = [
     "kafka_clients::ordered_queue::backlog_in_one_of_six_partitions_keeps_every_worker_busy",
     "kafka_clients::ordered_queue::frozen_node_leaves_some_workers_of_librdkafka_at_work",
     "kafka_clients::ordered_queue::keys_stay_in_order_through_crashes_failovers_handovers_and_a_split",
     "kafka_clients::ordered_queue::renewed_long_jobs_leave_each_job_to_run_once_and_in_order",
     "kafka_clients::ordered_queue::rolling_restart_leaves_no_key_waiting_for_its_lock",
     "loadtest::tail_measures_end_to_end_latency",
+    "replay::long_replay_follows_splits_and_resumes_after_a_restart",
     "security::logins::two_hundred_consumers_from_one_address_return_after_a_restart_for_one_hash",
 ];
 
