@@ -233,11 +233,13 @@ impl Lookahead {
             let key = self.records[&offset];
             let stored = state.stored.state_at(offset);
             if self.is_free(offset, key, stored, state) && self.time_ahead(offset, state.step).is_none() {
-                return Some(RecordToLock {
-                    offset,
-                    key,
-                    deliveries: state.step.rules.next_delivery(deliveries_of(stored)),
-                });
+                let earlier = deliveries_of(stored);
+                // Only an ordered group's count stops at the limit.
+                let deliveries = match state.memory_locks {
+                    Some(_) => earlier.saturating_add(1),
+                    None => state.step.rules.next_delivery(earlier),
+                };
+                return Some(RecordToLock { offset, key, deliveries });
             }
             self.refresh(offset, state);
         }
