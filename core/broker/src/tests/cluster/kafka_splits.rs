@@ -49,9 +49,13 @@ fn offsets_of(cluster: &mut Cluster, node: usize, group: &str) -> [i64; 3] {
 }
 
 fn offsets_in(cluster: &mut Cluster, node: usize, group: &str, topic: &str) -> [i64; 3] {
+    offsets_on(cluster, (node, 9), group, topic)
+}
+
+fn offsets_on(cluster: &mut Cluster, (node, connection): (usize, u64), group: &str, topic: &str) -> [i64; 3] {
     let topics = Some([(TopicName::new(topic.as_bytes()).unwrap(), (0..3).collect())].into());
-    let reply =
-        cluster.call(node, Request::from(offsets::Request::Fetch { group: group_name(group), topics }));
+    let request = Request::from(offsets::Request::Fetch { group: group_name(group), topics });
+    let reply = call_on(cluster, node, connection, request);
     let Some(offsets::Reply::Fetched(fetched)) = offsets::Request::reply(reply) else { panic!() };
     assert_eq!(fetched.topics.len(), 1);
     [0, 1, 2].map(|partition| fetched.topics[topic].get(&partition).map_or(-1, |it| it.offset))
@@ -215,7 +219,7 @@ fn interrupted_group_continues_where_it_began_also_under_another_coordinator() {
     let old = coordinator(cluster, "g");
     subscribe(cluster, "g", &["t", "other"]);
     for topic in ["t", "other"] {
-        assert_eq!(offsets_in(cluster, old, "g", topic), [-1; 3]);
+        assert_eq!(offsets_on(cluster, (old, 8), "g", topic), [-1; 3]);
         let topic_name = TopicName::new(topic.as_bytes()).unwrap();
         let partitions = vec![(0, fetch_api::Target::End)];
         let list = fetch_api::Request::ListOffsets { topic: topic_name, partitions, is_committed: false };
@@ -224,6 +228,7 @@ fn interrupted_group_continues_where_it_began_also_under_another_coordinator() {
         assert_eq!(cluster.call(0, produce(topic, &["unread"])), produced(1));
     }
     cluster.call(old, split(0));
+    assert_eq!(offsets_on(cluster, (old, 8), "g", "t"), [0, 0, -1], "the first asker may not have begun");
     let offsets =
         |cluster: &mut Cluster, node| ["t", "other"].map(|topic| offsets_in(cluster, node, "g", topic));
     assert_eq!(offsets(cluster, old), [[3, 3, -1], [3, -1, -1]]);
