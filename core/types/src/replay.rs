@@ -111,7 +111,7 @@ pub fn compaction_warning(topic: &str) -> String {
 }
 
 impl Cause {
-    /// Whether a job would be lost with the letter. A replay leaves it and fails, unless it is told to pass it.
+    /// Whether a job would be lost with the letter. A replay leaves it and fails, unless asked to skip it.
     #[must_use]
     pub fn blocks(self) -> bool {
         !matches!(self, Self::Malformed | Self::OtherTopic)

@@ -160,7 +160,8 @@ impl Watch {
     pub(super) async fn look(&self, job: &Job) -> bool {
         let Some(starts) = self.read_starts(job).await else { return false };
         let has_all = starts.len() == self.request.partitions.len();
-        let (group, lookup) = (self.group.clone(), self.lookup);
+        let group = self.group.clone();
+        let lookup = self.lookup;
         job.with(move |ctx| ctx.emit(InternalEvent::GroupStartsFound(group, lookup, starts))).await;
         has_all
     }

@@ -1,7 +1,7 @@
 //! The members of a share group (KIP-932), as a pure machine.
 //!
 //! Every member may read every partition of its topics, so nothing is divided or revoked. A member's assignment catches
-//! up with its topics at each of its heartbeats. librdkafka is told of fewer partitions, by its [`Place`].
+//! up with its topics at each of its heartbeats. librdkafka is sent fewer partitions, by its [`Place`].
 //!
 //! Invariants:
 //! - A member gets a topic only after its connection has reported that the group's row on it exists.

@@ -35,7 +35,7 @@ const CHECKS_MAX: usize = 32;
 const PATIENCE: Duration = Duration::from_millis(500);
 /// How long it waits for the first new topic, which may have many partitions, but never more than its interval.
 const LONG_PATIENCE: Duration = Duration::from_secs(5);
-/// The longest interval of a member that is told of only some partitions. A backlog elsewhere waits this long for it.
+/// The longest interval of a member that is sent only some partitions. A backlog elsewhere waits this long for it.
 const NARROWED_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a heartbeat waits for the choice of those partitions.
 const NARROWING_PATIENCE: Duration = Duration::from_secs(1);

@@ -91,7 +91,7 @@ pub enum Reply {
     Refused(Error),
 }
 
-/// Chooses the partitions that a member is told of, if its client asks one node at a time.
+/// Chooses the partitions to assign to a member, if its client asks one node at a time.
 #[derive(Clone, Debug)]
 pub struct Narrow {
     pub member: Member,
